@@ -11,7 +11,7 @@ import pytest
 
 from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.presence import CONFIRM_S
+from everbell.stores.postgres.liveness import CONFIRM_S
 from support.contracts.making import NOW, SEC, node
 from support.proof.network import SilentProxy
 

@@ -17,7 +17,8 @@ import pytest
 
 from everbell.domain.errors import StoreError
 from everbell.stores.postgres import PostgresStore, presence
-from everbell.stores.postgres.presence import CONFIRM_S, GRACE_S, key_of
+from everbell.stores.postgres.liveness import CONFIRM_S
+from everbell.stores.postgres.presence import GRACE_S, key_of
 from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
 from support.postgres_server import PostgresServer

@@ -10,7 +10,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import DAY_US
-from everbell.stores.postgres.schema import _try
+from everbell.stores.postgres.schema import _try_migration
 from support.contracts.making import NOW, add_job, claim, claimed, decision, end, new_run
 from support.postgres_server import PostgresServer
 
@@ -135,7 +135,7 @@ async def test_rights_carry_over_to_what_a_migration_adds(
         server.url(name, "owner_role"), server_settings={"search_path": "everbell"}
     )
     newest = await con.fetchval("SELECT max(number) FROM schema_version")
-    await _try(con, name, newest + 1, "CREATE TABLE later (id bigint)")
+    await _try_migration(con, name, newest + 1, "CREATE TABLE later (id bigint)")
     await con.execute("DELETE FROM schema_version WHERE number = $1", newest + 1)
     await con.close()
     store = await PostgresStore.open(server.url(name, "node_role"))

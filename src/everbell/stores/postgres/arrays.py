@@ -12,19 +12,21 @@ from typing import Any
 
 import msgspec
 
-from everbell.domain.run import Run
+from everbell.domain.run import Run, RunKey
 from everbell.stores.rows import RUN, key_of, run_values
 
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
 """The column names of ``RUN`` as a list."""
-_KINDS = dict.fromkeys(_RUN, "bigint")
-_KINDS |= dict.fromkeys(
+_RUN_TYPES = dict.fromkeys(_RUN, "bigint")
+_RUN_TYPES |= dict.fromkeys(
     ("trigger_id", "state", "cause", "reason", "node", "error", "parent", "waited_for"), "text"
 )
-_KINDS |= dict.fromkeys(("truncated", "cancel_requested"), "boolean")
+_RUN_TYPES |= dict.fromkeys(("truncated", "cancel_requested"), "boolean")
 RUN_IN = ", ".join(f"(run).{name}" for name in _RUN)
 """The columns of a row that a function returns as ``run``: ``(run).slot_us, ...``."""
+RUN_AFTER_FIRST = slice(1, None)
+"""The run in a row that has one other column in front of ``RUN_IN``."""
 BY_KEY = (
     "r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job]) AND r.trigger_id = a.trigger"
 )
@@ -41,8 +43,8 @@ write for the attempt that was taken over matches no row.
 """
 LOWEST = (-(2**63), 0, "")
 """Sorts before the key of every run."""
-_NUMBERED = enumerate(_KINDS.values(), 1)
-RUNS_GIVEN = f"unnest({', '.join(f'${number}::{kind}[]' for number, kind in _NUMBERED)})"
+_RUN_ARRAYS = [f"${number}::{kind}[]" for number, kind in enumerate(_RUN_TYPES.values(), 1)]
+UNNEST_RUNS = f"unnest({', '.join(_RUN_ARRAYS)})"
 """SQL that turns the arrays of ``runs_values``, passed as parameters, back into rows of runs."""
 
 
@@ -52,17 +54,19 @@ def numbered(count: int) -> str:
 
 
 def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
-    """Turn rows into ``width`` columns."""
+    """Turn rows into columns. Without rows, it returns ``width`` empty ones."""
     return list(zip(*rows, strict=True)) or [()] * width
 
 
-def from_literals(kinds: str, first: int = 1) -> str:
+def from_literals(first: int = 1, **types: str) -> str:
     """Return the SQL parameters that receive the strings of ``literals`` and cast them to arrays.
 
-    ``kinds`` has the SQL type of each column, and ``first`` is the number of the first parameter.
-    For example, ``"int8 text"`` returns ``$1::text::int8[], $2::text::text[]``.
+    ``types`` has the SQL type of each column, in order; the names are only for the reader.
+    ``first`` is the number of the first parameter. For example, ``job="int8", state="text"``
+    returns ``$1::text::int8[], $2::text::text[]``.
     """
-    return ", ".join(f"${at}::text::{kind}[]" for at, kind in enumerate(kinds.split(), first))
+    numbered_types = enumerate(types.values(), first)
+    return ", ".join(f"${number}::text::{kind}[]" for number, kind in numbered_types)
 
 
 def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str]:
@@ -75,7 +79,7 @@ def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str
     """
     array_literals = []
     for column in columns(rows, width):
-        text = msgspec.json.encode(column).decode()[1:-1]
+        text = msgspec.json.encode(column).decode()[1:-1]  # without the brackets
         if "\\" in text:  # only escapes differ from JSON
             text = ",".join(
                 "null" if value is None else f'"{value.translate(_ESCAPES)}"' for value in column
@@ -91,11 +95,16 @@ def clean(value: Any) -> Any:
     return value.replace("\0", "\ufffd").encode("utf-8", "replace").decode()
 
 
+def keys(run_keys: Iterable[RunKey]) -> list[Sequence[Any]]:
+    """Return the keys of runs as columns: slot, job and trigger."""
+    return columns(((key.slot_us, key.job_id, key.trigger_id) for key in run_keys), 3)
+
+
 def fences(runs: Iterable[Run]) -> list[Sequence[Any]]:
     """Return the fences of runs as columns: key, attempt and token."""
     return columns(((*key_of(run), run.attempt, run.token) for run in runs), 5)
 
 
 def runs_values(runs: Iterable[Run]) -> list[Sequence[Any]]:
-    """Return the parameters of ``RUNS_GIVEN``: an array for each column, with an item per run."""
+    """Return the parameters of ``UNNEST_RUNS``: an array for each column, with an item per run."""
     return columns((list(map(clean, run_values(run))) for run in runs), len(_RUN))

@@ -7,7 +7,8 @@ from typing import TypeVar
 from everbell.domain.audit import AuditEntry, targets_of
 from everbell.stores.audit import APPEND, entry_values
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import Operation, PostgresSql
+from everbell.stores.postgres.session import Operation
+from everbell.stores.postgres.transaction import PostgresSql
 
 T = TypeVar("T")
 
@@ -17,11 +18,11 @@ def with_entry(entry: AuditEntry | None, operation: Operation[T]) -> Operation[T
     if entry is None:
         return operation
 
-    async def both(sql: PostgresSql) -> T:
+    async def change_and_record(sql: PostgresSql) -> T:
         answer = await operation(sql)
         if sql.changed:
             for target_entry in targets_of(entry, answer):
                 await sql.change(APPEND, *map(arrays.clean, entry_values(target_entry)))
         return answer
 
-    return both
+    return change_and_record

@@ -17,8 +17,9 @@ from everbell.stores.postgres import ownership
 from everbell.stores.postgres.connection import QUICK_S, Target, Tls, connect, context
 from everbell.stores.postgres.errors import translate, translate_refusal
 from everbell.stores.postgres.hosts import Hosts
+from everbell.stores.postgres.pool import FAILURES
 from everbell.stores.postgres.schema import check_schema, migrations, own_names, require_rights
-from everbell.stores.postgres.session import FAILURES, PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.postgres.url import DriverUrl, for_driver
 
 

@@ -3,6 +3,9 @@
 A *decision* says which slots of a job the node claims, which it *marks* as skipped, missed or
 queued, and where the job's *cursor* moves: its first slot that hasn't been decided. One mark can
 stand for a *range* of slots. ``Decided`` explains why a decision may be refused.
+
+Most batches have one claim for each job, and nothing else. The *fast* function stores those. If it
+meets anything unusual, it stores nothing, and the *full* function gets the whole batch.
 """
 
 from __future__ import annotations
@@ -20,17 +23,35 @@ from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Decided
 from everbell.stores.failed_work import failures_json, listed_marks
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import NeedsFullPath, PostgresSql, Session
+from everbell.stores.postgres.session import NeedsFullPath, Session
+from everbell.stores.postgres.transaction import PostgresSql
 
-_CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
-_DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
-# The last column is computed after the decisions, and sees their rows.
-_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_6({arrays.numbered(22)})"
-INSIDE = (
-    "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
-    " AS a (job, low, high) CROSS JOIN LATERAL (SELECT 1 FROM ledger r WHERE r.job_id = a.job"
-    " AND r.trigger_id = '' AND r.slot_us BETWEEN a.low AND a.high LIMIT 1) x"
+_CLAIMS = arrays.from_literals(
+    first=3,
+    job="int8",
+    version="int8",
+    cursor="int8",
+    next_slot="int8",
+    slot="int8",
+    due="int8",
+    cause="text",
+    max_active="int8",
 )
+_DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
+# The parameters are the node, the time, 6 arrays for jobs, 5 for claims, 9 for marks, and the
+# failed work. The last column is computed after the decisions, and sees their rows.
+_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_6({arrays.numbered(22)})"
+_JOBS_WITH_OVERLAPS = """
+    SELECT DISTINCT a.job
+    FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, low, high)
+    CROSS JOIN LATERAL (
+        SELECT 1 FROM ledger r
+        WHERE r.job_id = a.job
+        AND r.trigger_id = ''  -- only the runs of the schedule decide a slot
+        AND r.slot_us BETWEEN a.low AND a.high
+        LIMIT 1
+    ) x
+"""
 STALE = Decided(outcome="stale")
 BLOCKED = Decided(outcome="blocked")
 OVERLAPS = Decided(outcome="overlaps")
@@ -49,9 +70,10 @@ async def decide(
     session: Session, node: str, decisions: Sequence[Decision], now_us: int
 ) -> list[Decided]:
     """See RunStore.decide."""
-    if not any(
+    needs_full_path = any(
         len(decision.claims) != 1 or decision.marks or decision.quarantine for decision in decisions
-    ):
+    )
+    if not needs_full_path:
         try:
             return await _decide_fast(session, node, decisions, now_us)
         except NeedsFullPath:
@@ -77,10 +99,11 @@ async def _decide_fast(
         for decision in decisions
     )
     jobs, tokens = await session.fetch_one(_DECIDE_FAST, node, now_us, *arrays.literals(values, 8))
-    won = dict(zip(jobs or (), tokens or (), strict=True))
+    # Both arrays are NULL if nothing was claimed.
+    token_by_job = dict(zip(jobs or (), tokens or (), strict=True))
     answers = []
     for decision in decisions:
-        token = won.get(decision.job_id)
+        token = token_by_job.get(decision.job_id)
         if token is None:
             answers.append(STALE)
         else:
@@ -133,15 +156,17 @@ async def _decide_full(
         *arrays.columns(marks, 9),
         failures_json(listed_marks(decisions)),
     )
-    refused = dict.fromkeys(stale, STALE) | dict.fromkeys(blocked, BLOCKED)
+    refused = dict.fromkeys(stale, STALE)
+    refused |= dict.fromkeys(blocked, BLOCKED)
     refused |= dict.fromkeys(overlapping, OVERLAPS)
-    won = dict(zip(zip(won_jobs, won_slots, strict=True), tokens, strict=True))
+    won_keys = zip(won_jobs, won_slots, strict=True)
+    token_by_key = dict(zip(won_keys, tokens, strict=True))
     answers = []
     for decision in decisions:
         runs = tuple(
-            claimed(decision, claim, node, now_us, won[decision.job_id, claim.slot_us])
+            claimed(decision, claim, node, now_us, token_by_key[decision.job_id, claim.slot_us])
             for claim in _distinct(decision)
-            if (decision.job_id, claim.slot_us) in won
+            if (decision.job_id, claim.slot_us) in token_by_key
         )
         answers.append(refused.get(decision.job_id) or Decided(outcome="done", runs=runs))
     return answers
@@ -151,11 +176,11 @@ def _distinct(decision: Decision) -> list[Claim]:
     """Return the claims for slots that no mark or earlier claim has decided."""
     if decision.quarantine:
         return []
-    taken = {mark.slot_us for mark in decision.marks}
+    decided_slots = {mark.slot_us for mark in decision.marks}
     distinct_claims: list[Claim] = []
     for claim in decision.claims:
-        if claim.slot_us not in taken:
-            taken.add(claim.slot_us)
+        if claim.slot_us not in decided_slots:
+            decided_slots.add(claim.slot_us)
             distinct_claims.append(claim)
     return distinct_claims
 
@@ -182,15 +207,16 @@ def reach(marks: Sequence[SlotDecision]) -> int:
 
 
 async def jobs_with_overlaps(
-    sql: PostgresSql, wanted: Sequence[tuple[int, Sequence[SlotDecision]]]
+    sql: PostgresSql, marks_of_jobs: Sequence[tuple[int, Sequence[SlotDecision]]]
 ) -> set[int]:
     """Return the jobs that have rows within one of the given ranges."""
     ranges = [
         (job_id, mark.slot_us, mark.until_us)
-        for job_id, marks in wanted
+        for job_id, marks in marks_of_jobs
         for mark in marks
         if mark.until_us is not None
     ]
     if not ranges:
         return set()
-    return {row[0] for row in await sql.rows(INSIDE, *arrays.columns(ranges, 3))}
+    job_rows = await sql.rows(_JOBS_WITH_OVERLAPS, *arrays.columns(ranges, 3))
+    return {row["job"] for row in job_rows}

@@ -87,15 +87,15 @@ class Target(NamedTuple):
 def context(tls: Tls) -> ssl.SSLContext:
     """Return a context that verifies the server. Raises ConfigError for unusable files."""
     try:
-        made = ssl.create_default_context(cafile=tls.ca)
+        trust = ssl.create_default_context(cafile=tls.ca)
     except (OSError, ssl.SSLError) as error:
         raise _unusable("ca", tls.ca, error) from error
     try:
-        made.load_cert_chain(tls.cert, tls.key)
+        trust.load_cert_chain(tls.cert, tls.key)
     except (OSError, ssl.SSLError) as error:
         name = "cert" if not Path(tls.cert).is_file() else "key"
         raise _unusable(name, tls.cert if name == "cert" else tls.key, error) from error
-    return made
+    return trust
 
 
 def _unusable(key: str, path: str, error: Exception) -> ConfigError:
@@ -137,8 +137,8 @@ async def connect(
     if trust is None and url.trusts_system:
         trust = await asyncio.to_thread(_system_context, url)
     # 0 would mean no limit.
-    patience_ms = max(int(target.lock_timeout_s * 1000), 1)
-    settings = {**_SESSION, "lock_timeout": str(patience_ms)}
+    lock_timeout_ms = max(int(target.lock_timeout_s * 1000), 1)
+    settings = {**_SESSION, "lock_timeout": str(lock_timeout_ms)}
     if target.outdated is not None:
         settings["default_transaction_read_only"] = "on"
     # The server cuts longer names, with a notice.
@@ -184,25 +184,25 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> An
         statement_cache_size=200,
         **more,
     )
-    _watch(con._transport.get_extra_info("socket"))  # noqa: SLF001  (the driver has no option)
+    _enable_keepalive(con._transport.get_extra_info("socket"))  # noqa: SLF001  (the driver has no option)
     return con
 
 
 def _system_context(url: DriverUrl) -> ssl.SSLContext:
     """Return a context that verifies the server with the system's certificates."""
-    made = ssl.create_default_context()
+    trust = ssl.create_default_context()
     parameters = url.parameters
     if "sslcert" in parameters:
-        made.load_cert_chain(
+        trust.load_cert_chain(
             parameters["sslcert"], parameters.get("sslkey"), parameters.get("sslpassword", "")
         )
     if "sslcrl" in parameters:
-        made.load_verify_locations(parameters["sslcrl"])
-        made.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+        trust.load_verify_locations(parameters["sslcrl"])
+        trust.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
     if parameters.get("ssl_min_protocol_version") == "TLSv1.3":
-        made.minimum_version = ssl.TLSVersion.TLSv1_3
-    made.set_alpn_protocols(["postgresql"])  # sslnegotiation=direct needs it
-    return made
+        trust.minimum_version = ssl.TLSVersion.TLSv1_3
+    trust.set_alpn_protocols(["postgresql"])  # sslnegotiation=direct needs it
+    return trust
 
 
 async def _backend(con: Any) -> int:
@@ -216,10 +216,13 @@ async def _require_own_session(con: Any, other: Any, where: str) -> None:
     """Raise ConfigError if a pooler moves connections between sessions. Closes ``other``."""
     try:
         async with asyncio.timeout(QUICK_S):
+            # In turns, so that a pooler in transaction mode reuses or swaps the sessions.
             backends = [await _backend(connection) for connection in (con, con, other, con, other)]
     finally:
         other.terminate()
-    if not backends[0] == backends[1] == backends[3] != backends[2] == backends[4]:
+    own_backend, _, other_backend, _, _ = backends
+    expected = [own_backend, own_backend, other_backend, own_backend, other_backend]
+    if backends != expected or own_backend == other_backend:
         raise ConfigError(
             f"{where} is a pooler in transaction mode, but Everbell needs its own sessions for"
             " locks, notifications and settings",
@@ -228,11 +231,12 @@ async def _require_own_session(con: Any, other: Any, where: str) -> None:
         )
 
 
-def _watch(sock: Any) -> None:
+def _enable_keepalive(sock: Any) -> None:
     """Let the system detect dead connections. Where it can't, the time limits of calls apply."""
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _SOCKET.items():
-        if (option := getattr(socket, name, None)) is not None:
+        option = getattr(socket, name, None)
+        if option is not None:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)

@@ -1,4 +1,11 @@
-"""Partitions by day: created in advance or on demand, and dropped when they are too old."""
+"""Creates the partitions of each day, and drops them when they are too old.
+
+The tables ``ended_runs``, ``attempts`` and ``output`` have a partition for each day of slots, so
+that old history is dropped instead of deleted row by row. A *day* is a number: the days since the
+epoch, in UTC. The rows of a day without a partition go to the *shared* (default) partition.
+
+Some statements end a run but leave its row in ``runs``. The *sweep* moves these to ``ended_runs``.
+"""
 
 from __future__ import annotations
 
@@ -15,26 +22,40 @@ from everbell.stores.postgres.session import NeedsFullPath, Session
 
 DAY_US = 86_400_000_000
 AHEAD = 7
+"""Days after today that get their partitions in advance."""
 NEAR = 400
 """Days before today that can get a separate partition; more distant days share one."""
-TRIES = 10
-SWEEP = 5000
-SWEEPS = 10
-_KNOWN = (
-    "SELECT floor(extract(epoch FROM now()) / 86400)::bigint, array_agg(from_us / 86400000000)"
-    " FROM partitions WHERE parent = 'ended_runs'"
-)
-_ENDED = f"state NOT IN {rows.UNFINISHED_STATES}"
-_FOUND = (
-    f"SELECT {rows.KEY} FROM runs WHERE ({rows.KEY}) > ($1, $2, $3) AND {_ENDED}"
-    f" ORDER BY {rows.KEY} LIMIT {SWEEP}"
-)
-_MOVE = (
-    "WITH gone AS (DELETE FROM runs r USING unnest($1::bigint[], $2::bigint[], $3::text[])"
-    " AS a (slot, job, trigger) WHERE r.slot_us = a.slot AND r.job_id = a.job"
-    f" AND r.trigger_id = a.trigger AND {_ENDED} RETURNING {rows.RUN_OF_R}, r.input)"
-    f" INSERT INTO ended_runs ({rows.RUN}, input) SELECT * FROM gone ON CONFLICT DO NOTHING"
-)
+LOCK_TRIES = 10
+"""How many times a partition is tried. Each try waits only 250 ms for its locks."""
+SWEEP_BATCH = 5000
+"""How many runs one statement of the sweep moves."""
+SWEEP_BATCHES_MAX = 10
+"""After this many batches, the sweep pauses until the next call."""
+
+_TODAY_AND_PARTITIONS = f"""
+    SELECT
+        floor(extract(epoch FROM now()) / 86400)::bigint AS today,
+        array_agg(from_us / {DAY_US}) AS days  -- NULL if there are none
+    FROM partitions WHERE parent = 'ended_runs'
+"""
+_HAS_ENDED = f"state NOT IN {rows.UNFINISHED_STATES}"
+_KEYS_TO_SWEEP = f"""
+    SELECT {rows.KEY} FROM runs
+    WHERE ({rows.KEY}) > ($1, $2, $3)
+    AND {_HAS_ENDED}
+    ORDER BY {rows.KEY} LIMIT {SWEEP_BATCH}
+"""
+_MOVE_TO_ENDED_RUNS = f"""
+    WITH moved AS (
+        DELETE FROM runs r
+        USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot, job, trigger)
+        WHERE r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger
+        AND {_HAS_ENDED}
+        RETURNING {rows.RUN_OF_R}, r.input
+    )
+    INSERT INTO ended_runs ({rows.RUN}, input) SELECT * FROM moved
+    ON CONFLICT DO NOTHING
+"""
 
 
 class Days:
@@ -44,15 +65,16 @@ class Days:
         self._session = session
         self._today = 0
         self._known: set[int] = set()
-        self._swept: tuple[int, int, str] = arrays.LOWEST
+        self._last_swept_key: tuple[int, int, str] = arrays.LOWEST
 
     async def ahead(self, days: int = AHEAD) -> None:
         """Create the partitions of today and the coming days, by the clock of the server.
 
         Raises StoreUnavailable (not reachable, or a missing right).
         """
-        row = await self._session.fetch_one(_KNOWN)
-        self._today, self._known = row[0], set(row[1] or ())
+        row = await self._session.fetch_one(_TODAY_AND_PARTITIONS)
+        self._today = row["today"]
+        self._known = set(row["days"] or ())
         await self._make(range(self._today, self._today + days + 1))
 
     async def ensure_partitions(self, slots: Iterable[int]) -> None:
@@ -60,19 +82,21 @@ class Days:
 
         A later day gets its partitions when it is near, because each one slows down all queries.
         """
-        wanted = {slot // DAY_US for slot in slots} - self._known
-        near = sorted(day for day in wanted if -NEAR <= day - self._today <= AHEAD)
+        missing = {slot // DAY_US for slot in slots} - self._known
+        near = sorted(day for day in missing if -NEAR <= day - self._today <= AHEAD)
         with contextlib.suppress(StoreError):
             await self._make(near)
 
     async def _make(self, days: Iterable[int]) -> None:
         for day in days:
-            if day not in self._known and await self._call("SELECT make_day_2($1)", day):
+            if day not in self._known and await self._change_partitions(
+                "SELECT make_day_2($1)", day
+            ):
                 self._known.add(day)
 
-    async def _call(self, query: str, value: int) -> Any:
-        """Return the row, or None if other sessions kept the tables locked."""
-        for _ in range(TRIES):
+    async def _change_partitions(self, query: str, value: int) -> Any:
+        """Call a function that needs table locks; return its row, or None if it never got them."""
+        for _ in range(LOCK_TRIES):
             try:
                 return await self._session.fetch_one(query, value)
             except NeedsFullPath:
@@ -84,22 +108,27 @@ class Days:
 
     async def drop(self, before_us: int) -> int:
         """Drop old partitions; return how many runs they had."""
-        gone = 0
+        dropped_runs = 0
         while True:
-            row = await self._call("SELECT dropped, gone FROM drop_day_2($1)", before_us)
-            if row is None or row[0] is None:
-                return gone
-            gone += row[1]
+            row = await self._change_partitions(
+                "SELECT dropped, gone FROM drop_day_2($1)", before_us
+            )
+            # Each call drops one partition, and returns its name and the number of its runs.
+            if row is None or row["dropped"] is None:
+                return dropped_runs
+            dropped_runs += row["gone"]
 
     async def sweep(self) -> None:
-        """Move some of the ended runs that are still in ``runs``."""
-        for _ in range(SWEEPS):
-            swept_rows = await self._session.read(lambda sql: sql.rows(_FOUND, *self._swept))
-            await self.ensure_partitions(row[0] for row in swept_rows)
+        """Move some of the ended runs that are still in ``runs``; the next call continues."""
+        for _ in range(SWEEP_BATCHES_MAX):
+            key_rows = await self._session.read(
+                lambda sql: sql.rows(_KEYS_TO_SWEEP, *self._last_swept_key)
+            )
+            await self.ensure_partitions(row["slot_us"] for row in key_rows)
+            keys = arrays.columns(map(tuple, key_rows), 3)
             with contextlib.suppress(NeedsFullPath):  # another node moves them
-                await self._session.fetch_all(_MOVE, *arrays.columns(map(tuple, swept_rows), 3))
-            if len(swept_rows) < SWEEP:
-                self._swept = arrays.LOWEST
+                await self._session.fetch_all(_MOVE_TO_ENDED_RUNS, *keys)
+            if len(key_rows) < SWEEP_BATCH:
+                self._last_swept_key = arrays.LOWEST
                 return
-            last = swept_rows[-1]
-            self._swept = (last[0], last[1], last[2])
+            self._last_swept_key = tuple(key_rows[-1])

@@ -17,7 +17,7 @@ from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import Share
 from everbell.stores import conditions, rows, waiting
 from everbell.stores.dialect import POSTGRES
-from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import named
 
 _IS_PLANNABLE = conditions.is_plannable(POSTGRES)

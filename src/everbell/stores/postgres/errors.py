@@ -32,9 +32,9 @@ NEEDS_UPGRADE = (
 )
 """How a statement fails in a session that only reads the tables of an older version."""
 
-# SQLSTATE or its class, with a message and a hint. The longest match is used.
 MOVED = "EB100"
 """The state of errors in a database after `everbell migrate`."""
+# A SQLSTATE, or the first two characters that name its class, with a message and a hint.
 _STATES: dict[str, tuple[str, str]] = {
     "08": (
         "the connection to the database was lost",
@@ -98,7 +98,11 @@ _UNTRUSTED = (
     " for the host in database.url (database.addr); since Python 3.13, the certificate of the"
     " authority needs the extension keyUsage"
 )
+_CONNECTION_CLASS = "08"
+_ADMIN_SHUTDOWN = "57P01"
+_CRASH_SHUTDOWN = "57P02"
 IDLE = "25P03"
+"""The server ended a session that paused within a transaction."""
 READ_ONLY = "25006"
 """The primary became a standby: nothing was done, and its connections can't be used any more."""
 RESTORE = "restore the newest backup of the database, or name an empty one"
@@ -118,7 +122,8 @@ def is_lost(error: BaseException, *, closed: bool) -> bool:
     """Return whether the connection was lost, together with the server's reply."""
     if isinstance(error, asyncpg.PostgresError):
         state = error.sqlstate or ""
-        return state.startswith("08") or state in {IDLE, "57P01", "57P02", READ_ONLY}
+        ends_session = state in {IDLE, _ADMIN_SHUTDOWN, _CRASH_SHUTDOWN, READ_ONLY}
+        return ends_session or state.startswith(_CONNECTION_CLASS)
     return isinstance(error, _LOST) or (closed and isinstance(error, asyncpg.InterfaceError))
 
 
@@ -136,11 +141,10 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
         return ValidationError(message, hint=hint)
     if isinstance(error, asyncpg.PostgresError):
         state = error.sqlstate or ""
-        for length in (5, 2):
-            if (explanation := _STATES.get(state[:length])) is not None:
-                return StoreUnavailable(
-                    f"{explanation[0]}: {where} ({_short(error)})", hint=explanation[1]
-                )
+        explanation = _STATES.get(state) or _STATES.get(state[:2])
+        if explanation is not None:
+            problem, hint = explanation
+            return StoreUnavailable(f"{problem}: {where} ({_short(error)})", hint=hint)
         if isinstance(error, RETRYABLE):
             hint = "nodes try again automatically"
             message = f"another transaction writes the same rows: {where} ({_short(error)})"

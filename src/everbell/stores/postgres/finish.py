@@ -1,4 +1,12 @@
-"""Stores attempts' results: one call for ended runs, one for retries, one for unusual cases."""
+"""Stores the results of attempts, with at most three calls for a batch.
+
+A result is *ordinary* if it has its start time, queues no further runs and lists no failed work.
+``_end`` stores the ordinary results that end their runs, and ``_retry`` those with a next attempt.
+Both are fast because they refuse anything unusual, such as a cancelled, locked or taken-over run.
+``_settle`` then stores whatever is left, one result after the other.
+
+The functions pass results by their *position* in the batch, because the answers need that order.
+"""
 
 from __future__ import annotations
 
@@ -17,74 +25,107 @@ from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
 
-_ENDS = arrays.from_literals(
-    "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8 int8 int8"
+_END_PARAMETERS = arrays.from_literals(
+    slot="int8",
+    job="int8",
+    trigger="text",
+    attempt="int8",
+    token="int8",  # noqa: S106 - a type, not a password
+    state="text",
+    started="int8",
+    finished="int8",
+    code="int8",
+    error="text",
+    reason="text",
+    output_bytes="int8",
+    truncated="bool",
+    failures="text",
+    park_after="int8",
+    cpu_ms="int8",
+    memory_bytes="int8",
 )
-_FINISH = f"SELECT finish_4({_ENDS})"
+_END = f"SELECT finish_4({_END_PARAMETERS})"
 _SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_4($1, $2, $3)"
-_RETRY = (
-    "WITH locked AS MATERIALIZED (SELECT a.*, r.node FROM unnest($2::bigint[], $3::bigint[],"
-    " $4::text[], $5::bigint[], $6::bigint[], $7::text[], $8::bigint[], $9::bigint[],"
-    " $10::bigint[], $11::text[], $12::bigint[]) AS a (slot, job, trigger, attempt, token, state,"
-    f" started, finished, code, error, due) JOIN runs r ON {arrays.BY_FENCE} AND r.token > 0"
-    f" AND r.state || '' IN {rows.ACTIVE_STATES} AND NOT r.cancel_requested"
-    " FOR NO KEY UPDATE OF r SKIP LOCKED),"
-    " kept AS (INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,"
-    " started_us, finished_us, code, error) SELECT slot, job, trigger, attempt, token, node, state,"
-    " started, finished, code, error FROM locked ON CONFLICT (slot_us, job_id, trigger_id, attempt)"
-    " DO UPDATE SET token = excluded.token, node = excluded.node, state = excluded.state,"
-    " started_us = excluded.started_us, finished_us = excluded.finished_us, code = excluded.code,"
-    " error = excluded.error)"
-    " UPDATE runs r SET state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),"
-    " due_us = a.due, claimed_us = $1, started_us = NULL FROM locked a"
-    f" WHERE {arrays.BY_KEY} RETURNING a.token, r.token"
-)
+_RETRY = f"""
+    WITH locked AS MATERIALIZED (
+        SELECT a.*, r.node
+        FROM unnest(
+            $2::bigint[], $3::bigint[], $4::text[], $5::bigint[], $6::bigint[], $7::text[],
+            $8::bigint[], $9::bigint[], $10::bigint[], $11::text[], $12::bigint[]
+        ) AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, due)
+        JOIN runs r ON {arrays.BY_FENCE}
+        AND r.token > 0
+        -- `|| ''` makes PostgreSQL find each run by its key, not by the index of active runs.
+        AND r.state || '' IN {rows.ACTIVE_STATES}
+        -- Cancelled and locked runs are left for `settle_4`.
+        AND NOT r.cancel_requested
+        FOR NO KEY UPDATE OF r SKIP LOCKED
+    ), ended_attempts AS (
+        INSERT INTO attempts (
+            slot_us, job_id, trigger_id, attempt, token, node, state,
+            started_us, finished_us, code, error
+        )
+        SELECT slot, job, trigger, attempt, token, node, state, started, finished, code, error
+        FROM locked
+        ON CONFLICT (slot_us, job_id, trigger_id, attempt) DO UPDATE SET
+            token = excluded.token, node = excluded.node, state = excluded.state,
+            started_us = excluded.started_us, finished_us = excluded.finished_us,
+            code = excluded.code, error = excluded.error
+    )
+    UPDATE runs r SET
+        state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),
+        due_us = a.due, claimed_us = $1, started_us = NULL
+    FROM locked a WHERE {arrays.BY_KEY}
+    RETURNING a.token AS old_token, r.token AS new_token
+"""
 
 
 async def finish(session: Session, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """See RunStore.finish."""
-    over, retried = _by_kind(finishes)
+    ends, retries = _ordinary_results(finishes)
     answers: dict[int, Finished] = {}
-    if over:
-        answers |= await _end(session, over)
-    if retried:
-        answers |= await _retry(session, retried, now_us)
+    if ends:
+        answers |= await _end(session, ends)
+    if retries:
+        answers |= await _retry(session, retries, now_us)
     if len(answers) < len(finishes):
-        rest = {place: end for place, end in enumerate(finishes) if place not in answers}
+        rest = {position: end for position, end in enumerate(finishes) if position not in answers}
         answers |= await _settle(session, rest, now_us)
-    return [answers[place] for place in range(len(finishes))]
+    return [answers[position] for position in range(len(finishes))]
 
 
-def _by_kind(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], dict[int, Finish]]:
-    """Return the ordinary ends of runs and the ordinary retries, by position; each run once.
+def _ordinary_results(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], dict[int, Finish]]:
+    """Return the results for ``_end`` and those for ``_retry``, by position; each run once.
 
-    For a job with failures, only the first end is ordinary: the order of its ends decides whether
-    the job is parked.
+    If the batch counts a failure of a job, the order of that job's results decides whether it is
+    parked. So after the first that may change the count, the others are left for ``_settle``.
     """
-    over: dict[int, Finish] = {}
-    retried: dict[int, Finish] = {}
+    ends: dict[int, Finish] = {}
+    retries: dict[int, Finish] = {}
     seen: set[RunKey] = set()
-    failing = {end.run.key.job_id for end in finishes if end.failures == "count"}
-    counted: set[int] = set()
-    for place, end in enumerate(finishes):
+    failing_jobs = {end.run.key.job_id for end in finishes if end.failures == "count"}
+    jobs_to_settle: set[int] = set()
+    for position, end in enumerate(finishes):
         key = end.run.key
-        if end.started_us is None or end.then or end.listing != "no":
-            counted.update(failing & {key.job_id})
+        is_unusual = end.started_us is None or end.then or end.listing != "no"
+        if is_unusual:
+            if key.job_id in failing_jobs:
+                jobs_to_settle.add(key.job_id)
             continue
-        if key in seen or key.job_id in counted:
+        if key in seen or key.job_id in jobs_to_settle:
             continue
         seen.add(key)
         if end.next_due_us is None:
-            over[place] = end
-            if end.failures != "keep" and key.job_id in failing:
-                counted.add(key.job_id)
-        elif end.failures == "keep":
-            retried[place] = end
-    return over, retried
+            ends[position] = end
+            if end.failures != "keep" and key.job_id in failing_jobs:
+                jobs_to_settle.add(key.job_id)
+        elif end.failures == "keep":  # `_RETRY` doesn't change a job's count of failures
+            retries[position] = end
+    return ends, retries
 
 
 async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finished]:
-    """End runs, all or none. Some of them may need ``_settle``."""
+    """End all of these runs. If any of them needs ``_settle``, end none and return nothing."""
     runs = [
         ended(
             end, end.started_us, arrays.clean(end.reason or end.run.reason), arrays.clean(end.error)
@@ -112,16 +153,16 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
         for end, run in zip(finishes.values(), runs, strict=True)
     )
     try:
-        await session.fetch_one(_FINISH, *arrays.literals(values, 17))
+        await session.fetch_one(_END, *arrays.literals(values, 17))
     except NeedsFullPath:
         return {}
     except StoreUnavailable as error:
         if not isinstance(error.__cause__, asyncpg.LockNotAvailableError):
             raise
-        return {}
+        return {}  # `finish_4` waits only briefly for a locked run or job
     return {
-        place: Finished(outcome="stored", run=run)
-        for place, run in zip(finishes, runs, strict=True)
+        position: Finished(outcome="stored", run=run)
+        for position, run in zip(finishes, runs, strict=True)
     }
 
 
@@ -141,21 +182,23 @@ async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> 
         )
         for end in finishes.values()
     )
-    tokens = dict(await session.fetch_all(_RETRY, now_us, *arrays.columns(values, 11)))
+    new_tokens = dict(await session.fetch_all(_RETRY, now_us, *arrays.columns(values, 11)))
     return {
-        place: Finished(outcome="stored", run=_next_attempt(end, now_us, tokens[end.run.token]))
-        for place, end in finishes.items()
-        if end.run.token in tokens
+        position: Finished(
+            outcome="stored", run=_next_attempt(end, now_us, new_tokens[end.run.token])
+        )
+        for position, end in finishes.items()
+        if end.run.token in new_tokens
     }
 
 
-def _next_attempt(it: Finish, now_us: int, token: int) -> Run:
+def _next_attempt(end: Finish, now_us: int, token: int) -> Run:
     return replace(
-        it.run,
+        end.run,
         state="claimed",
-        attempt=it.run.attempt + 1,
+        attempt=end.run.attempt + 1,
         token=token,
-        due_us=it.next_due_us,
+        due_us=end.next_due_us,
         claimed_us=now_us,
         started_us=None,
     )
@@ -170,10 +213,11 @@ async def _settle(
         for end in finishes.values()
     ]
     failures = failures_json(failures_of(clean_ends))
-    result_rows = await session.fetch_all(
-        _SETTLE, now_us, msgspec.json.encode(clean_ends).decode(), failures
-    )
-    return {
-        place: Finished(outcome=row[0], run=rows.run(row[1:]) if row[0] == "stored" else None)
-        for place, row in zip(finishes, result_rows, strict=True)
-    }
+    ends_json = msgspec.json.encode(clean_ends).decode()
+    result_rows = await session.fetch_all(_SETTLE, now_us, ends_json, failures)
+    answers = {}
+    for position, row in zip(finishes, result_rows, strict=True):
+        outcome = row["outcome"]
+        run = rows.run(row[arrays.RUN_AFTER_FIRST]) if outcome == "stored" else None
+        answers[position] = Finished(outcome=outcome, run=run)
+    return answers

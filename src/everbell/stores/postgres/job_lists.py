@@ -11,7 +11,7 @@ from everbell.ports.store import JobFilter, JobOrder, Page
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.job_lists import count_query, is_after, job_terms, order_by
 from everbell.stores.postgres.jobs import get_jobs
-from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Parameters
 
 SORTED = 20_000
@@ -57,7 +57,7 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
         )
     else:
         query = _by_name(condition, where.order, page, total)
-    ids = [row[0] for row in await sql.rows(query, *parameters.values)]
+    ids = [row["id"] for row in await sql.rows(query, *parameters.values)]
     return await _read_page(sql, ids, page.max_bytes), total
 
 

@@ -1,6 +1,8 @@
 """Stores the lane of each job and queued run (``stores.waiting``), and what a run waited for.
 
 Both statements skip locked rows, because nodes call them while they start runs (``stores.locks``).
+A lane's number is stored in two columns, ``line`` and ``lane_hash``. ``arrays.BY_KEY`` explains
+``= ANY (ARRAY[...])``.
 """
 
 from __future__ import annotations
@@ -11,24 +13,25 @@ from everbell.domain.run import Run
 from everbell.domain.runs.lanes import Lane
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 
 _SET_LANES = f"""
-    WITH wrong AS MATERIALIZED (
+    WITH outdated_jobs AS MATERIALIZED (
         SELECT id, a.line, a.lane_hash
         FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, line, lane_hash)
         JOIN jobs j ON id = ANY (ARRAY[a.job])
         WHERE j.line <> a.line OR j.lane_hash <> a.lane_hash
         FOR NO KEY UPDATE OF j SKIP LOCKED
-    ), moved AS (
-        UPDATE jobs j SET line = w.line, lane_hash = w.lane_hash
-        FROM wrong w WHERE j.id = ANY (ARRAY[w.id])
-    ), queued AS MATERIALIZED (
-        SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger, w.line, w.lane_hash
-        FROM wrong w JOIN runs r ON job_id = ANY (ARRAY[w.id]) WHERE state = 'queued'
+    ), updated_jobs AS (
+        UPDATE jobs j SET line = o.line, lane_hash = o.lane_hash
+        FROM outdated_jobs o WHERE j.id = ANY (ARRAY[o.id])
+    ), their_runs AS MATERIALIZED (
+        SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger, o.line, o.lane_hash
+        FROM outdated_jobs o JOIN runs r ON job_id = ANY (ARRAY[o.id]) WHERE state = 'queued'
         FOR NO KEY UPDATE OF r SKIP LOCKED
     )
-    UPDATE runs r SET line = a.line, lane_hash = a.lane_hash FROM queued a WHERE {arrays.BY_KEY}
+    UPDATE runs r SET line = a.line, lane_hash = a.lane_hash
+    FROM their_runs a WHERE {arrays.BY_KEY}
 """
 _SET_WAITED_FOR = f"""
     WITH locked AS MATERIALIZED (

@@ -1,4 +1,7 @@
-"""Changes runs after their claim: start, cancel, recover."""
+"""Changes runs after their claim: start, cancel, recover.
+
+An *orphan* is an active run whose node is no longer alive.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +17,48 @@ from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.history import get_run
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.cluster import LEASE
-from everbell.stores.postgres.session import PostgresSql, Session
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.sql import named
 
-ACTIVE = f"state IN {rows.ACTIVE_STATES}"
-_SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger"
-# `|| ''` prevents the planner from using the partial index on active runs: rows are found by their
-# key, one by one, even if the plan was made while the table was empty.
-BY_KEY_ACTIVE = f"r.state || '' IN {rows.ACTIVE_STATES}"
 CANCEL_WAIT = "100ms"
+"""How long one try to cancel a run waits for the lock on its row."""
+
 _START = "SELECT mark_running_3($1, $2, $3, $4, $5, $6, $7)"
 _RECOVER = "SELECT recover_4($1, $2, $3)"
+_IS_AS_READ = f"({rows.KEY}, state, token, due_us) = (:slot, :job, :trigger, :state, :token, :due)"
+_CANCEL_AT_ONCE = f"""
+    UPDATE runs SET
+        cancel_requested = true, state = 'cancelled', finished_us = :now, reason = :reason
+    WHERE {_IS_AS_READ}
+"""
+_REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_IS_AS_READ}"
+_ORPHANS = f"""
+    SELECT {rows.RUN} FROM runs
+    WHERE state IN {rows.ACTIVE_STATES}
+    AND node <> ALL (ARRAY(SELECT id FROM nodes WHERE {LEASE} >= $1 AND {conditions.IS_LIVING}))
+    ORDER BY {rows.KEY} LIMIT $2
+"""
+_STILL_CLAIMED = f"""
+    SELECT {rows.KEY}
+    FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])
+        WITH ORDINALITY AS a (slot, job, trigger, token, place)
+    CROSS JOIN LATERAL (
+        SELECT * FROM runs r
+        WHERE r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger
+        LIMIT 1
+    ) r
+    WHERE r.token = a.token
+    -- `|| ''` prevents the planner from using the partial index on active runs. Rows are found by
+    -- their key, one by one, even if the plan was made while the table was empty.
+    AND r.state || '' IN {rows.ACTIVE_STATES}
+    ORDER BY a.place
+"""
+_CANCEL_FLAGS = f"""
+    SELECT {rows.KEY} FROM runs
+    WHERE cancel_requested AND node = $1 AND state IN {rows.ACTIVE_STATES}
+    ORDER BY {rows.KEY}
+"""
 
 
 async def mark_running(
@@ -43,29 +78,35 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int) -> Run:
     """See RunStore.request_cancel."""
     # Nodes cancel runs that are replaced. A locked run must not delay their other jobs.
     await sql.value("SELECT set_config('lock_timeout', $1, true)", CANCEL_WAIT)
-    while (run := await get_run(sql, key)).state not in FINAL:
-        change = "cancel_requested = true"
-        values: list[object] = [*rows.key_of(run), run.state, run.token, run.due_us]
-        if may_cancel(run):
-            change += ", state = 'cancelled', finished_us = $7, reason = $8"
-            values += [now_us, cancel_reason(run)]
-        unchanged = f"({rows.KEY}, state, token, due_us) = ($1, $2, $3, $4, $5, $6)"
-        if await sql.change(f"UPDATE runs SET {change} WHERE {unchanged}", *values):
+    while True:
+        run = await get_run(sql, key)
+        if run.state in FINAL:
+            return run
+        if await _cancel_if_unchanged(sql, run, now_us):
             sql.affects_claims = True
             return await get_run(sql, key)
-    return run
+
+
+async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int) -> bool:
+    """Cancel a run, or ask its node to. Return False if the run has changed since it was read."""
+    as_read = {
+        "slot": run.key.slot_us,
+        "job": run.key.job_id,
+        "trigger": run.key.trigger_id,
+        "state": run.state,
+        "token": run.token,
+        "due": run.due_us,
+    }
+    if may_cancel(run):
+        update = named(_CANCEL_AT_ONCE, **as_read, now=now_us, reason=cancel_reason(run))
+    else:
+        update = named(_REQUEST_CANCEL, **as_read)
+    return await sql.change(*update) > 0
 
 
 async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
-    run_rows = await sql.rows(
-        f"SELECT {rows.RUN} FROM runs WHERE {ACTIVE} AND node <> ALL (ARRAY("
-        f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND {conditions.IS_LIVING}))"
-        f" ORDER BY {rows.KEY} LIMIT $2",
-        now_us,
-        limit,
-    )
-    return [rows.run(row) for row in run_rows]
+    return [rows.run(row) for row in await sql.rows(_ORPHANS, now_us, limit)]
 
 
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
@@ -79,21 +120,10 @@ async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) ->
 async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
     """See RunStore.still_claimed."""
     wanted = ((key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims)
-    key_rows = await sql.rows(
-        f"SELECT {rows.KEY} FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])"
-        " WITH ORDINALITY AS a (slot, job, trigger, token, place) CROSS JOIN LATERAL"
-        f" (SELECT * FROM runs r WHERE {_SAME_KEY} LIMIT 1) r"
-        f" WHERE r.token = a.token AND {BY_KEY_ACTIVE} ORDER BY a.place",
-        *arrays.columns(wanted, 4),
-    )
+    key_rows = await sql.rows(_STILL_CLAIMED, *arrays.columns(wanted, 4))
     return [rows.key(row) for row in key_rows]
 
 
 async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:
     """See RunStore.cancel_flags."""
-    key_rows = await sql.rows(
-        f"SELECT {rows.KEY} FROM runs WHERE cancel_requested AND node = $1 AND {ACTIVE}"
-        f" ORDER BY {rows.KEY}",
-        node,
-    )
-    return [rows.key(row) for row in key_rows]
+    return [rows.key(row) for row in await sql.rows(_CANCEL_FLAGS, node)]

@@ -1,4 +1,9 @@
-"""What the source and the target of a migration share."""
+"""What the source and the target of a migration share.
+
+Here, a *migration* is `everbell migrate`, which moves all data to another database. Its *mark* is a
+row of ``meta`` that records how far the move has come. A *digest* is the number of a table's rows
+and a sum of their hashes, which shows whether both databases have the same rows.
+"""
 
 from __future__ import annotations
 
@@ -29,21 +34,25 @@ _BEGIN = (
     # Each table is read once completely, which the settings of a node's session prevent.
     "SET LOCAL enable_seqscan = on",
 )
-_COLUMNS = (
-    "SELECT c.relname::text AS name, a.attname::text AS column,"
-    " format_type(a.atttypid, NULL) AS kind"
-    " FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
-    " JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped"
-    " WHERE n.nspname = $1 AND c.relkind IN ('r', 'p') AND NOT c.relispartition"
-    " ORDER BY c.relname, a.attnum"
-)
+_COLUMNS = """
+    SELECT c.relname::text AS name, a.attname::text AS column, format_type(a.atttypid, NULL) AS kind
+    FROM pg_class c
+    JOIN pg_namespace n ON n.oid = c.relnamespace
+    -- System columns have negative numbers.
+    JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
+    WHERE n.nspname = $1
+    -- Ordinary and partitioned tables, without the partitions.
+    AND c.relkind IN ('r', 'p') AND NOT c.relispartition
+    ORDER BY c.relname, a.attnum
+"""
+# For a digest, each value must have the same text as in `domain.database.migration.digester`.
 _IN_TEXT = {
     "boolean": "CASE {} WHEN true THEN 'True' WHEN false THEN 'False' END",
     "bytea": "md5({})",
     "text[]": "array_to_string({}, ' ')",
     "double precision": "encode(float8send({}), 'hex')",
 }
-_LOST = (
+_FAILURES = (
     OSError,
     asyncpg.PostgresError,
     asyncpg.InterfaceError,
@@ -71,7 +80,7 @@ class MigrationSession:
         target = Target(url, tls, busy_timeout_s)
         try:
             con = await connect(target, context(tls) if tls is not None else None)
-        except _LOST as error:
+        except _FAILURES as error:
             raise translate_refusal(error, target.where) from error
         return cls(con, target.where, *more)
 
@@ -79,7 +88,7 @@ class MigrationSession:
     async def _translated(self, *, unknown: bool = False) -> AsyncIterator[None]:
         try:
             yield
-        except _LOST as error:
+        except _FAILURES as error:
             lost = is_lost(error, closed=self._con.is_closed())
             raise translate(error, self.where, unknown=unknown and lost) from error
 
@@ -125,11 +134,13 @@ class MigrationSession:
         for name, kind in zip(shape.columns, shape.kinds, strict=True):
             text = _IN_TEXT.get(kind, "{}::text").format(f'"{name}"')
             values.append(f"coalesce({text}, 'None')")
-        row = f"md5(concat_ws(chr(31), {', '.join(values)}))"
-        query = (
-            f"SELECT count(*), coalesce(sum(('x' || substr({row}, 1, 15))::bit(60)::bigint), 0)"
-            f" FROM {source} WHERE {shape.part.where}"
-        )
+        row_hash = f"md5(concat_ws(chr(31), {', '.join(values)}))"
+        query = f"""
+            SELECT count(*),
+                -- The first 15 hexadecimal digits of each hash, as a number that is never negative.
+                coalesce(sum(('x' || substr({row_hash}, 1, 15))::bit(60)::bigint), 0)
+            FROM {source} WHERE {shape.part.where}
+        """
         async with self._translated():
             count, total = await self._con.fetchrow(query, timeout=STEP_S)
         return Digest(count, int(total))
@@ -149,7 +160,7 @@ class MigrationSession:
             return
         try:
             await self._con.close(timeout=2)
-        except _LOST:
+        except _FAILURES:
             self._con.terminate()
 
 

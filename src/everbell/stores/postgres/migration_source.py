@@ -38,16 +38,19 @@ _REFUSE = (
 _FREEZE = (
     'CREATE TRIGGER moved BEFORE INSERT OR UPDATE OR DELETE ON "{}" EXECUTE FUNCTION refuse_moved()'
 )
-# Agents don't use the database. The first schemas have no roles, so the row is read as JSON.
-_ALIVE = (
-    "SELECT name FROM nodes WHERE {} >= $1 AND state NOT IN ('dead', 'left')"
-    " AND NOT coalesce(to_jsonb(nodes) -> 'roles' ? 'agent', false) ORDER BY name"
-)
-_NUMBERS = (
-    "SELECT name, value FROM counters"
-    " UNION ALL SELECT 'audit', pg_sequence_last_value(pg_get_serial_sequence('audit', 'id'))"
-    " UNION ALL SELECT 'fence', pg_sequence_last_value('fence')"
-)
+_ALIVE = """
+    SELECT name FROM nodes
+    WHERE {lease_until} >= $1
+    AND state NOT IN ('dead', 'left')
+    -- Agents don't use the database. The first schemas have no roles, so the row is read as JSON.
+    AND NOT coalesce(to_jsonb(nodes) -> 'roles' ? 'agent', false)
+    ORDER BY name
+"""
+_LAST_NUMBERS = """
+    SELECT name, value FROM counters
+    UNION ALL SELECT 'audit', pg_sequence_last_value(pg_get_serial_sequence('audit', 'id'))
+    UNION ALL SELECT 'fence', pg_sequence_last_value('fence')
+"""
 
 
 class PostgresMigrationSource(MigrationSession):
@@ -71,7 +74,7 @@ class PostgresMigrationSource(MigrationSession):
                 if part.name in tables:
                     count = await value(f"SELECT count(*) FROM {part.name}")
                     rows[part.table] = rows.get(part.table, 0) + count
-            alive = await self._con.fetch(_ALIVE.format("lease_until_us"), now_us)
+            alive = await self._con.fetch(_ALIVE.format(lease_until="lease_until_us"), now_us)
             runs = "SELECT count(*) FROM runs WHERE state = ANY ($1)"
             return Source(
                 where=self.where,
@@ -94,6 +97,7 @@ class PostgresMigrationSource(MigrationSession):
             await prepare(con, self.where, create=False)
             await self._lock_unused(move.at_us)
             await self._commit(move)
+            # The commit of the mark has released the locks.
             await self._lock_unused(move.at_us)
             columns = snapshot.columns()
             kinds = await self.columns()
@@ -104,18 +108,18 @@ class PostgresMigrationSource(MigrationSession):
             shapes = require_shapes(columns, kinds)
             for shape in shapes:
                 await self._copy(shape, columns[shape.part.table])
-            last = {name: value or 0 for name, value in await con.fetch(_NUMBERS)}
+            last = {name: value or 0 for name, value in await con.fetch(_LAST_NUMBERS)}
         snapshot.carry(Sequences(token=last["fence"], ids={name: last[name] for name in COUNTED}))
         read = {shape.part.name: await self.digest(shape, _rows_of(shape)) for shape in shapes}
-        compare(
-            read, {shape.part.name: self._stored(shape) for shape in shapes}, "a temporary file"
-        )
+        stored = {shape.part.name: self._stored(shape) for shape in shapes}
+        compare(read, stored, "a temporary file")
         return snapshot
 
     async def _lock_unused(self, now_us: int) -> None:
         await self._lock()
         refuse_marked(await read_mark(self._con), self.where)
-        if alive := await self._con.fetch(_ALIVE.format(LEASE), now_us):
+        alive = await self._con.fetch(_ALIVE.format(lease_until=LEASE), now_us)
+        if alive:
             raise nodes_running(self.where, [name for (name,) in alive])
 
     async def _copy(self, shape: Shape, columns: Sequence[str]) -> None:

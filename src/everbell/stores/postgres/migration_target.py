@@ -28,7 +28,7 @@ from everbell.stores.postgres.schema import migrations, prepare
 
 # A partition for everything older than the days with their own partitions. Such rows must not be in
 # the default partition, which is read completely, under a lock, whenever a day is added.
-_BEFORE = """
+_ADD_OLDEST_PARTITIONS = """
 DO $$
 DECLARE whole regclass; child text;
 BEGIN
@@ -90,12 +90,13 @@ class PostgresMigrationTarget(MigrationSession):
             for day in days:
                 await self._con.execute(f"SELECT {SCHEMA}.make_day_2($1)", day)
             if days:
-                await self._con.execute(_BEFORE.format(min(days) * DAY_US))
+                await self._con.execute(_ADD_OLDEST_PARTITIONS.format(min(days) * DAY_US))
             tables = await self._lock()
             # Check again, now that no other process can write to it.
-            there = await read_mark(self._con)
-            ours = there is not None and there.state == "copied" and there.id == move.id
-            if not ours and (filled := await self._filled(tables)):
+            mark = await read_mark(self._con)
+            is_own_copy = mark is not None and mark.state == "copied" and mark.id == move.id
+            filled = {} if is_own_copy else await self._filled(tables)
+            if filled:
                 message = f"{self.where} was filled meanwhile: {min(filled)} is not empty"
                 raise ConflictError(message, hint="stop what uses it, or name another database")
             moved = ", ".join(f'{SCHEMA}."{part.name}"' for part in PARTS)
@@ -105,8 +106,12 @@ class PostgresMigrationTarget(MigrationSession):
         self, snapshot: Snapshot, shape: Shape, progress: Progress
     ) -> tuple[Digest, int]:
         """Copy a table; return its digest, and in how many texts characters were replaced."""
-        add, fit = digester(shape), fitting(shape)
-        digest, replaced, stored, total = Digest(), 0, 0, snapshot.count(shape)
+        add = digester(shape)
+        fit = fitting(shape)
+        digest = Digest()
+        replaced = 0
+        stored = 0
+        total = snapshot.count(shape)
         parts = snapshot.rows(shape)
 
         def read() -> Sequence[Row]:

@@ -1,4 +1,9 @@
-"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``."""
+"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``.
+
+Some conditions look odd because they leave PostgreSQL only one plan: to find each run by its key.
+``|| ''`` and ``+ 0`` hide a column from the other indexes. ``arrays.BY_KEY`` explains
+``= ANY (ARRAY[...])``.
+"""
 
 from __future__ import annotations
 
@@ -9,78 +14,107 @@ from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait
 from everbell.stores import needs, rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import PostgresSql, Session
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
 
-# `|| ''` and `+ 0` make PostgreSQL find each run by its key, instead of by another index.
-_ADVANCE = (
-    "WITH locked AS MATERIALIZED (SELECT a.* FROM unnest($2::bigint[], $3::bigint[], $4::text[])"
-    " AS a (slot, job, what) CROSS JOIN LATERAL (SELECT 1 FROM runs"
-    " WHERE slot_us = slot AND job_id = job AND trigger_id = what AND state || '' = 'queued'"
-    f" AND due_us > greatest($1, slot_us) AND {needs.WAITS} FOR NO KEY UPDATE SKIP LOCKED) r)"
-    " UPDATE runs SET due_us = greatest($1, slot_us) FROM locked WHERE slot_us = ANY (ARRAY[slot])"
-    " AND job_id = ANY (ARRAY[job]) AND trigger_id = what RETURNING 1"
-)
-_MOVE = (
-    "WITH locked AS MATERIALIZED (SELECT a.* FROM unnest($1::bigint[], $2::bigint[], $3::text[],"
-    " $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[])"
-    " AS a (slot, job, what, old_due, old_version, new_due, new_version)"
-    " CROSS JOIN LATERAL (SELECT 1 FROM runs"
-    " WHERE slot_us = slot AND job_id = job AND trigger_id = what AND state || '' = 'queued'"
-    f" AND due_us + 0 = old_due AND version = old_version AND {needs.WAITS}"
-    " FOR NO KEY UPDATE SKIP LOCKED) r)"
-    " UPDATE runs SET due_us = new_due, version = new_version FROM locked"
-    " WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = what"
-    " RETURNING 1"
-)
-# For arrays of project ids and names: these jobs, and their copies on machines.
-_NAMED = (
-    "WITH named AS MATERIALIZED (SELECT (SELECT job_id FROM definitions WHERE owner_id = a.project"
-    " AND name = a.wanted) AS job FROM unnest($1::bigint[], $2::text[]) AS a (project, wanted))"
-    f" SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
-    " WHERE id = ANY (ARRAY(SELECT job FROM named UNION ALL SELECT id FROM jobs"
-    " WHERE copy_of <> 0 AND copy_of = ANY (ARRAY(SELECT job FROM named)))) ORDER BY id"
-)
-_NEEDING = (
-    f"SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
-    f" WHERE strpos(definition, {needs.FIELD}) > 0 AND strpos(definition, $3) > 0"
-    " AND owner_id BETWEEN $1 AND $2 ORDER BY job_id + 0 LIMIT $4"
-)
-# OFFSET 0 keeps each step a lookup in an index, whatever the statistics of the tables say.
-_SLOT_RUNS = (
-    f"SELECT place - 1, {rows.RUN_OF_R} FROM unnest($1::bigint[], $2::bigint[])"
-    " WITH ORDINALITY AS a (job, at_us, place)"
-    f" CROSS JOIN LATERAL ({' UNION '.join(needs.latest_slots('ledger'))}) AS s (slot)"
-    " CROSS JOIN LATERAL (SELECT * FROM ledger WHERE job_id = job AND slot_us = slot OFFSET 0) r"
-)
+_ADVANCE = f"""
+    WITH locked AS MATERIALIZED (
+        SELECT a.* FROM unnest($2::bigint[], $3::bigint[], $4::text[]) AS a (slot, job, trigger)
+        CROSS JOIN LATERAL (
+            SELECT 1 FROM runs
+            WHERE slot_us = slot AND job_id = job AND trigger_id = trigger
+            AND state || '' = 'queued'
+            -- The run becomes due now ($1), but not before its slot, and never later than it was.
+            AND due_us > greatest($1, slot_us)
+            AND {needs.WAITS}
+            FOR NO KEY UPDATE SKIP LOCKED
+        ) r
+    )
+    UPDATE runs SET due_us = greatest($1, slot_us) FROM locked
+    WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = trigger
+    RETURNING 1
+"""
+_MOVE_WAITS = f"""
+    WITH locked AS MATERIALIZED (
+        SELECT a.* FROM unnest(
+            $1::bigint[], $2::bigint[], $3::text[],
+            $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[]
+        ) AS a (slot, job, trigger, old_due, old_version, new_due, new_version)
+        CROSS JOIN LATERAL (
+            SELECT 1 FROM runs
+            WHERE slot_us = slot AND job_id = job AND trigger_id = trigger
+            AND state || '' = 'queued'
+            -- The run hasn't changed since the caller read it.
+            AND due_us + 0 = old_due AND version = old_version
+            AND {needs.WAITS}
+            FOR NO KEY UPDATE SKIP LOCKED
+        ) r
+    )
+    UPDATE runs SET due_us = new_due, version = new_version FROM locked
+    WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = trigger
+    RETURNING 1
+"""
+_NAMED_JOBS = f"""
+    WITH named AS MATERIALIZED (
+        SELECT (
+            SELECT job_id FROM definitions WHERE owner_id = a.project AND name = a.wanted
+        ) AS job
+        FROM unnest($1::bigint[], $2::text[]) AS a (project, wanted)
+    )
+    SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id
+    WHERE id = ANY (ARRAY(
+        SELECT job FROM named
+        UNION ALL
+        -- The copies of these jobs on machines. `copy_of <> 0` allows the partial index of copies.
+        SELECT id FROM jobs WHERE copy_of <> 0 AND copy_of = ANY (ARRAY(SELECT job FROM named))
+    ))
+    ORDER BY id
+"""
+_NEEDING_JOBS = f"""
+    SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id
+    WHERE strpos(definition, {needs.FIELD}) > 0
+    -- The name may also appear in another field, so `needs.needing` checks each row.
+    AND strpos(definition, $3) > 0
+    AND owner_id BETWEEN $1 AND $2
+    ORDER BY job_id + 0 LIMIT $4
+"""
+_SLOT_RUNS = f"""
+    SELECT place - 1, {rows.RUN_OF_R}  -- PostgreSQL counts from 1, and the caller from 0
+    FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS a (job, at_us, place)
+    CROSS JOIN LATERAL ({" UNION ".join(needs.latest_slots("ledger"))}) AS s (slot)
+    -- OFFSET 0 keeps this step a lookup in an index, whatever the statistics of the tables say.
+    CROSS JOIN LATERAL (SELECT * FROM ledger WHERE job_id = job AND slot_us = slot OFFSET 0) r
+"""
 
 
 async def advance(session: Session, keys: Sequence[RunKey], now_us: int) -> int:
     """See NeedsStore.advance."""
-    wanted = arrays.columns(((key.slot_us, key.job_id, key.trigger_id) for key in keys), 3)
-    return len(await session.fetch_all(_ADVANCE, now_us, *wanted))
+    return len(await session.fetch_all(_ADVANCE, now_us, *arrays.keys(keys)))
 
 
 async def move_waits(session: Session, moves: Sequence[MovedWait]) -> int:
     """See NeedsStore.move_waits."""
-    return len(await session.fetch_all(_MOVE, *arrays.columns(map(needs.move_values, moves), 7)))
+    columns = arrays.columns(map(needs.move_values, moves), 7)
+    return len(await session.fetch_all(_MOVE_WAITS, *columns))
 
 
 async def named_jobs(sql: PostgresSql, names: Sequence[tuple[int, str]]) -> list[Job]:
     """See NeedsStore.named_jobs."""
-    return [rows.job(row) for row in await sql.rows(_NAMED, *arrays.columns(names, 2))]
+    return [rows.job(row) for row in await sql.rows(_NAMED_JOBS, *arrays.columns(names, 2))]
 
 
 async def needing_jobs(
     sql: PostgresSql, project_id: int | None, name: str | None, limit: int
 ) -> list[Job]:
     """See NeedsStore.needing_jobs."""
-    projects = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
+    project_range = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
     job_rows = await sql.rows(
-        _NEEDING, *projects, needs.stored_name(name), limit + needs.SIMILAR_MAX
+        _NEEDING_JOBS, *project_range, needs.stored_name(name), limit + needs.SIMILAR_MAX
     )
     return needs.needing(job_rows, name, limit)
 
 
 async def slot_runs(sql: PostgresSql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
     """See NeedsStore.slot_runs."""
-    return needs.by_place(await sql.rows(_SLOT_RUNS, *arrays.columns(wanted, 2)), len(wanted))
+    run_rows = await sql.rows(_SLOT_RUNS, *arrays.columns(wanted, 2))
+    return needs.by_place(run_rows, len(wanted))

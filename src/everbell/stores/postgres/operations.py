@@ -7,7 +7,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from everbell.stores.common import CommonStore
 from everbell.stores.postgres.audit import with_entry
-from everbell.stores.postgres.session import Pool, PostgresSql, Session
+from everbell.stores.postgres.pool import Pool
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Operation
 
 P = ParamSpec("P")

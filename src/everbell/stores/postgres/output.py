@@ -19,7 +19,8 @@ from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import PostgresSql, Session
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
 
 _DELETION_LOCK = "1163281972, ({job} % 2147483648)::int"
 """The key of that advisory lock: an arbitrary number, and the job's id. Both must fit 32 bits."""
@@ -76,7 +77,7 @@ async def append_output(session: Session, chunks: Sequence[OutputChunk]) -> None
 async def _append_to_locked_jobs(sql: PostgresSql, chunks: Sequence[OutputChunk]) -> None:
     """Store the chunks of jobs that aren't being deleted. A deletion waits for the commit."""
     job_ids = sorted({chunk.key.job_id for chunk in chunks})
-    staying_ids = {row[0] for row in await sql.rows(_NOT_BEING_DELETED, job_ids)}
+    staying_ids = {row["job"] for row in await sql.rows(_NOT_BEING_DELETED, job_ids)}
     staying = [chunk for chunk in chunks if chunk.key.job_id in staying_ids]
     # A second statement, so that it sees a deletion that ended while the locks were taken.
     await sql.change(f"{_INSERT} ON CONFLICT DO NOTHING", *_columns(staying))

@@ -1,7 +1,7 @@
 """Keeps all tables, views, sequences and functions with one owner, whichever role migrates.
 
 Nodes log in as that owner, or with rights that it has granted. So they can't use a table that an
-administrator's login has created for itself.
+administrator's login has created for itself. A *stray* is such an object with the wrong owner.
 """
 
 from __future__ import annotations

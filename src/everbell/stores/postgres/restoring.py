@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from everbell.stores import locks, restoring
-from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 
 _SKIP_AUDIT_IDS = "SELECT setval('audit_id_seq', nextval('audit_id_seq') + $1)"
 _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"

@@ -1,104 +1,138 @@
-"""Undoes decisions made while a clock was ahead; see ``stores.rewind``."""
+"""Undoes decisions made while a clock was ahead; see ``stores.rewind``.
+
+A stored time is *ahead* if it is later than now by more than ``AHEAD_US``. Each job goes back to
+its own instant, ``since``. A *range* is one row for several skipped or missed slots.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, Rewind
-from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.rewind import DECIDED_TOO_EARLY, set_back_waits
+from everbell.stores.sql import named
 
-_OF_JOBS = "unnest($2::bigint[], $3::bigint[]) AS a (job, since)"
-_FORGET = (
-    f"DELETE FROM {{}} r USING {_OF_JOBS} WHERE r.job_id = a.job AND r.slot_us > a.since"
-    f" AND coalesce(r.until_us + {AHEAD_US}, r.slot_us) > $1 AND {DECIDED_TOO_EARLY}"
-)
-_KEEP = (
-    "INSERT INTO {0} AS r (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
-    " due_us, finished_us, until_us, slots)"
-    " SELECT $4, job_id, '', project_id, $3, state, cause, reason, $4, finished_us, $5, $6"
-    " FROM {0} WHERE job_id = $1 AND slot_us = $2 AND trigger_id = '' AND until_us IS NOT NULL"
-    " ON CONFLICT (slot_us, job_id, trigger_id) DO UPDATE SET until_us = $5, slots = $6"
-    " WHERE r.until_us > $5"
-)
-_VERSIONS = (
-    f"UPDATE job_versions v SET since_us = a.since FROM {_OF_JOBS}"
-    " WHERE v.job_id = a.job AND v.since_us > $1"
-)
-_AS_REWOUND = (
-    "unnest($2::bigint[], $3::bigint[], $4::bigint[], $5::bigint[])"
-    " AS a (job, since, next_us, created)"
-)
-_NEW_VERSION = (
-    "INSERT INTO job_versions (job_id, version, since_us, enabled, definition)"
-    " SELECT v.job_id, v.version + 1, a.since, v.enabled, v.definition"
-    f" FROM {_AS_REWOUND} JOIN jobs j ON j.id = a.job AND j.created_us <> a.created"
-    " JOIN job_versions v ON v.job_id = j.id AND v.version = j.version WHERE $1::bigint > 0"
-)
-_JOB = (
-    "UPDATE jobs SET version = version + (created_us <> a.created)::int, next_slot_us = a.next_us,"
-    " ranged_until_us = least(ranged_until_us, a.since),"
-    " created_us = a.created,"
-    " updated_us = least(updated_us, $1)"
-    f" FROM {_AS_REWOUND} WHERE id = a.job"
-)
-_RAN_EARLY = (
-    "UPDATE {} SET claimed_us = least(claimed_us, $2), started_us = least(started_us, $2),"
-    " finished_us = least(finished_us, $2) WHERE slot_us > $1 AND started_us > $1"
-)
+_RUN_TABLES = ("runs", "ended_runs")
+
+_LOCK_JOBS = """
+    SELECT id, version, next_slot_us FROM jobs WHERE id = ANY ($1::bigint[])
+    -- Rows that another session has locked are left for the next call.
+    FOR NO KEY UPDATE SKIP LOCKED
+"""
+_KEEP_RANGE_PART = """
+    INSERT INTO {table} AS r (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        due_us, finished_us, until_us, slots
+    )
+    SELECT :first_us, job_id, '', project_id, :version, state, cause, reason,
+        :first_us, finished_us, :last_us, :slots
+    FROM {table}
+    WHERE job_id = :job AND slot_us = :range_us AND trigger_id = ''
+    AND until_us IS NOT NULL  -- the row is a range
+    -- A part that begins with the range has the same key, so the range is shortened instead.
+    ON CONFLICT (slot_us, job_id, trigger_id) DO UPDATE SET until_us = :last_us, slots = :slots
+    WHERE r.until_us > :last_us
+"""
+_DELETE_DECISIONS = f"""
+    DELETE FROM {{table}} r USING unnest(:jobs::bigint[], :since::bigint[]) AS a (job, since)
+    WHERE r.job_id = a.job
+    AND r.slot_us > a.since
+    -- The slot is ahead, or the row is a range that extends into the future at all.
+    AND coalesce(r.until_us + {AHEAD_US}, r.slot_us) > :ahead
+    AND {DECIDED_TOO_EARLY}
+"""
+_SET_BACK_VERSIONS = """
+    UPDATE job_versions v SET since_us = a.since
+    FROM unnest(:jobs::bigint[], :since::bigint[]) AS a (job, since)
+    WHERE v.job_id = a.job AND v.since_us > :ahead
+"""
+_REWINDS = """
+    unnest(:jobs::bigint[], :since::bigint[], :next_slots::bigint[], :created::bigint[])
+    AS a (job, since, next_us, created)
+"""
+# A job whose time of creation changes gets a new version with the same definition, so that no node
+# uses slots that it has computed before.
+_ADD_VERSIONS = f"""
+    INSERT INTO job_versions (job_id, version, since_us, enabled, definition)
+    SELECT v.job_id, v.version + 1, a.since, v.enabled, v.definition
+    FROM {_REWINDS}
+    JOIN jobs j ON j.id = a.job AND j.created_us <> a.created
+    JOIN job_versions v ON v.job_id = j.id AND v.version = j.version
+    WHERE :now::bigint > 0
+"""
+_SET_BACK_JOBS = f"""
+    UPDATE jobs SET
+        version = version + (created_us <> a.created)::int,
+        next_slot_us = a.next_us,
+        ranged_until_us = least(ranged_until_us, a.since),
+        created_us = a.created,
+        updated_us = least(updated_us, :now)
+    FROM {_REWINDS}
+    WHERE id = a.job
+"""
+# Runs that really started keep their rows, so that they don't run twice.
+_SET_BACK_STARTED_RUNS = """
+    UPDATE {table} SET
+        claimed_us = least(claimed_us, :now),
+        started_us = least(started_us, :now),
+        finished_us = least(finished_us, :now)
+    WHERE slot_us > :ahead AND started_us > :ahead
+"""
 # If a node that used a wrong clock died, its lease ends in the future.
-_LEASES = (
-    "UPDATE nodes SET lease_until_us = $2,"
-    " heartbeat_us = least(heartbeat_us, $2), started_us = least(started_us, $2)"
-    f" WHERE (heartbeat_us > $1 OR lease_until_us > $1 + {LEASE_MAX_US})"
-    " AND (state IN ('dead', 'left') OR heartbeat_us = ANY ($3::bigint[]))"
-)
-_SPARE_LEASES = "DELETE FROM spare_leases WHERE until_us > $1"
+_END_LEASES = f"""
+    UPDATE nodes SET
+        lease_until_us = :now,
+        heartbeat_us = least(heartbeat_us, :now),
+        started_us = least(started_us, :now)
+    WHERE (heartbeat_us > :ahead OR lease_until_us > :ahead + {LEASE_MAX_US})
+    -- The node has ended, or has sent no heartbeat since the caller found it silent.
+    AND (state IN ('dead', 'left') OR heartbeat_us = ANY (:silent::bigint[]))
+"""
 
 
 async def rewind(
     sql: PostgresSql, rewinds: Sequence[Rewind], now_us: int, silent: Sequence[int] = ()
 ) -> int:
     """See RunStore.rewind."""
-    after_us = now_us + AHEAD_US
-    wanted = {job_rewind.job_id: job_rewind for job_rewind in rewinds}
-    # Rows that another session has locked are left for the next call.
-    job_rows = await sql.rows(
-        "SELECT id, version, next_slot_us FROM jobs WHERE id = ANY ($1::bigint[])"
-        " FOR NO KEY UPDATE SKIP LOCKED",
-        list(wanted),
-    )
-    stored = {row[0]: (row[1], row[2]) for row in job_rows}
-    same = [
-        job_rewind
-        for job_rewind in rewinds
-        if stored.get(job_rewind.job_id) == (job_rewind.version, job_rewind.cursor_us)
-    ]
-    if same:
-        jobs = arrays.columns(
-            (
-                (
-                    job_rewind.job_id,
-                    job_rewind.since_us,
-                    job_rewind.next_slot_us,
-                    job_rewind.created_us,
-                )
-                for job_rewind in same
-            ),
-            4,
-        )
-        for table in ("runs", "ended_runs"):
-            for job_rewind in same:
-                for part in job_rewind.kept:
-                    await sql.change(_KEEP.format(table), job_rewind.job_id, *part)
-            await sql.change(_FORGET.format(table), after_us, *jobs[:2])
-        await sql.change(_VERSIONS, after_us, *jobs[:2])
-        await sql.change(_NEW_VERSION, now_us, *jobs)
-        await sql.change(_JOB, now_us, *jobs)
-    for table in ("runs", "ended_runs"):
-        await sql.change(_RAN_EARLY.format(table), after_us, now_us)
+    ahead_us = now_us + AHEAD_US
+    applicable = await _lock_unchanged(sql, rewinds)
+    if applicable:
+        await _rewind_jobs(sql, applicable, now_us)
+    for table in _RUN_TABLES:
+        statement = _SET_BACK_STARTED_RUNS.format(table=table)
+        await sql.change(*named(statement, ahead=ahead_us, now=now_us))
     await set_back_waits(sql, now_us)
-    await sql.change(_LEASES, after_us, now_us, list(silent))
-    await sql.change(_SPARE_LEASES, now_us + LEASE_MAX_US)
-    return len(same)
+    await sql.change(*named(_END_LEASES, ahead=ahead_us, now=now_us, silent=list(silent)))
+    await sql.change("DELETE FROM spare_leases WHERE until_us > $1", now_us + LEASE_MAX_US)
+    return len(applicable)
+
+
+async def _lock_unchanged(sql: PostgresSql, rewinds: Sequence[Rewind]) -> list[Rewind]:
+    """Lock the jobs, and return the rewinds of those that still have their version and cursor."""
+    job_ids = list(dict.fromkeys(change.job_id for change in rewinds))
+    locked = {tuple(row) for row in await sql.rows(_LOCK_JOBS, job_ids)}
+    return [
+        change for change in rewinds if (change.job_id, change.version, change.cursor_us) in locked
+    ]
+
+
+async def _rewind_jobs(sql: PostgresSql, rewinds: Sequence[Rewind], now_us: int) -> None:
+    """Delete what was decided too early, and set back the jobs and their versions."""
+    values = {
+        "now": now_us,
+        "ahead": now_us + AHEAD_US,
+        "jobs": [change.job_id for change in rewinds],
+        "since": [change.since_us for change in rewinds],
+        "next_slots": [change.next_slot_us for change in rewinds],
+        "created": [change.created_us for change in rewinds],
+    }
+    for table in _RUN_TABLES:
+        # The parts are copied from their range, so they come before its deletion.
+        keep_part = _KEEP_RANGE_PART.format(table=table)
+        for change in rewinds:
+            for part in change.kept:
+                await sql.change(*named(keep_part, job=change.job_id, **part._asdict()))
+        await sql.change(*named(_DELETE_DECISIONS.format(table=table), **values))
+    for statement in (_SET_BACK_VERSIONS, _ADD_VERSIONS, _SET_BACK_JOBS):
+        await sql.change(*named(statement, **values))

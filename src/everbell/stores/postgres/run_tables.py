@@ -1,56 +1,74 @@
-"""The two tables of runs: ``runs`` for active and queued ones, ``ended_runs``, partitioned by day,
-for the others.
+"""Inserts runs into the two tables that hold them.
 
-The view ``ledger`` contains both. A run is in only one of them; inserting into one checks the
-other.
+``runs`` has the active and queued runs. ``ended_runs`` has the others, and is partitioned by day
+(``days``). The view ``ledger`` contains both. A run is in only one of the tables, but no unique key
+spans both. So an insert into one table checks the other.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import PostgresSql
-
-# The planner never turns this subquery into a join, so it is one lookup by key for each row.
-_NOT_IN = (
-    "(SELECT true FROM {} o WHERE o.slot_us = a.slot_us AND o.job_id = a.job_id"
-    " AND o.trigger_id = a.trigger_id LIMIT 1) IS NULL"
-)
-_INSERT = (
-    f"INSERT INTO {{}} ({rows.RUN}) SELECT * FROM {arrays.RUNS_GIVEN} AS a ({rows.RUN})"
-    f" WHERE {_NOT_IN} ON CONFLICT DO NOTHING RETURNING {rows.KEY}"
-)
-_INSERT_OPEN = _INSERT.format("runs", "ended_runs")
-_INSERT_ENDED = _INSERT.format("ended_runs", "runs")
-_TWICE = (
-    "DELETE FROM runs r USING unnest($1::bigint[], $2::bigint[], $3::text[])"
-    " AS a (slot_us, job_id, trigger_id) WHERE r.slot_us = a.slot_us AND r.job_id = a.job_id"
-    f" AND r.trigger_id = a.trigger_id AND NOT {_NOT_IN.format('ended_runs')}"
-    " RETURNING r.slot_us, r.job_id, r.trigger_id"
-)
+from everbell.stores.postgres.transaction import PostgresSql
 
 
-async def insert(sql: PostgresSql, runs: Iterable[Run]) -> set[RunKey]:
+def _is_missing_from(table: str) -> str:
+    """Return the condition that a table has no run with the key of the row ``a``.
+
+    The planner never turns this subquery into a join, so it is one lookup by key for each row.
+    """
+    return f"""(
+        SELECT true FROM {table} o
+        WHERE o.slot_us = a.slot_us AND o.job_id = a.job_id AND o.trigger_id = a.trigger_id
+        LIMIT 1
+    ) IS NULL"""
+
+
+def _insert_statement(table: str, other_table: str) -> str:
+    return f"""
+        INSERT INTO {table} ({rows.RUN})
+        SELECT * FROM {arrays.UNNEST_RUNS} AS a ({rows.RUN})
+        WHERE {_is_missing_from(other_table)}
+        ON CONFLICT DO NOTHING
+        RETURNING {rows.KEY}
+    """
+
+
+_INSERT_UNFINISHED = _insert_statement("runs", other_table="ended_runs")
+_INSERT_ENDED = _insert_statement("ended_runs", other_table="runs")
+_DELETE_DUPLICATES = f"""
+    DELETE FROM runs r
+    USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot_us, job_id, trigger_id)
+    WHERE r.slot_us = a.slot_us AND r.job_id = a.job_id AND r.trigger_id = a.trigger_id
+    AND NOT {_is_missing_from("ended_runs")}
+    RETURNING r.slot_us, r.job_id, r.trigger_id
+"""
+
+
+async def insert(sql: PostgresSql, runs: Sequence[Run]) -> set[RunKey]:
     """Store runs with new keys; return these keys."""
-    parts: dict[bool, list[Run]] = {False: [], True: []}
-    for run in runs:
-        parts[run.state in FINAL].append(run)
-    made: set[RunKey] = set()
-    if parts[True]:
-        inserted_rows = await sql.returning(_INSERT_ENDED, *arrays.runs_values(parts[True]))
-        made = {rows.key(row) for row in inserted_rows}
-    if parts[False]:
-        inserted_rows = await sql.returning(_INSERT_OPEN, *arrays.runs_values(parts[False]))
-        made |= await only_new(sql, {rows.key(row) for row in inserted_rows})
-    return made
+    ended = [run for run in runs if run.state in FINAL]
+    unfinished = [run for run in runs if run.state not in FINAL]
+    new_keys: set[RunKey] = set()
+    if ended:
+        key_rows = await sql.returning(_INSERT_ENDED, *arrays.runs_values(ended))
+        new_keys = {rows.key(row) for row in key_rows}
+    if unfinished:
+        key_rows = await sql.returning(_INSERT_UNFINISHED, *arrays.runs_values(unfinished))
+        new_keys |= await only_new(sql, {rows.key(row) for row in key_rows})
+    return new_keys
 
 
 async def only_new(sql: PostgresSql, keys: set[RunKey]) -> set[RunKey]:
-    """Delete rows just inserted into ``runs`` if the run was being moved at the same time."""
+    """Undo the inserts into ``runs`` whose key is also in ``ended_runs``; return the other keys.
+
+    An insert can't see a run that another transaction is moving to ``ended_runs``. It waits for
+    that commit and then succeeds, so only a second statement finds the duplicate.
+    """
     if not keys:
         return keys
-    wanted = arrays.columns(((key.slot_us, key.job_id, key.trigger_id) for key in keys), 3)
-    return keys - {rows.key(row) for row in await sql.rows(_TWICE, *wanted)}
+    duplicate_rows = await sql.rows(_DELETE_DUPLICATES, *arrays.keys(keys))
+    return keys - {rows.key(row) for row in duplicate_rows}

@@ -22,15 +22,19 @@ from everbell.stores import conditions
 from everbell.stores.postgres import ownership
 
 MIGRATION_S = 3600.0
+"""Time limit of one migration, and of the wait for another node that runs it."""
 LOCK_S = 0.8
 """How long a migration waits for a table before it lets other sessions continue. Less than
 PostgreSQL's deadlock_timeout (1 s): if a node and a migration wait for each other, the migration
 gives up first."""
-PASS_S = 0.5
+RETRY_PAUSE_S = 0.5
+"""How long other sessions may continue before a migration asks for its tables again."""
 TRIES = 60
-OLDEST = 14
+OLDEST_SERVER = 14
+"""The oldest major version of PostgreSQL that is supported."""
 _OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
-_MIGRATING = 0x45564231
+_MIGRATION_LOCK = 0x45564231
+"""The key of the advisory lock that lets only one node migrate: "EVB1" in ASCII."""
 _LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"
 _CREATED = re.compile(
     r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
@@ -54,7 +58,7 @@ END
 $$;
 """
 # CASE fixes the order of the checks: asking for a right of another kind of object is an error.
-_MISSING = """
+_OBJECTS_WITHOUT_RIGHTS = """
 SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname FROM pg_class
     WHERE relnamespace = to_regnamespace('everbell') AND NOT relispartition AND CASE
         WHEN relkind = 'S' THEN NOT has_sequence_privilege(oid, 'USAGE')
@@ -67,6 +71,15 @@ SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname FROM 
 UNION ALL SELECT 'function ' || proname FROM pg_proc
     WHERE pronamespace = to_regnamespace('everbell') AND NOT has_function_privilege(oid, 'EXECUTE')
 ORDER BY 1
+"""
+_LACKS_SCHEMA_RIGHT = """
+SELECT NOT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = 'everbell'
+"""
+_TABLE_NAMES = """
+SELECT relname::text AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE nspname = 'everbell'
+AND relkind IN ('r', 'p', 'v')  -- tables, partitioned tables and views
+ORDER BY relname
 """
 _GRANTS = (
     "GRANT USAGE ON SCHEMA everbell TO {0};"
@@ -108,9 +121,7 @@ async def prepare(
     and errors of the driver.
     """
     await _check_server(con, where)
-    if await con.fetchval(
-        "SELECT NOT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = 'everbell'"
-    ):
+    if await con.fetchval(_LACKS_SCHEMA_RIGHT):
         raise await _not_allowed(con, "the schema everbell", where)
     newest = migrations()[-1][0]
     version = await _version(con, where)
@@ -131,7 +142,7 @@ async def prepare(
 
 async def require_rights(con: Any, where: str) -> None:
     """Raise StoreUnavailable if the role can't use all tables, sequences and functions."""
-    missing = [row[0] for row in await con.fetch(_MISSING)]
+    missing = [name for (name,) in await con.fetch(_OBJECTS_WITHOUT_RIGHTS)]
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
         raise await _not_allowed(con, f"{missing[0]}{more}", where)
@@ -151,7 +162,7 @@ async def missing_run_columns(con: Any) -> tuple[str, ...]:
     stored = await con.fetch(
         "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass('everbell.runs')"
     )
-    names = {row[0] for row in stored}
+    names = {name for (name,) in stored}
     return tuple(name for name in _OPTIONAL_RUN_COLUMNS if name not in names)
 
 
@@ -172,10 +183,11 @@ async def _not_allowed(con: Any, what: str, where: str) -> StoreUnavailable:
 
 
 async def _check_server(con: Any, where: str) -> None:
-    if con.get_server_version().major < OLDEST:
+    if con.get_server_version().major < OLDEST_SERVER:
         message = f"{where} is PostgreSQL {con.get_server_version().major}"
-        raise StoreCorrupt(message, hint=f"move it to PostgreSQL {OLDEST} or newer")
-    if (encoding := await con.fetchval("SHOW server_encoding")) != "UTF8":
+        raise StoreCorrupt(message, hint=f"move it to PostgreSQL {OLDEST_SERVER} or newer")
+    encoding = await con.fetchval("SHOW server_encoding")
+    if encoding != "UTF8":
         message = f"{where} is encoded as {encoding}"
         hint = (
             "name another one in database.url (database.name), made with"
@@ -187,11 +199,7 @@ async def _check_server(con: Any, where: str) -> None:
 async def _version(con: Any, where: str) -> int:
     """Return the number of the last migration; 0 = no tables."""
     # One query: another node may be creating the schema right now.
-    table_rows = await con.fetch(
-        "SELECT relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
-        " WHERE nspname = 'everbell' AND relkind IN ('r', 'p', 'v') ORDER BY relname"
-    )
-    names = [row[0] for row in table_rows]
+    names = [row["name"] for row in await con.fetch(_TABLE_NAMES)]
     if "schema_version" in names:
         try:
             newest = await con.fetchval("SELECT max(number) FROM everbell.schema_version")
@@ -230,10 +238,10 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
 async def _migrate(con: Any, where: str, number: int, sql: str) -> None:
     for _ in range(TRIES):
         try:
-            return await _try(con, where, number, sql)
+            return await _try_migration(con, where, number, sql)
         except asyncpg.LockNotAvailableError:
-            await con.execute("SELECT pg_sleep($1)", PASS_S)
-    return await _try(con, where, number, sql)
+            await con.execute("SELECT pg_sleep($1)", RETRY_PAUSE_S)
+    return await _try_migration(con, where, number, sql)
 
 
 async def _not_owner(con: Any, where: str) -> StoreUnavailable:
@@ -249,11 +257,11 @@ async def _not_owner(con: Any, where: str) -> StoreUnavailable:
     return StoreUnavailable(message, hint=hint)
 
 
-async def _try(con: Any, where: str, number: int, sql: str) -> None:
+async def _try_migration(con: Any, where: str, number: int, sql: str) -> None:
     async with con.transaction():
         # Another node may be running this migration, which can take long.
         await con.execute("SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0")
-        await con.execute("SELECT pg_advisory_xact_lock($1)", _MIGRATING, timeout=MIGRATION_S)
+        await con.execute("SELECT pg_advisory_xact_lock($1)", _MIGRATION_LOCK, timeout=MIGRATION_S)
         if await _version(con, where) >= number:
             return
         await con.execute(f"SET LOCAL lock_timeout = {int(LOCK_S * 1000)}")

@@ -59,7 +59,7 @@ class DriverUrl(NamedTuple):
     def for_each_host(self) -> list[DriverUrl]:
         """Return one URL for each of its hosts, in their order.
 
-        They may stand before the path, or in the parameters ``host`` and ``port``.
+        They may be in front of the path, or in the parameters ``host`` and ``port``.
         """
         scheme, _, rest = self.base.partition("://")
         authority, slash, database = rest.partition("/")
@@ -76,23 +76,30 @@ class DriverUrl(NamedTuple):
             return [self]
         urls = []
         for host, port in zip(hosts, itertools.cycle(ports), strict=False):
-            parameters = {**self.parameters, "host": host, **({"port": port} if port else {})}
+            parameters = {**self.parameters, "host": host}
+            if port:
+                parameters["port"] = port
             urls.append(self._replace(parameters=parameters))
         return urls
 
     def check_files(self) -> None:
         """Raise ConfigError if a file can't be read. The driver's error doesn't name it."""
         for name in _FILES:
-            if (path := self.parameters.get(name)) and not os.access(path, os.R_OK):
+            path = self.parameters.get(name)
+            if path and not os.access(path, os.R_OK):
                 raise unusable(f"{name}: {path} can't be read", "name a readable PEM file")
 
 
 def for_driver(url: str) -> DriverUrl:
     """Convert a URL. Raises ConfigError for a parameter that can't be honored."""
     base, _, query = url.partition("?")
-    pairs = (map(unquote_plus, pair.partition("=")[::2]) for pair in query.split("&"))
-    parameters = {name: value for name, value in pairs if value and name not in _IGNORED}
-    if refused := sorted(_UNSUPPORTED.intersection(parameters)):
+    parameters = {}
+    for pair in query.split("&"):
+        name, _, value = map(unquote_plus, pair.partition("="))
+        if value and name not in _IGNORED:
+            parameters[name] = value
+    refused = sorted(_UNSUPPORTED.intersection(parameters))
+    if refused:
         raise unusable(f"the parameter {refused[0]} is not supported", "remove it from the URL")
     chosen = {name: parameters.pop(name) for name in _CHOICES if name in parameters}
     for name, value in chosen.items():
@@ -111,7 +118,8 @@ def for_driver(url: str) -> DriverUrl:
     seconds = parameters.pop("connect_timeout", "0")
     if not (seconds.isascii() and seconds.isdigit() and len(seconds) < 10):
         raise unusable(f"connect_timeout is {seconds[:40]!r}", "write a number of seconds")
-    return DriverUrl(base, parameters, min(int(seconds) or CONNECT_S, CONNECT_MAX_S), trusts_system)
+    timeout_s = min(int(seconds) or CONNECT_S, CONNECT_MAX_S)
+    return DriverUrl(base, parameters, timeout_s, trusts_system)
 
 
 def unusable(problem: str, hint: str) -> ConfigError:

@@ -1,0 +1,184 @@
+"""A pool of connections that replaces lost ones, and pauses while the server is unavailable.
+
+A store has a *main* pool, and a pool of one connection for heartbeats, so that they never wait for
+a connection. A heartbeat has a deadline, so it notices that the server has stopped responding. Its
+pool then reports that to the main pool, and later the recovery.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from typing import Any
+
+import asyncpg
+
+from everbell.domain.errors import StoreUnavailable
+from everbell.stores.postgres.connection import Target, connect
+from everbell.stores.postgres.errors import translate_refusal
+from everbell.stores.postgres.hosts import hosts_of
+
+PAUSE_MIN_S = 0.05
+PAUSE_MAX_S = 1.0
+HEARTBEAT_PAUSE_MAX_S = 0.25
+"""Shorter than ``PAUSE_MAX_S``, because the lease runs out during the pause."""
+FAILURES = (
+    OSError,
+    asyncpg.PostgresError,
+    asyncpg.InterfaceError,
+    asyncpg.InternalClientError,
+    TimeoutError,
+    UnicodeEncodeError,
+    OverflowError,
+)
+"""What the driver raises if a connection or a statement fails."""
+
+
+class Pool:
+    """Up to ``size`` connections to one server.
+
+    The next call replaces a lost connection. After a refused connection, the next attempt waits,
+    twice as long each time; calls in between fail at once with the same error.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        ssl_context: ssl.SSLContext | None,
+        size: int,
+        main: Pool | None = None,
+    ) -> None:
+        self.target = target
+        self._ssl_context = ssl_context
+        self._main = main
+        self._is_first = main is None
+        self.size = size
+        self._free = asyncio.Semaphore(size)
+        self._idle: list[Any] = []
+        self._busy: set[Any] = set()
+        self._connecting: set[asyncio.Future[Any]] = set()
+        self._is_closed = False
+        self._pause_s = 0.0
+        self._pause_ends_at = 0.0
+        self._refusal: BaseException | None = None
+
+    async def take(self) -> Any:
+        """Return a connection for exclusive use. Raises StoreUnavailable."""
+        await self._free.acquire()
+        try:
+            con = await self._idle_or_new()
+        except BaseException:
+            self._free.release()
+            raise
+        self._busy.add(con)
+        return con
+
+    async def _idle_or_new(self) -> Any:
+        while self._idle:
+            con = self._idle.pop()
+            if not con.is_closed():
+                return con
+        return await self._connect()
+
+    def release(self, con: Any) -> None:
+        """Return a connection to the pool; close it if it is still in a transaction."""
+        self._busy.discard(con)
+        if con.is_closed() or self._is_closed or con.is_in_transaction():
+            con.terminate()
+        else:
+            self._idle.append(con)
+        self._free.release()
+
+    def lost(self, con: Any) -> None:
+        """Close a dead connection, and the idle ones, which are probably dead too."""
+        con.terminate()
+        while self._idle:
+            self._idle.pop().terminate()
+
+    def drop(self) -> None:
+        """Close all connections, because the server doesn't respond and callers would hang.
+
+        Until ``recovered``, most calls fail at once.
+        """
+        for con in (*self._busy, *self._idle):
+            con.terminate()
+        self._idle.clear()
+        for connect_task in self._connecting:
+            connect_task.cancel()
+        hosts_of(self.target.url).on_silence()
+        self._pause_after(TimeoutError("it does not answer"))
+        if self._main is not None:
+            self._main.drop()
+
+    def recovered(self) -> None:
+        """Note that the server responds, so that new connections can be opened at once."""
+        self._pause_s = 0.0
+        self._refusal = None
+        if self._main is not None:
+            self._main.recovered()
+
+    def _pause_after(self, error: BaseException) -> None:
+        pause_max_s = PAUSE_MAX_S if self._main is None else HEARTBEAT_PAUSE_MAX_S
+        self._pause_s = min(max(self._pause_s * 2, PAUSE_MIN_S), pause_max_s)
+        self._pause_ends_at = asyncio.get_running_loop().time() + self._pause_s
+        self._refusal = error
+
+    def single(self) -> Pool:
+        """Return the pool for heartbeats, which has one connection."""
+        return Pool(self.target, self._ssl_context, 1, self)
+
+    async def extra(self) -> Any:
+        """Return a new connection outside of the pool. Raises errors of the driver."""
+        con = await connect(self.target, self._ssl_context, is_first=self._is_first)
+        self._is_first = False
+        return con
+
+    async def _connect(self) -> Any:
+        where = self.target.where
+        if self._is_closed:
+            message = f"the database is closed: {where}"
+            raise StoreUnavailable(message, hint="the node is stopping; start it again")
+        loop = asyncio.get_running_loop()
+        if self._refusal is not None and loop.time() < self._pause_ends_at:
+            raise translate_refusal(self._refusal, where) from self._refusal
+        try:
+            con = await self._open_connection()
+        except FAILURES as error:
+            self._pause_after(error)
+            raise translate_refusal(error, where) from error
+        self._pause_s = 0.0
+        self._refusal = None
+        return con
+
+    async def _open_connection(self) -> Any:
+        """Return a new connection. Raises errors of the driver; TimeoutError if dropped."""
+        connect_task = asyncio.ensure_future(self.extra())
+        self._connecting.add(connect_task)
+        try:
+            return await connect_task
+        except asyncio.CancelledError:
+            # The connection may have opened at the same moment, and nothing else would close it.
+            if (
+                connect_task.done()
+                and not connect_task.cancelled()
+                and connect_task.exception() is None
+            ):
+                connect_task.result().terminate()
+            caller = asyncio.current_task()
+            if caller is None or caller.cancelling():
+                raise
+            # The caller wasn't cancelled, so `drop` has cancelled the task.
+            message = "it does not answer"
+            raise TimeoutError(message) from None
+        finally:
+            self._connecting.discard(connect_task)
+
+    async def close(self) -> None:
+        """Close idle connections; others are closed when they are returned."""
+        self._is_closed = True
+        while self._idle:
+            con = self._idle.pop()
+            try:
+                await con.close(timeout=2)
+            except FAILURES:
+                con.terminate()

@@ -1,0 +1,107 @@
+"""The statements that an operation can run on its connection; ``session`` begins and commits."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+import asyncpg
+
+from everbell.stores.dialect import POSTGRES
+
+
+class PostgresSql:
+    """One transaction; it implements ``stores.sql.Sql``. ``changed``: whether it wrote anything.
+
+    ``affects_claims`` is set by operations that affect claims. The commit then increases the change
+    counter, so that nodes check their claims at once. ``timeout_s`` limits each statement; None =
+    the connection's limit.
+    """
+
+    __slots__ = ("_con", "_timeout_s", "affects_claims", "changed")
+    dialect = POSTGRES
+    duplicate_key: type[Exception] = asyncpg.UniqueViolationError
+
+    def __init__(self, con: Any, timeout_s: float | None = None) -> None:
+        self._con = con
+        self._timeout_s = timeout_s
+        self.changed = False
+        self.affects_claims = False
+
+    async def rows(self, query: str, *values: Any) -> list[Any]:
+        """Return all rows of a query."""
+        records: list[Any] = await self._con.fetch(query, *values, timeout=self._timeout_s)
+        return records
+
+    async def row(self, query: str, *values: Any) -> Any:
+        """Return the first row, or None."""
+        return await self._con.fetchrow(query, *values, timeout=self._timeout_s)
+
+    async def value(self, query: str, *values: Any) -> Any:
+        """Return the first column of the first row, or None."""
+        return await self._con.fetchval(query, *values, timeout=self._timeout_s)
+
+    async def execute(self, statement: str, *values: Any) -> None:
+        """Run a change."""
+        await self.change(statement, *values)
+
+    async def change(self, statement: str, *values: Any) -> int:
+        """Run a change and return the number of changed rows."""
+        status = await self._con.execute(statement, *values, timeout=self._timeout_s)
+        count = int(status.rpartition(" ")[2])  # the status is like "UPDATE 3"
+        self.changed = self.changed or count > 0
+        return count
+
+    async def returning(self, statement: str, *values: Any) -> list[Any]:
+        """Run a change and return its rows (RETURNING)."""
+        changed_rows = await self.rows(statement, *values)
+        self.changed = self.changed or bool(changed_rows)
+        return changed_rows
+
+    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+        """Run changes as one statement, so that they all read the same rows."""
+        *others, last = statements
+        steps = ", ".join(f"step{number} AS ({text})" for number, text in enumerate(others))
+        await self.change(f"WITH {steps} {last}", *values)
+
+    async def lock(self, query: str, *values: Any) -> None:
+        """Run a query that takes locks."""
+        await self.rows(query, *values)
+
+    async def new_id(self, table: str) -> int:
+        """Return the id for a new row."""
+        [new_id] = await self.new_ids(table, 1)
+        return new_id
+
+    async def new_ids(self, table: str, count: int) -> range:
+        """Return unused ids, without gaps, because a failed transaction returns its ids."""
+        update = "UPDATE counters SET value = value + $2 WHERE name = $1 RETURNING value"
+        last = await self.value(update, table, count)
+        return range(last - count + 1, last + 1)
+
+    async def has_table(self, table: str) -> bool:
+        """Return whether a table exists."""
+        return bool(await self.value("SELECT to_regclass($1) IS NOT NULL", table))
+
+    async def add_failures(self, failures_json: str) -> int:
+        """List failed work, and return how much of it is new."""
+        added = int(await self.value("SELECT add_failures_4($1, false)", failures_json))
+        self.changed = self.changed or added > 0
+        return added
+
+
+class OlderSql(PostgresSql):
+    """Reads the runs of an earlier release. The ``missing`` columns are NULL."""
+
+    def __init__(self, con: Any, timeout_s: float | None, missing: tuple[str, ...]) -> None:
+        super().__init__(con, timeout_s)
+        self._missing = re.compile(rf"\b(r\.)?({'|'.join(missing)})\b")
+
+    async def rows(self, query: str, *values: Any) -> list[Any]:
+        """Return all rows of a query."""
+        return await super().rows(self._missing.sub("NULL::bigint", query), *values)
+
+    async def row(self, query: str, *values: Any) -> Any:
+        """Return the first row, or None."""
+        return await super().row(self._missing.sub("NULL::bigint", query), *values)
