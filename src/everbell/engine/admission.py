@@ -21,7 +21,11 @@ log = logging.getLogger(__name__)
 def new_admission(
     settings: Settings, *, is_contested: Callable[[], bool], stuck_threads: Callable[[], int]
 ) -> Admission:
-    """Return the limits of a node. ``is_contested`` says whether there are several projects."""
+    """Return the limits of a node.
+
+    ``is_contested`` says whether there are several projects. ``stuck_threads`` counts the threads
+    of Python jobs that have outlived their run.
+    """
     callbacks = settings.callbacks
     capacity = Capacity(
         workers=settings.engine.max_workers,

@@ -3,7 +3,8 @@
 The run loop calls ``perform`` in the task of each attempt. An attempt has up to two *steps*: an
 optional *check*, which skips the run if it finds nothing to do, and the *action*. A *permit* is the
 room under the node's limits that one step has taken. A *sink* captures the output. To *settle* an
-outcome means to decide whether the run ends or gets another attempt.
+outcome means to decide whether the run ends or gets another attempt. The *finisher* writes starts,
+output and results to the database.
 
 A run can be *dropped* from this node whenever its attempt waits, for example because its job was
 deleted. So the attempt checks that again after each wait.
@@ -92,7 +93,7 @@ class AttemptRunner:
         if not self._admit_next_step(attempt, job):
             return None
         if kind_of(job.definition.action).runs_elsewhere:
-            self._inflight.release(attempt)
+            self._inflight.release(attempt)  # it only waits for a report, so it needs no permit
         # 1. Prepare it: needs, secrets and input.
         run = attempt.run
         has_secrets = self._catalog.has_secrets(job)
@@ -122,7 +123,7 @@ class AttemptRunner:
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
-        work = self._request(attempt, job, project, prepared, attempt.started_us)
+        work = self._begin_request(attempt, job, project, prepared, attempt.started_us)
         # 4. Its check and its action.
         worker = Worker(
             call=partial(self._call, attempt),
@@ -135,7 +136,7 @@ class AttemptRunner:
         )
         return await perform(worker, work, check, job.definition.expect)
 
-    def _request(
+    def _begin_request(
         self, attempt: Attempt, job: Job, project: Project, prepared: Prepared, started_us: int
     ) -> AttemptRequest:
         """Return what the executor receives, and begin the trace of the attempt."""
@@ -158,7 +159,7 @@ class AttemptRunner:
             secrets=prepared.secrets,
             parent=prepared.parent,
             work_id=prepared.work_id,
-            holds=partial(self._has_lease, attempt),
+            holds=partial(self._may_still_start, attempt),
             kill=attempt.kill,
             runs_once=job.definition.delivery == "at_most_once",
         )
@@ -211,7 +212,8 @@ class AttemptRunner:
         await self.may_continue(attempt)
         return not attempt.is_dropped
 
-    def _has_lease(self, attempt: Attempt) -> bool:
+    def _may_still_start(self, attempt: Attempt) -> bool:
+        """Return whether this node still has its lease, and has just polled for changes."""
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
     async def is_paused(self, run: Run, job: Job) -> bool:

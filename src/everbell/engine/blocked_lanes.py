@@ -27,7 +27,7 @@ LASTS_S = 2.0
 has room for a moment again and again, and it is still what the runs wait for."""
 STORED_MAX = 200
 """The most blocked lanes that a node stores, because each change writes all its rows again."""
-_KINDS = (
+_WIDEST_LANES = (
     Lane(ANY_PROJECT, needs_worker=True, number=ANY_LANE),
     Lane(ANY_PROJECT, needs_worker=False, number=ANY_LANE),
     Lane(ANY_PROJECT, needs_worker=False, number=ALERTS),
@@ -100,13 +100,13 @@ class BlockedLanes:
         # runs of a full lane from the database's queue, so ``full_lanes`` adds those lanes.
         blocked = capacity.full_lanes() | ready.blocked()
         busy_projects = {attempt.run.project_id for attempt in self._inflight.running.values()}
-        for kind_lane in _KINDS:
-            overload = None if kind_lane.number == ALERTS else self._overload()
-            if wait := overload or capacity.waits_for(kind_lane):
-                blocked[kind_lane] = wait
+        for widest_lane in _WIDEST_LANES:
+            overload = None if widest_lane.number == ALERTS else self._overload()
+            if wait := overload or capacity.waits_for(widest_lane):
+                blocked[widest_lane] = wait
                 continue
             for project_id in busy_projects:
-                project_lane = kind_lane._replace(project_id=project_id)
+                project_lane = widest_lane._replace(project_id=project_id)
                 if wait := capacity.waits_for(project_lane):
                     blocked[project_lane] = wait
         return blocked

@@ -1,13 +1,17 @@
 """Cancels, returns and drops the claims of this node, so that they agree with the database.
 
 A *claim* is a run that the database has assigned to this node. To *return* a claim puts the run
-back into the database's queue. To *drop* a claim only removes it from this node's memory. A *token*
-tells the claims of one run apart: a takeover gets a larger token. ``lost_claims.py`` finds the
-claims that this node doesn't know of.
+back into the database's queue. To *give up* a claim is the first half of that: the run won't start
+here, and ``return_given_up`` writes to the database later. To *drop* a claim only removes it from
+this node's memory. A *token* tells the claims of one run apart: a takeover gets a larger token.
+``lost_claims.py`` finds the claims that this node doesn't know of.
 
 A claim is in one *phase*: ``waiting`` until it is due, ``ready`` until the node's limits have room
 for it, then ``running``. It is ``ending`` until its result is stored, or ``returning`` until it is
 back in the queue, and then ``gone``. A running claim is *preparing* until its action starts.
+
+``InFlight`` has the claims in memory, each as a ``LocalRun``. The ``Finisher`` writes results to
+the database in the background. The ``Catalog`` caches jobs.
 
 The change watcher calls ``verify`` whenever another process has written to the database.
 """
@@ -45,6 +49,8 @@ log = logging.getLogger(__name__)
 
 RETRIES_KEPT = 1000
 """If more retries wait than this, those whose claim protects nothing wait in the database."""
+_BEFORE_ALL_RUNS_US = 0
+"""Seen from this time, every run that was requested for a specific time is a future run."""
 
 
 class Claims:
@@ -109,7 +115,7 @@ class Claims:
         self._drop([run for run in due if run.key.job_id not in jobs])
         with_job = [run for run in due if run.key.job_id in jobs]
         stopped = [run.key for run in with_job if not may_start(run, jobs[run.key.job_id], holds)]
-        inflight.drop(stopped, "returning")
+        inflight.give_up(stopped)
         await self.return_given_up()
 
     def _unstarted(self) -> list[Run]:
@@ -138,7 +144,7 @@ class Claims:
                 local.run = replace(local.run, cancel_requested=True)
             elif local.phase in {"waiting", "ready"}:
                 unstarted.append(local)
-        self._inflight.drop([local.run.key for local in unstarted], "ending")
+        self._inflight.end_unstarted([local.run.key for local in unstarted])
         for local in unstarted:
             finish = Finish(
                 run=local.run,
@@ -175,9 +181,10 @@ class Claims:
 
         Runs that were requested for a specific time aren't cancelled. They take turns instead.
         """
-        # At the time 0, every run that was requested for a time is a future run.
-        where = RunFilter(job_id=job_id, states=UNFINISHED, future=False, now_us=0)
-        newest_first = await self._store.list_runs(where, limit)
+        without_requested_times = RunFilter(
+            job_id=job_id, states=UNFINISHED, future=False, now_us=_BEFORE_ALL_RUNS_US
+        )
+        newest_first = await self._store.list_runs(without_requested_times, limit)
         for run in newest_first[1:]:
             try:
                 await self._store.request_cancel(run.key, self._clock.now_us())
@@ -191,10 +198,13 @@ class Claims:
                 self.lost.expect()
             self.cancel([run.key], "replaced")
 
-    # Returned by this node ----------------------------------------------------------------------
+    # Runs that wait again -----------------------------------------------------------------------
 
     def wait_again(self, attempt: Attempt) -> None:
-        """Let a run wait again, with the same attempt, because its next step didn't begin."""
+        """Let a run wait again, with the same attempt, because its next step didn't begin.
+
+        A run has up to two steps: its check, and its action. ``local.steps`` has those to come.
+        """
         local = attempt.local
         if attempt.is_dropped:
             return
@@ -202,8 +212,11 @@ class Claims:
         if attempt.cancel.is_set() and attempt.stop_reason != "node_stopped":
             self.cancel([local.run.key], attempt.stop_reason)
 
-    def with_cause_of_delay(self, retry: Run, settlement: Settlement) -> Run:
-        """Return the next attempt of a run, and record whether ``Retry-After`` has put it off."""
+    def record_cause_of_delay(self, retry: Run, settlement: Settlement) -> Run:
+        """Store whether a ``Retry-After`` header has delayed a retry; return the updated retry.
+
+        ``settlement`` is the decision about the previous attempt, which has set the retry's time.
+        """
         if settlement.is_put_off == is_put_off(retry):
             return retry
         retry = replace(retry, waited_for=Wait.RETRY_AFTER.code if settlement.is_put_off else None)
@@ -216,21 +229,28 @@ class Claims:
         ``lingers``: the work of the ``previous`` attempt still runs, such as a thread past its
         timeout.
 
-        The claim keeps the run's place under ``max_running`` and shared limits. Lingering work has
-        that place itself, so then the retry has to wait for one in the queue.
+        The retry usually waits here, because its claim keeps the run's place under ``max_running``
+        and shared limits. It waits in the database's queue instead in two cases:
+
+        - Lingering work has that place itself, so the retry has to wait for another one.
+        - Too many retries wait here, and this claim keeps no other run from starting.
         """
         inflight = self._inflight
-        entry = self._catalog.latest(retry.key.job_id)
         is_cancelled = retry.cancel_requested or previous.cancel_requested
-        is_crowded = inflight.waiting_retries >= RETRIES_KEPT
-        waits_in_database = lingers
-        if is_crowded and entry is not None and not entry.needs_claim(retry):
-            waits_in_database = True
-        inflight.add([retry], starts=not waits_in_database)
+        has_too_many = inflight.waiting_retries >= RETRIES_KEPT
+        waits_in_database = lingers or (has_too_many and self._protects_nothing(retry))
+        inflight.add([retry], may_start=not waits_in_database)
         if is_cancelled:
             self.cancel([retry.key])
         elif waits_in_database:
-            inflight.drop([retry.key], "returning")
+            inflight.give_up([retry.key])
+
+    def _protects_nothing(self, retry: Run) -> bool:
+        """Return whether it is certain that a retry's claim keeps no other run from starting."""
+        cached_job = self._catalog.latest(retry.key.job_id)
+        return cached_job is not None and not cached_job.needs_claim(retry)
+
+    # Returned by this node ----------------------------------------------------------------------
 
     async def return_given_up(self) -> None:
         """Return the runs in the phase ``returning`` to the database's queue.
@@ -240,6 +260,8 @@ class Claims:
         runs = self._inflight.select("returning")
         if not runs:
             return
+        # Nodes search the queue by lane: the runs of one project that call the same thing. Earlier
+        # releases don't store a job's lane, so correct it before the runs can be found there.
         await self._catalog.store_lanes(runs)
         locked = set(await self._store.hand_back(runs, self._clock.now_us()))
         for run in runs:
@@ -250,7 +272,7 @@ class Claims:
 
     def give_up_unstarted(self) -> None:
         """Don't start any of the runs that this node has now; they are returned later."""
-        self._inflight.drop([run.key for run in self._unstarted()], "returning")
+        self._inflight.give_up([run.key for run in self._unstarted()])
 
     async def return_all(self) -> None:
         """Return all runs that haven't started. Raises StoreError."""
@@ -262,35 +284,40 @@ class Claims:
         if not self._inflight.count("ready") or not self._events.may_start():
             return
         ready = self._inflight.ready
-        late = ready.late(self._clock.now_us())
+        late = ready.mark_late(self._clock.now_us())
         if not late:
             return
         for local in late:
             wait = ready.why_crowded(local.lane) or Wait.NODE
             reason = local.run.reason or wait.reason
             local.run = replace(local.run, reason=reason, waited_for=wait.code)
-        returning = self._inflight.drop([local.run.key for local in late], "returning")
+        returning = self._inflight.give_up([local.run.key for local in late])
         await self._store.set_waited_for(returning)
         await self.return_given_up()
 
     async def return_early(self, now_us: int) -> None:
         """Return claims for times in the future, made while the clock was ahead.
 
-        Retries are kept, and wait here for as long as intended.
+        Retries stay on this node, and get a due time by the corrected clock.
         """
-        inflight = self._inflight
         latest_us = now_us + AHEAD_US
         early = [run for run in self._unstarted() if run.due_us > latest_us]
-        inflight.drop([run.key for run in early if run.attempt == 1], "returning")
-        # A retry whose claim is in the future was planned by the wrong clock too.
-        still_early = [run for run in inflight.select("waiting") if run.due_us > latest_us]
-        retries = inflight.drop([run.key for run in still_early if (run.claimed_us or 0) > now_us])
+        self._inflight.give_up([run.key for run in early if run.attempt == 1])
+        self._correct_early_retries(now_us, latest_us)
+        await self.return_given_up()
+
+    def _correct_early_retries(self, now_us: int, latest_us: int) -> None:
+        """Let the retries that the wrong clock has planned wait their intended delay from now."""
+        inflight = self._inflight
+        early = [run for run in inflight.select("waiting") if run.due_us > latest_us]
+        # A retry may rightly be due much later. Only a claim in the future shows the wrong clock.
+        wrong_keys = [run.key for run in early if (run.claimed_us or 0) > now_us]
+        # ``InFlight`` files a run under its due time, so a new time means to drop and add the run.
         corrected = []
-        for retry in retries:
+        for retry in inflight.drop(wrong_keys):
             delay_us = retry.due_us - (retry.claimed_us or 0)
             corrected.append(replace(retry, claimed_us=now_us, due_us=now_us + delay_us))
         inflight.add(corrected)
-        await self.return_given_up()
 
     def has_unreturned(self) -> bool:
         """Return whether claims are still to be returned because their jobs were locked."""

@@ -181,8 +181,11 @@ class InFlight:
             tokens[key] = 0 if local.phase in {"ending", "returning"} else local.run.token
         return tokens
 
-    def add(self, runs: Iterable[Run], *, starts: bool = True) -> None:
-        """Add claimed runs. With ``starts``, those that are due start during this call."""
+    def add(self, runs: Iterable[Run], *, may_start: bool = True) -> None:
+        """Add claimed runs as ``waiting``. Those that are due start during this call.
+
+        Without ``may_start``, they never come due: the caller returns or cancels them.
+        """
         added_us = int(self._clock.monotonic() * US)
         for run in runs:
             key = run.key
@@ -196,7 +199,7 @@ class InFlight:
             self._counts["waiting"] += 1
             if run.attempt > 1:
                 self.waiting_retries += 1
-            if starts:
+            if may_start:
                 self._wait_until_due(local)
         self.start_due()
 
@@ -307,18 +310,29 @@ class InFlight:
                 self.move(local, "gone")
         self.ready.clear()
 
-    def drop(self, keys: Iterable[RunKey], phase: Phase = "gone") -> list[Run]:
-        """Remove runs that haven't started, and return them."""
-        dropped = []
+    def drop(self, keys: Iterable[RunKey]) -> list[Run]:
+        """Remove these runs from memory, if they haven't started; return the removed ones."""
+        return self._move_unstarted(keys, "gone")
+
+    def give_up(self, keys: Iterable[RunKey]) -> list[Run]:
+        """Move these runs to ``returning``, if they haven't started; return the moved ones."""
+        return self._move_unstarted(keys, "returning")
+
+    def end_unstarted(self, keys: Iterable[RunKey]) -> None:
+        """Move these runs to ``ending``, if they haven't started. The caller stores their end."""
+        self._move_unstarted(keys, "ending")
+
+    def _move_unstarted(self, keys: Iterable[RunKey], phase: Phase) -> list[Run]:
+        unstarted = []
         for key in keys:
             local = self._runs.get(key)
             if local is None:
                 continue
             if local.phase in {"waiting", "ready"} or self._is_preparing(local):
-                dropped.append(local)
+                unstarted.append(local)
         ready_before = self._counts["ready"]
-        for local in dropped:
+        for local in unstarted:
             self.move(local, phase)
         if ready_before != self._counts["ready"]:
             self.ready.forget_dropped()
-        return [local.run for local in dropped]
+        return [local.run for local in unstarted]

@@ -1,7 +1,8 @@
 """Claims runs that other nodes offer.
 
-An *offer* is a message in the ready queue that names queued runs. It is only a hint: the node that
-takes an offer still has to claim the runs in the database.
+The *ready queue* carries messages between nodes, outside the database. An *offer* is such a message
+that names queued runs. It is only a hint: the node that takes an offer still has to claim the runs
+in the database.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ class Intake(Service):
 
     async def step(self) -> float:
         """Take one batch of offers."""
-        room = self._run_loop.room()
-        if room <= 0:
+        offers_wanted = self._run_loop.room()
+        if offers_wanted <= 0:
             return FULL_S
-        offers = await self._queue.take(room, TAKE_S)
+        offers = await self._queue.take(offers_wanted, TAKE_S)
         if offers:
             keys = [key for offer in offers for key in offer.keys]
             if self._run_loop.room() > 0:

@@ -3,7 +3,7 @@
 A *lane* has the runs of one project that call the same destination or function. A run is *admitted*
 when all limits have room for its next step, which is its check or its action. The *permit* is the
 room that this step has taken. A *check* is an optional action that runs first: if it finds nothing
-to do, the run is skipped.
+to do, the run is skipped. A ``Wait`` names a limit that has no room.
 
 There are two queues. The *database's queue* has the runs that no node has claimed. The *local
 queue*, ``WorkerQueue``, has the due runs that this node has claimed and not yet admitted.
@@ -35,6 +35,7 @@ PREFETCH_DIVISOR = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 SHORTEST_TIMER_S = 0.001
 """Timers count whole milliseconds, so a shorter one would fire before the limit has room."""
+_UNLIMITED = 1 << 30
 _FIRST_DUE = attrgetter("run.due_us", "run.key")
 
 Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
@@ -133,8 +134,8 @@ class WorkerQueue:
         """
         now_s = self._clock.monotonic()
         for lane, runs in self._lanes.items():
-            local = _first(runs, running)
-            if local is None or self._wait_of(local.steps, now_s) is not None:
+            local = _skip_to_startable(runs, running)
+            if local is None or self._ask_limits(local.steps, now_s) is not None:
                 continue
             runs.remove(local)
             if runs:
@@ -144,18 +145,27 @@ class WorkerQueue:
             return Admitted(local, self.admission.admit(local.run.key, local.steps[0], now_s))
         return None
 
-    def _wait_of(self, steps: Steps, now_s: float) -> Wait | None:
-        """Return what a run has to wait for. If that is only time, ask again when it is over."""
+    def _ask_limits(self, steps: Steps, now_s: float) -> Wait | None:
+        """Return the limit that a run has to wait for; None = it may start.
+
+        If the run only waits for time to pass, set the timer that calls ``on_room`` then.
+        """
         refusal = self.admission.refusal(steps, now_s)
         if refusal is None:
             return None
-        if refusal.ask_again_s is not None and now_s + refusal.ask_again_s < self._timer_at_s:
-            if self._timer is not None:
-                self._timer.cancel()
-            delay_s = max(refusal.ask_again_s, SHORTEST_TIMER_S)
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
-            self._timer_at_s = now_s + refusal.ask_again_s
+        if refusal.ask_again_s is not None:
+            self._set_timer(now_s, refusal.ask_again_s)
         return refusal.wait
+
+    def _set_timer(self, now_s: float, after_s: float) -> None:
+        """Call ``on_room`` after this many seconds, unless the timer fires by then anyway."""
+        if now_s + after_s >= self._timer_at_s:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        delay_s = max(after_s, SHORTEST_TIMER_S)
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+        self._timer_at_s = now_s + after_s
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -170,7 +180,7 @@ class WorkerQueue:
         return {
             lane: wait
             for lane, steps in self._waiting_steps().items()
-            if (wait := self._wait_of(steps, now_s)) is not None
+            if (wait := self._ask_limits(steps, now_s)) is not None
         }
 
     def count_waiting_for(self, wait: Wait) -> int:
@@ -186,14 +196,14 @@ class WorkerQueue:
         """
         if lane not in self.crowded:
             return None
-        return self._wait_of(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
+        return self._ask_limits(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
 
     def _waiting_steps(self) -> dict[Lane, Steps]:
         return self.crowded | {lane: runs[0].steps for lane, runs in self._lanes.items() if runs}
 
     # The database's queue ---------------------------------------------------------------------
 
-    def room(self, queue_space: int = 1 << 30) -> Capacity:
+    def room(self, queue_space: int = _UNLIMITED) -> Capacity:
         """Return the capacity for runs that would start soon: what is free, and a little more.
 
         The node claims runs from the database's queue with this copy of its capacity.
@@ -225,7 +235,7 @@ class WorkerQueue:
             capacity.take(lane, capacity.fitting(lane, len(runs)))
         return capacity
 
-    def late(self, now_us: int) -> list[LocalRun]:
+    def mark_late(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
 
         Call this regularly. A run whose check is done stays on this node. If it went back, the
@@ -264,7 +274,7 @@ class WorkerQueue:
                 del self.crowded[lane]
 
 
-def _first(runs: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:
+def _skip_to_startable(runs: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:
     """Return the first run of a lane that may start, and remove dropped ones in front of it."""
     position = 0
     while position < len(runs):

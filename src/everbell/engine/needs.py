@@ -1,10 +1,9 @@
 """Makes waiting runs due when the jobs that they need have succeeded or were skipped.
 
-This is only a hint, so any node may give it, twice or late: the attempt checks the rule itself.
-
 A *waiting run* is a queued run of a job with ``needs``: it waits for the runs of other jobs. It is
 due at the end of its wait, so to *advance* it means to make it due now. A check either advances a
-run, or finds the job that *blocks* it.
+run, or finds the job that *blocks* it. Any node may advance a run, twice or late, because the run's
+attempt checks the needs again.
 
 Runs that end on this node cause a check at once. For those that end elsewhere, the service polls
 the waiting runs, one page at a time. A *round* is one pass through all pages.
@@ -61,7 +60,7 @@ class _BlockedRuns:
     def add(self, blocking_job_id: int, key: RunKey, version: int) -> None:
         self._this_round.setdefault(blocking_job_id, {})[key] = version
 
-    def wait_for(self, job_id: int) -> bool:
+    def has_blocker(self, job_id: int) -> bool:
         """Return whether a job may block any run."""
         return job_id in self._this_round or job_id in self._previous_round
 
@@ -120,15 +119,15 @@ class WaitingRuns(Service):
         """Check the runs that may wait for this one, whose result is stored."""
         job_id = key.job_id
         # A check in progress may have read the run before its end.
-        if self._is_checking or self._blocked.wait_for(job_id):
+        if self._is_checking or self._blocked.has_blocker(job_id):
             first_run = work_in_key(key) or key  # a retry counts for the slot that it repeats
             earliest_us = self._ended_slots_us.get(job_id, first_run.slot_us)
             self._ended_slots_us[job_id] = min(earliest_us, first_run.slot_us)
             self.wake()
         self.poll_soon()
 
-    async def without_waiting(self, due: list[DueJob]) -> list[DueJob]:
-        """Return the due jobs, with waiting runs left out of each job's ``queued`` count.
+    async def discount_waiting(self, due: list[DueJob]) -> list[DueJob]:
+        """Leave waiting runs out of each due job's ``queued`` count, in place; return ``due``.
 
         A run that waits for other jobs doesn't count as overlapping with a new slot.
         """
@@ -149,7 +148,7 @@ class WaitingRuns(Service):
         self._ended_slots_us = {}
         if not self._unchecked and self.clock.monotonic() >= self._poll_at_s:
             await self._poll()
-        # The newest first: these are the ones that a hint has just added.
+        # The newest first: these are the ones that were just queued or unblocked.
         batch = dict(self._unchecked.popitem() for _ in range(min(BATCH, len(self._unchecked))))
         self._is_checking = True
         try:

@@ -83,7 +83,7 @@ class NodeEngine:
         clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
         self.clock = clock
         # Services that handle runs.
-        self.notifier = PeerNotifier(clock, transports, self._member, heartbeat_s)
+        self.notifier = PeerNotifier(clock, transports, self._registry_entry, heartbeat_s)
         self.run_loop = RunLoop(
             clock,
             settings=settings,
@@ -375,7 +375,7 @@ class NodeEngine:
     def may_start(self) -> bool:
         """See RunEvents."""
         if not self.watcher.is_fresh():
-            self.watcher.wake()
+            self.watcher.wake()  # its last poll for changes is too old, so request a new one
             return False
         return self.heartbeat.lease_holds()
 
@@ -486,7 +486,7 @@ class NodeEngine:
             warnings["redis"] = self.dependencies.transports.problem
         return warnings
 
-    def _member(self) -> ProcessInfo | None:
+    def _registry_entry(self) -> ProcessInfo | None:
         """Return what the registry shows of this node."""
         node = self.heartbeat.last_sent
         if node is None or self.heartbeat.is_finishing:  # the entry is now that of the new node

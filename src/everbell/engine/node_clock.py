@@ -1,6 +1,7 @@
 """The clock of a node: it follows the machine's clock, unless that was just set to a wrong time.
 
-A *step* is a jump of a clock, as when an administrator sets it.
+A *step* is a jump of a clock, as when an administrator sets it. A *beat* is a heartbeat, whose
+request also compares the node's clock with that of the database.
 """
 
 from __future__ import annotations
@@ -133,7 +134,7 @@ class NodeClock:
             self.times_set_back += 1
 
     def observe(self) -> None:
-        """Compare with the machine's clock. Called every half second.
+        """Compare with the machine's clock, and decide whether to follow it; every half second.
 
         1. The clocks agree: follow the machine's clock, and confirm the time after ten minutes.
         2. They differ: note since when. A clock that keeps jumping is never followed.
@@ -168,7 +169,7 @@ class NodeClock:
             self._accept(wall_us, confirmed=self._confirmed)
 
     def _accept(self, wall_us: int, *, confirmed: bool) -> None:
-        """Follow the machine's clock from now on."""
+        """Follow the machine's clock from now on. ``confirmed``: the new time is trusted."""
         previous = self._current
         at_s = self.monotonic()
         self._current = _Instant(wall_us, at_s)
@@ -292,7 +293,8 @@ class NodeClock:
             # The node's clock didn't jump, so the database's clock was set.
             self._database_off_since_s = at_s
             log.warning("clock: the database's clock was set by %s", _text(offset_s))
-        if at_s - (self._database_off_since_s or -CONFIRM_S) < CONFIRM_S:
+        jumped_at_s = self._database_off_since_s or -CONFIRM_S  # no jump counts as one long ago
+        if at_s - jumped_at_s < CONFIRM_S:
             return
         self._bad_beats += 1
         if self._bad_beats >= BAD_BEATS:

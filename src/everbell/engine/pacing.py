@@ -57,17 +57,22 @@ class Pacer:
     def start_soon(self) -> None:
         """Call ``start`` in the next turn, unless a call is already planned."""
         if not self._turns_left:
-            self._turns_left = 1
-            asyncio.get_running_loop().call_soon(self._on_turn)
+            self._start_after(turns=1)
 
     def pause_after_group(self) -> None:
         """Call ``start`` when the group that has just started has had its turns."""
         if self._is_pausing:
             return
-        self.start_soon()
-        self._turns_left = TURNS_PER_GROUP
+        self._start_after(turns=TURNS_PER_GROUP)
         self._is_pausing = True
         self._paused_at_s = self._clock.monotonic()
+
+    def _start_after(self, *, turns: int) -> None:
+        """Plan the call of ``start``, or move the call that is already planned."""
+        is_counting_down = self._turns_left > 0
+        self._turns_left = turns
+        if not is_counting_down:
+            asyncio.get_running_loop().call_soon(self._on_turn)
 
     def _on_turn(self) -> None:
         self._turns_left -= 1

@@ -105,6 +105,12 @@ class Retention(Service):
             if node.heartbeat_us < before_us:
                 # Its runs only have its id, and should still show its name.
                 await self._store.remember(name_scope(node.id), node.name, b"", now_us)
-        # This stores until when a release ran that kept no earlier actions of jobs.
-        await nodes_without_history_until_us(self._store, keep=True)
+        await self._store_end_of_history_gap()
         await self._store.prune_nodes(before_us)
+
+    async def _store_end_of_history_gap(self) -> None:
+        """Store until when nodes of 1.0 or earlier ran, because only their rows show that time.
+
+        Those nodes didn't keep the earlier actions of jobs, so the history may have gaps.
+        """
+        await nodes_without_history_until_us(self._store, keep=True)

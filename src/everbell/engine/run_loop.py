@@ -305,7 +305,7 @@ class RunLoop(Service):
             if not due:
                 return NO_PROGRESS
             await self.catalog.load([(job.id, job.version) for job in due])
-            due = await self.needs.without_waiting(due)
+            due = await self.needs.discount_waiting(due)
             due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
             plans = self._plan_jobs(due, free)
             waits_us = [
@@ -475,7 +475,7 @@ class RunLoop(Service):
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
             elif is_paused or is_foreign or not is_readable(job):
-                self.inflight.drop([run.key], "returning")  # for after the hold, or another node
+                self.inflight.give_up([run.key])  # for after the hold, or another node
                 self._events.on_unverified()
                 return
             else:
@@ -545,7 +545,7 @@ class RunLoop(Service):
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
             lingers = self.lingering.is_running(local.run)
-            retry = self.claims.with_cause_of_delay(run, settlement)
+            retry = self.claims.record_cause_of_delay(run, settlement)
             self.claims.wait_for_retry(retry, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others

@@ -3,9 +3,12 @@
 The caller stores them together with that end, so neither exists without the other. Callers are the
 run loop, recovery, and the code that stores the results of agents.
 
-A *settlement* says whether a run ends after an attempt, and in which state. An *alert* is a job
-that sends messages to people; each message is a run of it. A *spell* is what one alert has
-reported about a job since the job last worked.
+A *follower* is a run of a job in ``then``. A *settlement* says whether a run ends after an attempt,
+and in which state. An *alert* is a job that sends messages to people; each message is a run of it.
+A *spell* is what one alert has reported about a job since the job last worked.
+
+A job's *health record* names runs that the health checks must read, although they may not be among
+the job's latest runs. ``find`` also adds runs to that record.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ class Successors(Service):
     def __init__(self, clock: Clock, store: Store) -> None:
         super().__init__(clock)
         self._store = store
-        self._ends = Ends(store)
+        self._health = Ends(store)
         self._short_runs = ShortRuns(store)
         self._alerts: dict[int, list[Job]] = {}
         """The cache: the alerts of each project that has any. It expires at ``_read_again_s``."""
@@ -97,14 +100,15 @@ class Successors(Service):
     ) -> tuple[NewRun, ...]:
         """Return the runs to queue when ``run`` ends. Raises StoreUnavailable.
 
-        ``run`` must include the time at which it started.
+        ``run`` must include the time at which it started. If the health checks could overlook this
+        end, the run is first written to its job's health record.
         """
         state = settlement.state
         then = await followers(self._store, run, job, state, now_us)
         if kind_of(job.definition.action).sends_messages:
             return then  # the end of a message causes no further message here
         if await self._may_be_overlooked(run, settlement, now_us):
-            await self._ends.note(run.key)
+            await self._health.note(run.key)  # adds the run to its job's health record
         project_alerts = await self._alerts_of(job.project_id, state)
         alerts = [alert for alert in project_alerts if reports(alert, job)]
         if not alerts:
@@ -121,7 +125,7 @@ class Successors(Service):
         [stored_job] = stored_jobs
         state = end.settlement.state
         failures = stored_job.failures + 1 if state in FAILED else stored_job.failures
-        spells = await Spells.read(self._store, stored_job, end.at_us, ends=self._ends)
+        spells = await Spells.read(self._store, stored_job, end.at_us, ends=self._health)
         is_short = False
         if state == "succeeded" and any(has_event(alert, "short") for alert in alerts):
             is_short = await self._short_runs.is_short(end.run, end.job, end.at_us)
@@ -131,7 +135,8 @@ class Successors(Service):
         for alert in alerts:
             event_name, spell_failures = await self._main_event(end, alert, spells)
             event_names: list[AlertOn] = [] if event_name is None else [event_name]
-            # No other event hides this one, because the next run is no longer short.
+            # Report a short run in addition to the main event. There is no second chance: the next
+            # run is compared with this one too, so it doesn't count as short.
             if is_short and has_event(alert, "short"):
                 event_names.append("short")
             for name in event_names:
@@ -166,15 +171,15 @@ class Successors(Service):
             return "late", 0
         return None, 0
 
-    async def _may_be_overlooked(self, run: Run, end: Settlement, now_us: int) -> bool:
+    async def _may_be_overlooked(self, run: Run, settlement: Settlement, now_us: int) -> bool:
         """Return whether the end of a run changes its job's health in a way that could be missed.
 
         That is the case if neither the job's count of failures nor its latest runs show it.
         """
-        if end.state in FAILED:
-            is_uncounted = end.failures == "keep"
+        if settlement.state in FAILED:
+            is_uncounted = settlement.failures == "keep"  # the job's count stays as it is
             return is_uncounted or _is_old(run, now_us)
-        if end.state != "succeeded" or not _is_old(run, now_us):
+        if settlement.state != "succeeded" or not _is_old(run, now_us):
             return False
         # An old success only matters if the job has a health record, whose problem it may end.
         _, stored_record = await read_record(self._store, run.key.job_id)

@@ -26,7 +26,7 @@ from everbell.domain.records import Node
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.lanes import ANY_LANE, Lane
 from everbell.domain.runs.run_rules import kill_scope
-from everbell.engine.agents.hints import AgentHints, bound_runs, is_for
+from everbell.engine.agents.hints import AgentHints, is_for, runs_for_labels
 from everbell.engine.agents.orders import ORDERS_MAX, OrderWriter
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
@@ -82,6 +82,9 @@ class Dispatcher:
         self._max_project_runs = settings.engine.max_project_runs
         # A sync follows each wait, so an idle agent renews its lease several times before it ends.
         self._wait_s = min(settings.agents.lease / 4, MAX_WAIT_S)
+        # After sending a sync, the agent may start programs for this long. It is at most half of
+        # the lease, so no program starts after the lease that the sync has renewed.
+        self._fresh_s = min(FRESH_S, 2 * self._wait_s)
         self._syncing_agent_ids: set[int] = set()
         self.hints = AgentHints(clock, self._store, self._catalog)
 
@@ -124,6 +127,8 @@ class Dispatcher:
         to_stop = [run for run in runs.active if run.cancel_requested]
         to_send = [run for run in runs.unsent if not run.cancel_requested]
         if is_drained:
+            # A drained agent starts nothing. If it is asked to stop a run that it doesn't have, it
+            # reports the run as returned, so that another machine can take it.
             to_stop += to_send
             to_send = []
         free_workers = max(message.workers - session.running, 0)
@@ -145,7 +150,7 @@ class Dispatcher:
             busy=runs.busy,
             again_s=0.0 if has_more else self._next_sync_s(to_send, now_us),
             is_drained=is_drained,
-            fresh_s=min(FRESH_S, 2 * self._wait_s),
+            fresh_s=self._fresh_s,
         )
 
     async def _store_reports(self, session: Node, message: Sync, sent_us: int) -> _SessionRuns:
@@ -190,7 +195,7 @@ class Dispatcher:
             return []
         catalog = self._catalog
         now_us = self._clock.now_us()
-        waiting = await bound_runs(self._store, catalog, agent.labels, now_us)
+        waiting = await runs_for_labels(self._store, catalog, agent.labels, now_us)
         keys = [run.key for run in waiting if is_for(agent, run, catalog)]
         if not keys:
             return []

@@ -21,7 +21,7 @@ POLL_S = 0.2
 """Polling interval while agents wait: other nodes and the command line queue runs too."""
 
 
-async def bound_runs(
+async def runs_for_labels(
     store: Store, catalog: Catalog, labels: Collection[str], now_us: int
 ) -> list[BoundRun]:
     """Return the runs that wait for these labels, with their jobs read into the catalog."""
@@ -32,7 +32,7 @@ async def bound_runs(
 
 
 def is_for(agent: Agent, waiting: BoundRun, catalog: Catalog) -> bool:
-    """Return whether an agent can run one of ``bound_runs``."""
+    """Return whether an agent can run one of ``runs_for_labels``."""
     entry = catalog.latest(waiting.key.job_id)
     if entry is None or entry.job.quarantined:
         return False
@@ -88,7 +88,7 @@ class AgentHints(Service):
             return IDLE_S
         begun_s = self.clock.monotonic()
         labels = {label for agent, _ in self._waiting.values() for label in agent.labels}
-        queued = await bound_runs(self._store, self._catalog, labels, self.clock.now_us())
+        queued = await runs_for_labels(self._store, self._catalog, labels, self.clock.now_us())
         if queued:
             self._wake_agents(queued)
         # Sleep twice as long as the poll took. However often this service is woken, and however
