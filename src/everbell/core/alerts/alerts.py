@@ -78,10 +78,10 @@ async def messages(
     # Usually one pass. It repeats with the next period if the summary was closed without the event.
     while True:
         period = await choose_period(store, clock, alert, event, is_urgent=is_urgent)
-        event = await _after_first_event(store, alert, period, event, clock.now_us())
+        event = await _order_after_first_event(store, alert, period, event, clock.now_us())
         scope = scope_of(RunKey(period.start_us, alert.id))
         await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
-        if await _is_in_summary(store, clock, scope, period, event):
+        if await _confirm_in_summary(store, clock, scope, period, event):
             break
     if event.on in PROBLEMS:
         # With this row, a problem is reported again if its message doesn't arrive.
@@ -114,13 +114,17 @@ async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> lis
     return [decode_event(encoded) for _, name, encoded in entries if name in counted]
 
 
-async def _after_first_event(
+async def _order_after_first_event(
     store: DefinitionStore, alert: Job, period: Period, event: AlertEvent, now_us: int
 ) -> AlertEvent:
-    """Return the event with a time after that of its job's first event in the period.
+    """Store the time of a job's first event in a period; return a later event with a later time.
 
-    The first event may have been sent already. Every version of Everbell assumes that the earliest
-    event of a run is the one that was sent at once (``first_of``).
+    Every version of Everbell assumes that the earliest event of a run is the one that was sent at
+    once, and leaves it out of the summary (``first_of``). But events can arrive out of order.
+
+    For example, a run's event ``late`` has the time 10:00:05, and is sent at once. Then its event
+    ``failure`` arrives with the time 10:00:04. The summary would take the failure for the event
+    that was sent, and leave it out. So the failure gets the time 10:00:05.000001.
     """
     scope = topic("first", alert.id, period.start_us)
     encoded_us = str(event.at_us).encode()
@@ -130,10 +134,14 @@ async def _after_first_event(
     return replace(event, at_us=max(event.at_us, int(first_us) + 1))
 
 
-async def _is_in_summary(
+async def _confirm_in_summary(
     store: DefinitionStore, clock: Clock, scope: Topic, period: Period, event: AlertEvent
 ) -> bool:
-    """Return whether an event that was just stored came in time for its period's summary."""
+    """Return whether an event that was just stored came in time for its period's summary.
+
+    Usually the clock shows that. If the event may be too late, this sleeps until the summary is
+    due, closes the period, and checks whether the event is in it.
+    """
     # The summary is due ``MARGIN_US`` after the period's end at the earliest. Only half of that
     # counts as safely in time, because the clock of the node that sends it may be ahead.
     if clock.now_us() < period.end_us + MARGIN_US // 2:
@@ -205,6 +213,7 @@ async def _previous_run(store: Store, run: Run) -> Run | None:
     if not is_later(run.key):
         planned = await runs_before(store, run, 1)
         return planned[0] if planned else None
+    # ``future=None`` also includes the runs whose requested time hasn't come yet.
     where = RunFilter(job_id=run.key.job_id, triggers=("manual",), future=None)
     for other in await store.list_runs(where, RESULTS, run.key):
         if not is_later(other.key):

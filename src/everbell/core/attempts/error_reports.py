@@ -40,14 +40,19 @@ def substitute(type_name: str, text: str) -> Exception:
 
 
 def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
-    """Report that a run has failed for good. Call this in the task of its attempt."""
+    """Report that a run has failed for good. Call this in the task of its attempt.
+
+    ``outcome.error`` is logged as it is, so the caller must have hidden the run's secrets in it.
+    """
     why = " ".join(outcome.error[:300].split()) or outcome.state
     text = "run %s of job %r failed: %s"
     action = job.definition.action
     if not isinstance(action, PythonAction):
         log.warning(text, run.id, job.name, why)
         return
-    error = _error_to_report(outcome, action.of or job.name)
+    # For a schedule that a program has added to a job at run time, ``of`` names that job.
+    name_in_code = action.of or job.name
+    error = _error_to_report(outcome, name_in_code)
     with sentry_scope(run, job.name) as sentry:
         if sentry is not None:
             # Not every setup of Sentry reads the log. One that does drops the second event.

@@ -8,10 +8,22 @@ that may need attention, such as those with overdue work.
 
 The facts sort a job's runs into three groups. A result is a run that succeeded or failed. A passed
 run was skipped, missed or cancelled. All others are unfinished.
+
+The latest runs don't always show a problem: old runs are deleted, and newer runs can hide the end
+of a run with an old slot. So a job with a problem gets a ``HealthRecord``, with these fields:
+
+- ``runs``: snapshots of the finished runs that show the problem. They outlast the ledger's rows.
+- ``noted``: the keys of runs that were about to end, and that may not be among the latest.
+- ``resolved_us``: when a person last ran ``job resolve``. Earlier failures don't count.
+
+A *series* has the runs that failed since the last success or ``job resolve``. ``failed_runs``
+returns it, the latest failure first. A *copy* is always a job: one with ``on_each`` has a copy for
+each machine.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -150,6 +162,7 @@ class Examiner:
             record, _ = await read_record(store, job.id)
         if job.definition.on_each:
             facts = await self._facts_from_copies(job)
+            # Its noted runs are never looked up, and a record that has any is never deleted.
             return replace(facts, record=replace(record, noted=()))
 
         results = await read_results(store, job.id, now_us)
@@ -174,7 +187,7 @@ class Examiner:
             no_machine=await self._no_machine(job),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
             wait_text=await wait_text(store, job, now_us) if unfinished else "",
-            threads=await self._lingering_work(job),
+            threads=await self._lingering_threads(job),
         )
         return await self._with_record(facts, record)
 
@@ -187,14 +200,18 @@ class Examiner:
         enabled_ids = [copy.id for copy in copies if copy.enabled]
         where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=self._now_us)
         facts = Facts(job=job, unfinished=await self._store.list_runs(where, ROWS))
-        if facts.unfinished or not enabled_ids:
+        # A pause only excuses overdue work, so it isn't read if there can be none.
+        may_be_overdue = bool(facts.unfinished) or not enabled_ids
+        if may_be_overdue:
             facts = replace(facts, is_paused=await self.is_paused(job))
         if enabled_ids:
             last_runs = await self._store.last_runs(enabled_ids, self._now_us)
             successes = [run for run, _ in last_runs.values() if run and run.state == "succeeded"]
             return replace(facts, results=successes)
         # No machine has the job. Its first slot after the last change is the one that is overdue.
-        schedule, _ = read_schedule(replace(job.definition, run_on=""), job.uuid, job.created_us)
+        # With ``on_each``, a job has no slots itself, so read its schedule as for one machine.
+        for_one_machine = replace(job.definition, run_on="")
+        schedule, _ = read_schedule(for_one_machine, job.uuid, job.created_us)
         changed_us = max(member.updated_us for member in (job, *copies))
         return replace(
             facts,
@@ -211,9 +228,9 @@ class Examiner:
         if len(failed_runs(job, latest, record.resolved_us)) < RESULTS:
             return []  # the series begins among the latest results, if there is one
         before = latest[-1].key
-        recorded_failures = failed_runs(job, record.runs, record.resolved_us)
-        if recorded_failures:
-            recorded_us = recorded_failures[0].key.slot_us
+        last_recorded = _latest_failure(job, record.runs, record)
+        if last_recorded is not None:
+            recorded_us = last_recorded.key.slot_us
             successes_since = RunFilter(job_id=job.id, states=("succeeded",), from_us=recorded_us)
             if not await self._store.list_runs(successes_since, 1, before):
                 return []  # it is still the series whose beginning the record has
@@ -222,44 +239,49 @@ class Examiner:
         while len(earlier) < self._read_back:
             page = await self._store.list_runs(where, READ_BACK, before)
             earlier += page
-            counted = sum(is_counted(run) for run in earlier)
-            has_beginning = last_success(page) is not None or counted > job.failures
+            # ``job.failures`` counts the job's own failures in the series: not the runs that were
+            # lost or gave up. More of them than that must reach back into an earlier series.
+            own_failures = sum(is_counted(run) for run in earlier)
+            has_beginning = last_success(page) is not None or own_failures > job.failures
             if has_beginning or len(page) < READ_BACK:
                 break
             before = page[-1].key
         return earlier
 
     async def _with_record(self, facts: Facts, record: HealthRecord) -> Facts:
-        """Add the runs that a record holds or names. A row of the ledger wins over a copy."""
-        in_ledger = {run.key: run for run in (*facts.results, *facts.passed, *facts.unfinished)}
-        in_facts = set(in_ledger)
+        """Return the facts with the record, and with its runs that the facts don't have yet."""
+        known_keys = {run.key for run in (*facts.results, *facts.passed, *facts.unfinished)}
 
-        # Look up the noted runs, and the last failure, which may only be left as a copy.
-        wanted = set(record.noted)
-        failed = failed_runs(facts.job, [*facts.results, *record.runs], record.resolved_us)
-        if failed:
-            wanted.add(failed[0].key)
-        deleted = set()
-        for key in sorted(wanted - in_facts):
-            try:
-                in_ledger[key] = await self._store.get_run(key)
-            except NotFoundError:
-                deleted.add(key)
+        # Look up the noted runs. Also look up the latest failure: if its row was deleted, the
+        # problem must not refer to its logs.
+        wanted_keys = set(record.noted)
+        failure = _latest_failure(facts.job, [*facts.results, *record.runs], record)
+        if failure is not None:
+            wanted_keys.add(failure.key)
+        missing_keys = wanted_keys - known_keys
+        rows = await self._read_runs(missing_keys)
 
-        unfinished = {key for key, run in in_ledger.items() if run.state in UNFINISHED}
-        still_noted = tuple(key for key in record.noted if key in unfinished)
-        candidates = (*record.runs, *in_ledger.values())
-        added = {run.key: run for run in candidates if run.key not in in_facts}
+        # A row of the ledger replaces the snapshot of the same run.
+        snapshots = {run.key: run for run in record.runs if run.key not in known_keys}
+        added = snapshots | rows
         added_results = [run for run in added.values() if run.state in _RESULT_STATES]
         added_passed = [run for run in added.values() if run.state in _PASSED_STATES]
         return replace(
             facts,
-            record=replace(record, noted=still_noted),
+            record=_without_ended_notes(record, [*facts.unfinished, *rows.values()]),
             remembered=frozenset(added),
-            deleted=frozenset(deleted),
+            deleted=frozenset(missing_keys - rows.keys()),
             results=[*facts.results, *added_results],
             passed=[*facts.passed, *added_passed],
         )
+
+    async def _read_runs(self, keys: set[RunKey]) -> dict[RunKey, Run]:
+        """Return those of these runs that the ledger still has."""
+        rows = {}
+        for key in sorted(keys):
+            with contextlib.suppress(NotFoundError):
+                rows[key] = await self._store.get_run(key)
+        return rows
 
     # --- why runs wait ---------------------------------------------------------------------------
 
@@ -317,8 +339,20 @@ class Examiner:
                 busy_limits.update(job.definition.limits)
         return busy_limits
 
-    async def _lingering_work(self, job: Job) -> list[Lingering]:
-        """Return the job's work that outlives its run, such as a thread past its timeout."""
+    async def _lingering_threads(self, job: Job) -> list[Lingering]:
+        """Return the job's work that outlives its run: for an existing job, that is a thread."""
         if self._lingering is None:
             self._lingering = await self._store.list_lingering()
         return [work for work in self._lingering if work.key.job_id == job.id]
+
+
+def _latest_failure(job: Job, runs: Sequence[Run], record: HealthRecord) -> Run | None:
+    """Return the latest run of the series of failures among these runs; None = there is none."""
+    latest_first = failed_runs(job, runs, record.resolved_us)
+    return latest_first[0] if latest_first else None
+
+
+def _without_ended_notes(record: HealthRecord, runs: Sequence[Run]) -> HealthRecord:
+    """Return a record that only notes those of ``runs`` whose end is still to come."""
+    unfinished_keys = {run.key for run in runs if run.state in UNFINISHED}
+    return replace(record, noted=tuple(key for key in record.noted if key in unfinished_keys))

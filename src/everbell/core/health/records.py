@@ -5,8 +5,8 @@ are deleted, and newer runs can hide the end of a run with an old slot. So such 
 ``HealthRecord``, which stays until the job is healthy again. Every search for problems checks the
 jobs that have a record.
 
-A record holds copies of the runs that show the problem (``runs``), and the keys of runs that were
-about to end (``noted``). The engine notes runs, and the periodic check in ``usecases.alerts``
+A record holds snapshots of the runs that show the problem (``runs``), and the keys of runs that
+were about to end (``noted``). The engine notes runs, and the periodic check in ``usecases.alerts``
 updates and deletes records. A write only succeeds if the record is still as it was read.
 
 All functions raise StoreError.

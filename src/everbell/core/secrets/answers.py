@@ -25,7 +25,10 @@ def sealed(
 async def reseal_batch(
     store: AnswerStore, keys: Sequence[bytes], entropy: Entropy, old_id: str
 ) -> int:
-    """Encrypt some answers of the key ``old_id`` with the first key; return how many."""
+    """Encrypt some answers of the key ``old_id`` with the first key; return how many.
+
+    The id ``domain.secrets.answers.PLAIN`` selects the answers that aren't encrypted yet.
+    """
     answers = await store.answers_with_key(old_id)
     if answers:
         await store.reseal_answers(sealed(keys, entropy, answers))

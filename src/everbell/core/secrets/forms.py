@@ -63,14 +63,13 @@ def encoded_forms(value: str) -> set[str]:
         repr(value)[1:-1],
         " ".join(value.split()),  # echo $VALUE
     }
-    if len(value) > URL_MAX:
-        return forms
-    forms |= {
-        repr(value.encode())[2:-1],
-        ascii(value)[1:-1],
-        value.replace("'", "'\\''"),  # between single quotes in a shell
-    }
-    forms |= _web_forms(value)
+    if len(value) <= URL_MAX:
+        forms |= {
+            repr(value.encode())[2:-1],
+            ascii(value)[1:-1],
+            value.replace("'", "'\\''"),  # between single quotes in a shell
+        }
+        forms |= _web_forms(value)
     return forms - {""}
 
 
