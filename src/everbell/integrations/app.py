@@ -178,7 +178,7 @@ class Everbell:
         # `body` has the fields of the job as the HTTP API takes them. Later entries win.
         body = declare.policies(
             {
-                "description": declare.first_line(function),
+                "description": declare.first_paragraph(function),
                 **self._defaults,
                 **declare.schedule_fields(schedule),
                 **policies,
@@ -203,9 +203,9 @@ class Everbell:
         if "timezone" not in body:
             self._without_zone[job.name] = body
         self.jobs[job.name] = job
-        node = self.link.node
-        if node is not None:
-            self._store_soon(job.name, node)
+        attached = self.link.node  # set once the node has stored the jobs that it started with
+        if attached is not None:
+            self._store_soon(job.name, attached)
         return job
 
     def around(self, hook: H) -> H:
@@ -244,7 +244,10 @@ class Everbell:
     # --- storing the jobs ------------------------------------------------------------------------
 
     async def prepare(self, services: Services) -> None:
-        """Store the jobs of the code. Raises ConflictError if another job has one of the names."""
+        """Store the jobs of the code, and attach the starting node, so that calls go to it.
+
+        Raises ConflictError if another job has one of the names.
+        """
         names_before = set(self.jobs)
         await self._store(services, is_node=True)
         node = Attached(services, asyncio.get_running_loop())

@@ -76,7 +76,11 @@ class _Lifespan:
             await self._answer_until_shutdown()
 
     async def around(self, inner: ASGIApp, scope: Scope) -> None:
-        """Run the lifespan of the inner application while the node is running."""
+        """Run the lifespan of the inner application while the node is running.
+
+        The application must answer, or raise an exception. If it just returns, the server gets no
+        answer, and the node stops as soon as this object is garbage collected.
+        """
         if not await self._start_node():
             return
         try:

@@ -6,12 +6,22 @@ connection would be shared. So what ``start`` does depends on the role of the pr
 ``servers`` finds out:
 
 - A ``worker`` handles requests. It starts a node.
-- A ``master`` forks the workers. It makes each of them start a node.
+- A ``master`` forks the workers. It makes each of them start a node. It only starts one itself if
+  the program makes a call before the fork, and stops that node when it forks.
 - A ``helper``, such as a child of ``multiprocessing``, starts none.
 - An ``unknown`` process waits a moment. If it forks meanwhile, its children start nodes instead. If
   it forks later, a child has no node until it calls ``start``.
 
-Calls such as ``JOB.run_now`` also work in a process that is meant to have no node.
+Calls such as ``JOB.run_now`` also work in a process that is meant to have no node. Under the test
+kit, no thread starts, because the kit has its own node.
+
+The node shuts down when ``stop`` is called, or when the main thread has ended:
+
+- The program calls ``stop`` through ``stop_background``, and a master calls it before a fork.
+- At a normal exit, a private hook of ``threading`` calls ``stop``, before thread pools are closed.
+- If Python lacks that hook, the node's thread notices that the main thread has ended. A second
+  thread, which is no daemon, makes Python wait for the shutdown.
+- uWSGI ends a worker without waiting for threads, so its own hook calls ``stop`` (``at_exit``).
 """
 
 from __future__ import annotations
@@ -56,6 +66,19 @@ State = Literal["idle", "pending", "running", "delegated", "declined"]
 - ``running``: the thread runs the node, or starts it, again if it has failed.
 - ``delegated``: the process forked while it was ``pending``, so its children start nodes instead.
 - ``declined``: the process is not meant to run a node.
+
+from                        event                                         to
+idle, delegated, declined   ``start`` in a worker or an unknown process   pending
+idle, delegated, declined   ``start`` in a master or a helper             declined
+declined                    the first call in a master                    pending
+pending                     the delay has passed                          running
+pending                     an unknown process forks                      delegated
+pending, delegated          ``stop``                                      idle
+running                     shutdown in a master or in Flask's reloader   declined
+running                     any other shutdown                            idle
+
+A forked worker of a ``delegated`` process begins as ``pending``. Any other forked child begins as
+``declined``, or as ``idle`` if its parent hasn't started a node.
 """
 
 
@@ -79,7 +102,7 @@ class Background:
 
     def start(self, delay_s: float, *, force: bool = False) -> None:
         """Start the thread if this process should be a node, and isn't one yet."""
-        if self.state in {"pending", "running"} or is_child_of_run() or self._app.link.is_frozen:
+        if self.state in {"pending", "running"} or is_child_of_run() or self._is_under_test_kit():
             return
         process = servers.this_process(force=force)
         self._reset("declined")
@@ -116,10 +139,12 @@ class Background:
 
     def wait_ready(self, timeout_s: float) -> bool:
         """Wait until calls work, with a node or without one; return whether they do."""
+        self._start_node_in_master()
         return self._wait(self._is_ready, timeout_s)
 
     def wait_for_node(self) -> None:
         """Wait while the node starts. Raises ConflictError unless calls work afterwards."""
+        self._start_node_in_master()
         self._wait(self._has_start_ended, START_S)
         if self.state == "idle":
             raise not_running(self._app.name)
@@ -127,15 +152,24 @@ class Background:
             why = self._problem or f"it is still starting after {START_S:g} s"
             raise ConflictError(f"{self._app.name} is not running in this process: {why}")
 
+    def _start_node_in_master(self) -> None:
+        """Give a master a node, because the program needs one during its import.
+
+        The fork must end that node, so this does nothing if ``before_fork`` wouldn't be called.
+        """
+        if self._role == "master" and self._thread is None and servers.calls_hook_before_fork():
+            self._start_thread()
+
     def _wait(self, is_over: Callable[[], bool], timeout_s: float) -> bool:
-        if self._role == "master" and self._thread is None and servers.announces_forks():
-            self._start_thread()  # the program needs a node during its import; the fork ends it
         with self._state_changed:
             return self._state_changed.wait_for(is_over, timeout_s)
 
     def _is_ready(self) -> bool:
-        has_node = self._app.node is not None or self._app.link.is_frozen
+        has_node = self._app.node is not None or self._is_under_test_kit()
         return has_node or self.state in {"delegated", "declined"}
+
+    def _is_under_test_kit(self) -> bool:
+        return self._app.link.is_frozen
 
     def _has_start_ended(self) -> bool:
         return self._is_ready() or self.state == "idle" or bool(self._problem)
@@ -170,7 +204,7 @@ class Background:
                 self._node_ended.set()
             if not self._should_end():
                 self._stop_requested.wait(RESTART_S)
-        if self._only_reloads():
+        if self._is_flask_reloader():
             self._log_no_node(logging.INFO, servers.RELOADER)
             self._set_state("declined")
         elif self._role == "master":
@@ -213,10 +247,11 @@ class Background:
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.
         has_exited = not threading.main_thread().is_alive()
-        return self._stop_requested.is_set() or has_exited or self._only_reloads()
+        return self._stop_requested.is_set() or has_exited or self._is_flask_reloader()
 
-    def _only_reloads(self) -> bool:
-        return self._role == "unknown" and servers.only_reloads()
+    def _is_flask_reloader(self) -> bool:
+        """Return whether this process now only restarts Flask when the code changes."""
+        return self._role == "unknown" and servers.is_flask_reloader()
 
     # --- forks -----------------------------------------------------------------------------------
 
@@ -241,6 +276,8 @@ class Background:
             self._start_thread()
 
     def _forget_parent(self) -> None:
+        # The parent may also run a node without this thread. Unlike ``app.node``, ``link.node`` is
+        # set while that node starts and shuts down too.
         was_started = self.state != "idle" or self._app.link.node is not None
         _inherited.append((self._thread, *self._app.detach()))
         self._reset("declined" if was_started else "idle")

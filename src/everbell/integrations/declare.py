@@ -40,7 +40,7 @@ def schedule_fields(schedule: ScheduleLike) -> dict[str, Any]:
     Raises ScheduleError, and ValidationError for what isn't a schedule.
     """
     if isinstance(schedule, timedelta):
-        schedule = every(schedule).seconds
+        schedule = every(schedule).seconds  # ``seconds`` is the unit that completes the schedule
     elif isinstance(schedule, datetime):
         schedule = at(schedule)
     if isinstance(schedule, When):
@@ -174,7 +174,8 @@ def check(draft: Draft) -> None:
     form a cycle by ``then`` or ``needs``.
     """
     problems = [draft.at(problem) for problem in own_problems(draft.definition)]
-    _, invalid = read_schedule(draft.definition, "", 0)
+    # The job has no UUID or time of creation yet. Only the schedule's problem is needed here.
+    _, invalid = read_schedule(draft.definition, uuid="", created_us=0)
     if isinstance(invalid, ScheduleError):
         if not problems:
             raise invalid
@@ -225,7 +226,7 @@ def module_name(module: str) -> str:
     return Path(file).stem if file else "__main__"
 
 
-def first_line(function: Callable[..., Any]) -> str:
+def first_paragraph(function: Callable[..., Any]) -> str:
     """Return the first paragraph of a function's docstring."""
     if isinstance(function, partial) and "__doc__" not in vars(function):
         function = function.func

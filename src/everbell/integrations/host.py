@@ -29,6 +29,11 @@ class Host(Protocol):
     project: str
     actor: Actor
     link: Link
+    """Carries the program's calls, such as ``JOB.run_now``, to the node or to the database.
+
+    ``link.node`` has only the services and the loop of the node. It is set for longer than
+    ``node``: already during the node's start, and until its shutdown has ended.
+    """
     functions: Functions
 
     @property
@@ -43,7 +48,7 @@ class Host(Protocol):
 
     @property
     def node(self) -> Embedded | None:
-        """The node, while it is running."""
+        """The node, from the end of its start until its shutdown begins."""
         ...
 
     def load(self) -> Loaded:

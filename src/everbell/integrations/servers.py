@@ -78,7 +78,7 @@ def this_process(*, force: bool) -> Process:
     return Process("unknown")
 
 
-def only_reloads() -> bool:
+def is_flask_reloader() -> bool:
     """Return whether this process has become Flask's reloader, which keeps the old code."""
     if "werkzeug._reloader" not in sys.modules or "WERKZEUG_RUN_MAIN" in os.environ:
         return False
@@ -94,8 +94,8 @@ def forks_helper() -> bool:
     return not helpers.isdisjoint(callers)
 
 
-def announces_forks() -> bool:
-    """Return whether Python learns of a fork before it happens. uWSGI forks in C."""
+def calls_hook_before_fork() -> bool:
+    """Return whether Python's hook runs before this process forks. uWSGI forks in C instead."""
     return _uwsgi() is None
 
 

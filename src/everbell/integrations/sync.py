@@ -239,13 +239,21 @@ def differs(job: Job, draft: Draft) -> bool:
 
 def _wanted(job: Job, draft: Draft) -> Draft:
     """Return the job from the code, with the changes that people made to the stored job."""
+    # People set and remove this tag and the override of the schedule, so the stored ones win.
     tags = [tag for tag in draft.definition.tags if tag != OUTPUT_TAG]
     if OUTPUT_TAG in job.definition.tags:
         tags.append(OUTPUT_TAG)
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
-    is_disabled_by_retiring = action_of(job).retired not in {"", RETIRED_WHILE_DISABLED}
-    enabled = draft.enabled if is_disabled_by_retiring else job.enabled
-    return replace(draft, definition=with_stored_parts(definition, job), enabled=enabled)
+    # The code can't contain what only the stored job has, such as the numbers of its URLs.
+    definition = with_stored_parts(definition, job)
+    enabled = draft.enabled if _is_disabled_by_retiring(job) else job.enabled
+    return replace(draft, definition=definition, enabled=enabled)
+
+
+def _is_disabled_by_retiring(job: Job) -> bool:
+    """Return whether a job was enabled until it left the code, so that no person disabled it."""
+    why_retired = action_of(job).retired
+    return bool(why_retired) and why_retired != RETIRED_WHILE_DISABLED
 
 
 def _check(services: Services, draft: Draft, job: Job | None) -> None:
