@@ -76,11 +76,7 @@ class _Lifespan:
             await self._answer_until_shutdown()
 
     async def around(self, inner: ASGIApp, scope: Scope) -> None:
-        """Run the lifespan of the inner application while the node is running.
-
-        The application must answer, or raise an exception. If it just returns, the server gets no
-        answer, and the node stops as soon as this object is garbage collected.
-        """
+        """Run the lifespan of the inner application while the node is running."""
         if not await self._start_node():
             return
         try:
@@ -89,7 +85,8 @@ class _Lifespan:
             if self._has_inner_answered:
                 await self._running_node.aclose()
                 raise
-            # The application doesn't support a lifespan, which ASGI reports by an exception.
+        # An application without a lifespan raises an exception, or just returns.
+        if not self._has_inner_answered:
             await self._answer_until_shutdown()
 
     async def _start_node(self) -> bool:

@@ -59,6 +59,10 @@ async def bare(scope, receive, send):
         raise ValueError(scope["type"])
 
 
+async def ignoring(scope, receive, send):
+    """An application that returns at once from anything but a request."""
+
+
 def added(app):
     inner = Starlette()
     inner.add_middleware(EverbellMiddleware, everbell=app)
@@ -71,6 +75,7 @@ WAYS = {
     "middleware": lambda app: app.middleware(FastAPI()),
     "added": added,
     "no lifespan": lambda app: app.middleware(bare),
+    "ignored lifespan": lambda app: app.middleware(ignoring),
     "alone": lambda app: app.asgi,
 }
 

@@ -184,7 +184,8 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> An
         statement_cache_size=200,
         **more,
     )
-    _enable_keepalive(con._transport.get_extra_info("socket"))  # noqa: SLF001  (the driver has no option)
+    # The driver has no option for this.
+    _enable_keepalive(con._transport.get_extra_info("socket"))  # noqa: SLF001
     return con
 
 

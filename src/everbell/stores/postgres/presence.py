@@ -314,7 +314,7 @@ class Presence:
             self._unverified_since = self._unverified_since or self._now()
         self._wake.set()
 
-    def _on_notification(self, con: Any, pid: int, channel: str, payload: str) -> None:  # noqa: ARG002
+    def _on_notification(self, _con: Any, _pid: int, _channel: str, payload: str) -> None:
         if self._on_notify is not None and payload not in self._own_ids:
             self._on_notify()
 
