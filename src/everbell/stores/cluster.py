@@ -14,7 +14,7 @@ from everbell.domain.errors import no_such, node_alive
 from everbell.domain.records import LIVING, Node
 from everbell.ports.cluster import NO_END_US
 from everbell.stores import conditions, rows
-from everbell.stores.sql import Sql
+from everbell.stores.sql import Sql, named
 from everbell.stores.waiting import forget_ended_nodes
 
 _HAS_ENDED = "state IN ('dead', 'left')"
@@ -42,7 +42,11 @@ async def _list(sql: Sql, condition: str, *values: Any) -> list[Node]:
 
 
 async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reason: str) -> None:
-    """See ClusterStore.extend_lease."""
+    """See ClusterStore.extend_lease.
+
+    A node whose event loop is blocked calls this from another thread. It becomes ``throttled``, so
+    that it gets no new work.
+    """
     update = """
         UPDATE nodes SET heartbeat_us = $2, lease_until_us = $3, reason = $4,
             state = CASE state WHEN 'up' THEN 'throttled' ELSE state END
@@ -55,17 +59,17 @@ async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) ->
     """See ClusterStore.prune_nodes. With ``keeps_names``, the newest node of each name stays."""
     await forget_ended_nodes(sql)
     later_nodes = "SELECT 1 FROM nodes n WHERE n.heartbeat_us > nodes.heartbeat_us"
+    is_last_of_host = f"NOT EXISTS ({later_nodes} AND n.host = nodes.host)"
+    is_last_of_name = f"NOT EXISTS ({later_nodes} AND n.name = nodes.name)"
+    has_bound_jobs = "EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host)"
+    # Such a row is all that shows a machine which is switched off.
+    is_still_needed = f"{is_last_of_host} AND ({sql.dialect.is_agent} OR {has_bound_jobs})"
     delete = f"""
-        DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < $1
-        -- The last row of a machine stays if it is an agent, or if jobs are bound to the machine.
-        AND (
-            EXISTS ({later_nodes} AND n.host = nodes.host)
-            OR NOT ({sql.dialect.is_agent})
-            AND NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host)
-        )
-        AND (NOT $2 OR EXISTS ({later_nodes} AND n.name = nodes.name))
+        DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < :before
+        AND NOT ({is_still_needed})
+        AND NOT (:keeps_names AND {is_last_of_name})
     """
-    return await sql.change(delete, before_us, keeps_names)
+    return await sql.change(*named(delete, before=before_us, keeps_names=keeps_names))
 
 
 async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:

@@ -1,6 +1,8 @@
 """The SQL conditions for one-time jobs, and for those that have nothing left to do.
 
-They describe a row of ``jobs``. ``stores.work`` defines *listed* and *made good*.
+They describe a row of ``jobs``. Failed work is *made good* if a retry, a manual run or a later slot
+has done it, and it is *listed* until it is made good or dismissed. If it leaves the history while
+it is listed, it is counted in ``expired_work``. A run with an empty ``trigger_id`` is a slot's.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ def finished_terms(where: JobFilter, dialect: Dialect) -> list[str]:
     return [
         "next_slot_us IS NULL AND enabled AND parked = '' AND quarantined = ''",
         # A job that runs on each machine, and its copies, wait for further machines.
+        # With the added space, one pattern matches both `each` and `each LABEL`.
         f"copy_of = 0 AND run_on || ' ' NOT LIKE '{EACH} %'",
         # In this order, because a job without a schedule may have millions of runs.
         f"CASE WHEN {is_one_time(dialect)} THEN {is_done} ELSE false END",
@@ -41,7 +44,7 @@ def _is_idle(dialect: Dialect, since_us: int | None) -> str:
 
 def _needs_no_attention(dialect: Dialect) -> str:
     """Return the condition that a job did its work, or that a person has dismissed its failure."""
-    # Beside a node of 1.3, a slot that never ran isn't listed as failed work.
+    # While a node of 1.3 is alive, such a slot isn't listed as failed work, so search the ledger.
     slot_that_never_ran = f"""
         SELECT 1 FROM (
             SELECT {rows.KEY} FROM {dialect.ledger} r
@@ -49,12 +52,12 @@ def _needs_no_attention(dialect: Dialect) -> str:
         ) s
         WHERE NOT {is_made_good(dialect, Key.of("s"))} LIMIT 1
     """
-    return f"""(
-        failures = 0
-        AND coalesce({conditions.last_state(dialect)}, '') <> 'lost'
-        AND ({slot_that_never_ran}) IS NULL
-        OR (SELECT count(dismissed_us) FROM failed_work w WHERE w.job_id = jobs.id) > 0
-    )"""
+    did_its_work = (
+        f"failures = 0 AND coalesce({conditions.last_state(dialect)}, '') <> 'lost'"
+        f" AND ({slot_that_never_ran}) IS NULL"
+    )
+    is_dismissed = "(SELECT count(dismissed_us) FROM failed_work w WHERE w.job_id = jobs.id) > 0"
+    return f"(({did_its_work}) OR {is_dismissed})"
 
 
 def is_one_time(dialect: Dialect) -> str:
@@ -66,9 +69,11 @@ def is_one_time(dialect: Dialect) -> str:
         definition = "replace(d.definition, '\\u0000', '\\u0020')::jsonb"  # jsonb has no NUL
         false = "'false'"
     schedule = f"coalesce({definition} ->> 'override', {definition} ->> 'schedule')"
+    # `@at` may follow `CRON_TZ=...`. With the added space, the pattern matches it at the start too.
+    is_at_a_time = f"' ' || {schedule} LIKE '% @at %'"
+    does_not_repeat = f"{definition} ->> 'repeat' = {false} AND {schedule} IS NOT NULL"
     return f"""(
-        SELECT ' ' || {schedule} LIKE '% @at %'
-            OR {definition} ->> 'repeat' = {false} AND {schedule} IS NOT NULL
+        SELECT {is_at_a_time} OR ({does_not_repeat})
         FROM definitions d WHERE d.job_id = jobs.id
         -- Searching the text is much faster than parsing it, and rules out most jobs.
         AND (d.definition LIKE '%@at%' OR d.definition LIKE '%"repeat":false%')

@@ -1,6 +1,9 @@
 """The shared operations (``stores.sql``) that read runs, and the SQL for a ``RunFilter``.
 
 Each database lists runs in its own ``history`` module, because they need different indexes.
+
+What started a run is its ``trigger`` in Python, and the column ``cause``, because TRIGGER is a
+reserved word. The column ``trigger_id`` is a part of the run's key, and is empty for a slot.
 """
 
 from __future__ import annotations
@@ -162,13 +165,17 @@ async def sum_runs(sql: Sql, where: RunFilter) -> dict[int, RunSums]:
 
 
 async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int]:
-    """See UnfinishedStore.future_starts."""
+    """See UnfinishedStore.future_starts: the first matching slot of each job, soonest first."""
     dialect = sql.dialect
     parameters = Parameters(dialect)
-    jobs = f"WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS} SELECT job FROM with_queued_runs"
+    # `candidates` is a query for the ids of the jobs to look at, in the column `job`.
     if where.job_ids:
-        job_ids = parameters.add(rows.json_list([job_id] for job_id in where.job_ids))
-        jobs = f"SELECT DISTINCT job FROM {dialect.given('job', job_ids)}"
+        ids_json = parameters.add(rows.json_list([job_id] for job_id in where.job_ids))
+        candidates = f"SELECT DISTINCT job FROM {dialect.given('job', ids_json)}"
+    else:
+        candidates = (
+            f"WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS} SELECT job FROM with_queued_runs"
+        )
     query = f"""
         WITH firsts AS MATERIALIZED (
             SELECT job, (
@@ -176,7 +183,7 @@ async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int
                 WHERE job_id = job AND {matches(replace(where, job_ids=()), parameters)}
                 ORDER BY slot_us LIMIT 1
             ) AS first_us
-            FROM ({jobs}) AS jobs
+            FROM ({candidates}) AS candidates
         )
         SELECT job, first_us FROM firsts WHERE first_us IS NOT NULL
         ORDER BY first_us, job LIMIT {parameters.add(limit)}
