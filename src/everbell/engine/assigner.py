@@ -79,8 +79,17 @@ class Assigner:
         old = self.assignment
         self.assignment = new
         self.latest_epoch = new.epoch
-        if new.epoch == old.epoch:
-            return
+        if new.epoch != old.epoch:
+            await self._update_homes(old, new, nodes)
+
+    async def _update_homes(
+        self, old: ShardAssignment, new: ShardAssignment, nodes: Sequence[Node]
+    ) -> None:
+        """Remember where the shards of stopped nodes came from.
+
+        For example, the node "a" stops, and its shard moves to "b": the shard's home is now "a".
+        The home is forgotten when the shard returns to "a", or moves away from a node that is up.
+        """
         names = {node.id: node.name for node in nodes}
         names |= {node.id: node.name for node in await self._ended_owners(old, nodes)}
         up_ids = {node.id for node in nodes if node.state == "up"}

@@ -150,11 +150,7 @@ class Catalog:
         if len(self._entries) + len(missing) > ENTRIES_MAX:
             self._entries.clear()
         jobs = await self._store.get_jobs(missing)
-        foreign: list[int] = []
-        for executor in self._selective:
-            foreign += [job.id for job in jobs if not await executor.can_run(job)]
-        self.foreign.difference_update(job.id for job in jobs)
-        self.foreign.update(foreign)
+        await self._update_foreign(jobs)
         for job in jobs:
             entry = _entry(self._as_it_runs(job), self._uses_thread)
             self._entries[job.id] = entry
@@ -164,6 +160,14 @@ class Catalog:
         # Read projects now: otherwise each of thousands of due runs would read its own.
         for project_id in {job.project_id for job in jobs}:
             await self.project(project_id)
+
+    async def _update_foreign(self, jobs: Sequence[Job]) -> None:
+        """Ask the executors which of these jobs they can't run, as when a function is missing."""
+        foreign: list[int] = []
+        for executor in self._selective:
+            foreign += [job.id for job in jobs if not await executor.can_run(job)]
+        self.foreign.difference_update(job.id for job in jobs)
+        self.foreign.update(foreign)
 
     async def load_claimed(self, runs: Sequence[Run]) -> None:
         """Read the jobs of claimed runs that aren't cached, all at once."""

@@ -11,7 +11,7 @@ import logging
 
 from everbell.domain.job import US
 from everbell.domain.ledger.rewind import LEASE_MAX_US, lease_is_ahead, rewind
-from everbell.domain.records import LIVING
+from everbell.domain.records import LIVING, Node
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
@@ -55,8 +55,11 @@ class ClockCorrection(Service):
         """The value of the clock's ``times_set_back`` for which all jobs are corrected."""
         self._corrected_jobs = 0
         self._lease_s = lease_s
-        # When (monotonic) the leases that are ahead really end, by the time of their heartbeat.
         self._lease_ends_s: dict[int, float] = {}
+        """When (monotonic) each lease that is ahead really ends, by the time of its heartbeat.
+
+        A renewal changes that time, so a renewed lease gets a new entry with a new end.
+        """
 
     async def step(self) -> float:
         """Check whether the clock was set back; if so, correct one batch of jobs."""
@@ -88,25 +91,26 @@ class ClockCorrection(Service):
 
     async def _rewind_batch(self, now_us: int) -> bool:
         """Rewind some of the jobs that are ahead; return False if there are none."""
-        ahead_jobs = await self._store.ahead_jobs(now_us, JOBS_MAX)
-        job_ids = [ahead.job_id for ahead in ahead_jobs]
+        candidates = await self._store.ahead_jobs(now_us, JOBS_MAX)
+        job_ids = [candidate.job_id for candidate in candidates]
         jobs = {job.id: job for job in await self._store.get_jobs(job_ids)}
-        # Read the time and the list again after the jobs. In between, a user may have changed
-        # some, or another node may have corrected and decided them.
-        now_us = self.clock.now_us()
-        if jobs:
-            ahead_jobs = await self._store.ahead_jobs(now_us, JOBS_MAX)
+        # Meanwhile, a user may change a job, or another node may correct and decide it. The store
+        # rejects a rewind if the job's version or cursor differs from ``jobs``, which covers every
+        # change after that read. A second list, at a new time, covers every change before it.
+        checked_us = self.clock.now_us()
+        still_ahead = await self._store.ahead_jobs(checked_us, JOBS_MAX) if jobs else candidates
         rewinds = []
-        for ahead in ahead_jobs:
+        for ahead in still_ahead:
             job = jobs.get(ahead.job_id)
             if job is None:
                 continue
+            early_slot_us = ahead.first_us  # the first slot that was decided too early, if any
             # Slots of an earlier version of the job can't be planned again.
-            was_changed = ahead.first_us is not None and ahead.first_us <= job.updated_us
+            was_changed = early_slot_us is not None and early_slot_us <= job.updated_us
             versions = await self._store.job_versions(job.id) if was_changed else ()
-            rewinds.append(rewind(job, ahead.first_us, now_us, versions))
-        self._corrected_jobs += await self._store.rewind(rewinds, now_us)
-        return bool(ahead_jobs)
+            rewinds.append(rewind(job, early_slot_us, checked_us, versions))
+        self._corrected_jobs += await self._store.rewind(rewinds, checked_us)
+        return bool(still_ahead)
 
     async def _watch_leases(self) -> None:
         """Measure leases that are ahead with the monotonic clock, and end those that expired.
@@ -121,10 +125,23 @@ class ClockCorrection(Service):
         for node in nodes:
             if node.state in LIVING and lease_is_ahead(node, now_us):
                 beat_us = node.heartbeat_us
-                lease_us = node.lease_until_us - beat_us
-                lease_s = lease_us / US if lease_us <= LEASE_MAX_US else self._lease_s
-                ends_s[beat_us] = self._lease_ends_s.get(beat_us, now_s + lease_s)
+                end_if_new_s = now_s + self._lease_length_s(node)
+                ends_s[beat_us] = self._lease_ends_s.get(beat_us, end_if_new_s)
         self._lease_ends_s = ends_s
         expired_beats_us = [beat_us for beat_us, end_s in ends_s.items() if end_s <= now_s]
         if expired_beats_us:
-            await self._store.rewind([], now_us, expired_beats_us)
+            await self._end_leases(expired_beats_us, now_us)
+
+    def _lease_length_s(self, node: Node) -> float:
+        """Return how long a node's lease was meant to last."""
+        stored_length_us = node.lease_until_us - node.heartbeat_us
+        if stored_length_us > LEASE_MAX_US:
+            # No real lease is this long: its end was computed from a time that was ahead. So the
+            # length is unknown, and this node's own setting stands in for it.
+            return self._lease_s
+        return stored_length_us / US
+
+    async def _end_leases(self, beats_us: list[int], now_us: int) -> None:
+        """End the leases of the nodes whose last heartbeat still has one of these times."""
+        # The store has one operation for rewinding jobs and ending leases. Here it gets no jobs.
+        await self._store.rewind([], now_us, beats_us)

@@ -186,17 +186,11 @@ class Finisher(Service):
             await self._store_begins(checks_holds=True)
             await self._store_begins(checks_holds=False)
         # A result must not be stored before its output, so later results wait for the next step.
-        # Each write takes a copy of its queue, which may grow while the write is in progress.
         end_count = len(self._ends)
         if self._waited:
-            waited = self._waited[:]
-            await self._store.set_waited_for(waited)
-            del self._waited[: len(waited)]
+            await self._store_waits()
         if self._chunks:
-            chunks = self._chunks[:]
-            await self._store.append_output(chunks)
-            del self._chunks[: len(chunks)]
-            self._stored_chunks += len(chunks)
+            await self._store_output()
         if end_count:
             await self._store_ends(self._ends, end_count)
         if not self._locked:
@@ -211,6 +205,17 @@ class Finisher(Service):
         if self._locked:
             return max(self._retry_locked_at_s - self.clock.monotonic(), 0.0)
         return IDLE_S
+
+    async def _store_waits(self) -> None:
+        waited = self._waited[:]  # a copy: the queue may grow during the write
+        await self._store.set_waited_for(waited)
+        del self._waited[: len(waited)]
+
+    async def _store_output(self) -> None:
+        chunks = self._chunks[:]  # a copy: the queue may grow during the write
+        await self._store.append_output(chunks)
+        del self._chunks[: len(chunks)]
+        self._stored_chunks += len(chunks)
 
     async def _retry_locked(self) -> None:
         await self._store_ends(self._locked, len(self._locked))

@@ -75,7 +75,7 @@ class _SmoothedCpu:
     def update(self, percent: float) -> float:
         """Add a reading, and return the average."""
         self._readings += 1
-        if self._readings <= 2:
+        if self._readings <= 2:  # the second reading replaces the first, and begins the average
             self._percent = percent
         else:
             self._percent += SMOOTHING * (percent - self._percent)
@@ -119,6 +119,7 @@ class Heartbeat(Service):
         self.node_id = ""
         self.started_us = clock.now_us()
         self._peer_times = PeerTimes(clock, settings)
+        """The times that the other nodes run by, which may differ from this node's time."""
         self._machine_cpu = _SmoothedCpu()
 
         # The lease. Times in seconds are monotonic. The long lease of a rest counts as a usual
@@ -190,6 +191,7 @@ class Heartbeat(Service):
 
     def lease_times_us(self) -> tuple[int, int]:
         """Return the time of a heartbeat that is stored now, and when its lease starts."""
+        # While this node's clock is wrong, ``lag_us`` converts its time to the database's.
         now_us = self.clock.now_us() + self.clock.lag_us()
         return now_us, self._peer_times.lease_start_us(now_us)
 
@@ -199,6 +201,7 @@ class Heartbeat(Service):
         The node stops relying on it one heartbeat before other nodes consider it expired, or at
         once if they may have seen this process die.
         """
+        # ``unseen_s``: for how long other nodes may have considered this process dead.
         if self._store.unseen_s >= UNSEEN_MAX_S:
             return False
         return self.lease_age_s() < self._settings.lease - self._margin_s

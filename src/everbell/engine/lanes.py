@@ -1,9 +1,10 @@
 """The order in which due runs start on a node, and how many more runs each lane can use.
 
-A *lane* has the runs of one project that call the same destination or function. A run is *admitted*
-when all limits have room for its next step, which is its check or its action. The *permit* is the
-room that this step has taken. A *check* is an optional action that runs first: if it finds nothing
-to do, the run is skipped. A ``Wait`` names a limit that has no room.
+A *lane* has the runs of one project that call the same destination or function. A *check* is an
+optional action that runs first: if it finds nothing to do, the run is skipped. ``Steps`` is the
+tuple of what a run still has to do: (check, action), or only (action,). A run is *admitted* when
+all limits have room for its next step. The *permit* is the room that this step has taken. A
+``Wait`` names a limit that has no room.
 
 There are two queues. The *database's queue* has the runs that no node has claimed. The *local
 queue*, ``WorkerQueue``, has the due runs that this node has claimed and not yet admitted.
@@ -83,8 +84,15 @@ class _Head(NamedTuple):
 class WorkerQueue:
     """The order in which due runs are admitted: lanes take turns, and each starts its oldest run.
 
-    ``crowded``: the lanes that have waited so long that their runs went back to the database, each
-    with the steps of its first run. ``on_room`` is called when time has made room under a limit.
+    ``on_room`` is called when time has made room under a limit.
+
+    A lane is *crowded* if its runs have waited here so long that they went back to the database:
+
+    1. ``mark_late`` adds the lane to ``crowded``, with the steps of its first run. With these
+       steps, the lane's limits can be checked even when none of its runs is left here.
+    2. While it is crowded, the node queues its new slots instead of claiming them
+       (``why_crowded``), reports its limit (``blocked``), and prefetches less (``room``).
+    3. ``clear_crowded`` removes the lane when the database has no more runs for it.
     """
 
     def __init__(
@@ -188,17 +196,8 @@ class WorkerQueue:
         lanes = (lane for lane, limit in self.blocked().items() if limit is wait)
         return sum(len(self._lanes.get(lane, ())) for lane in lanes)
 
-    def why_crowded(self, lane: Lane) -> Wait | None:
-        """Return why the runs of a lane are left to other nodes; None = they aren't.
-
-        If no limit blocks a crowded lane right now, return the general cause ``Wait.NODE``: the
-        runs wait for "a node that has room".
-        """
-        if lane not in self.crowded:
-            return None
-        return self._ask_limits(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
-
     def _waiting_steps(self) -> dict[Lane, Steps]:
+        """Return the steps of the first run of each lane that has runs here, or is crowded."""
         return self.crowded | {lane: runs[0].steps for lane, runs in self._lanes.items() if runs}
 
     # The database's queue ---------------------------------------------------------------------
@@ -215,25 +214,41 @@ class WorkerQueue:
         # Recent calls and answers decide who gets reserved connections, so forget the old ones.
         self.admission.capacity.recent.expire(now_s)
         capacity = self.admission.capacity.copy()
+        self._add_prefetch(capacity, queue_space)
+        self._ration_waiting_lanes(capacity, now_s)
+        self._subtract_local_runs(capacity)
+        return capacity
+
+    def _add_prefetch(self, capacity: Capacity, queue_space: int) -> None:
+        """Add room for a few runs more than can start now."""
         # Half of the space is for runs that need a worker, half for those that need a connection.
+        prefetch_max = max(queue_space // 2, 0)
         # A kind with a crowded lane gets no prefetch: the extra runs would only wait here, and then
         # go back to the database.
-        prefetch_max = max(queue_space // 2, 0)
-        if not any(lane.needs_worker for lane in self.crowded):
+        has_crowded_worker_lane = any(lane.needs_worker for lane in self.crowded)
+        has_crowded_connection_lane = any(not lane.needs_worker for lane in self.crowded)
+        if not has_crowded_worker_lane:
             capacity.free_workers += min(capacity.workers // PREFETCH_DIVISOR, prefetch_max)
-        if all(lane.needs_worker for lane in self.crowded):
+        if not has_crowded_connection_lane:
             capacity.free_connections += min(capacity.connections // PREFETCH_DIVISOR, prefetch_max)
-        # ``Capacity`` doesn't know all limits, such as threads, rate limits and breakers. So cap
-        # (``ration``) each waiting lane at the number of runs that those limits let start soon.
+
+    def _ration_waiting_lanes(self, capacity: Capacity, now_s: float) -> None:
+        """Cap each waiting lane at the number of runs that its limits let start soon.
+
+        ``Capacity`` itself doesn't know all limits, such as threads, rate limits and breakers.
+        """
         for lane, steps in self._waiting_steps().items():
             startable = self.admission.startable_soon(steps, now_s)
             if startable is not None:
                 capacity.ration(lane, startable)
-        # Subtract (``take``) the runs in the local queue, but only as many as have room
-        # (``fitting``). Runs that can't start soon leave the places to other lanes.
+
+    def _subtract_local_runs(self, capacity: Capacity) -> None:
+        """Subtract the runs in the local queue that fit. The rest leave the room to other lanes."""
         for lane, runs in self._lanes.items():
-            capacity.take(lane, capacity.fitting(lane, len(runs)))
-        return capacity
+            fitting_count = capacity.fitting(lane, len(runs))
+            capacity.take(lane, fitting_count)
+
+    # Crowded lanes ----------------------------------------------------------------------------
 
     def mark_late(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
@@ -262,6 +277,16 @@ class WorkerQueue:
                 late += (local for local in late_in_lane if not local.is_checked)
         self._heads = heads
         return late
+
+    def why_crowded(self, lane: Lane) -> Wait | None:
+        """Return why the runs of a lane are left to other nodes; None = they aren't.
+
+        If no limit blocks a crowded lane right now, return the general cause ``Wait.NODE``: the
+        runs wait for "a node that has room".
+        """
+        if lane not in self.crowded:
+            return None
+        return self._ask_limits(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
 
     def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
         """Stop treating lanes as crowded if the database has no more runs for them.

@@ -4,6 +4,9 @@ A *service* is a loop that runs in a task of its own (``service.py``). ``bootstr
 ``NodeEngine`` for each node. Services that can't refer to each other directly call the engine,
 which passes the event on; that is what its many ``on_...`` methods do.
 
+A *claim* is a run that the database has assigned to this node. The node's *lease* is the time for
+which other nodes treat it as alive. The *watcher* polls for changes by other processes.
+
 A node can end in two ways. ``stop`` gives its runs a limited time. After a restart, ``step_aside``
 and ``finish_runs`` let them run to their end, while a new node does all other work.
 """
@@ -25,10 +28,10 @@ from everbell.engine.agents.dispatch import Dispatcher
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
 from everbell.engine.agents.silent import SilentAgents
+from everbell.engine.answer_encryption import AnswerEncryption
 from everbell.engine.change_watcher import ChangeWatcher
 from everbell.engine.clock_correction import ClockCorrection
 from everbell.engine.dependencies import NodeDependencies, look_ahead_us
-from everbell.engine.earlier_answers import EarlierAnswers
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.holds import HoldEnds
 from everbell.engine.intake import Intake
@@ -150,7 +153,8 @@ class NodeEngine:
             history_days=settings.engine.history_days,
             audit_days=settings.api.audit_days,
         )
-        self._earlier_answers = EarlierAnswers(clock, dependencies)
+        # Encrypts the API responses that releases before 1.3 stored as plain text.
+        self._answer_encryption = AnswerEncryption(clock, dependencies)
         self.rest = self._new_rest()
         for wakeups in transports.wakeups:
             wakeups.listen(self._on_notified)
@@ -195,7 +199,7 @@ class NodeEngine:
             self.notifier,
             self.placement,
             self.dispatcher.hints,
-            self._earlier_answers,
+            self._answer_encryption,
         ]
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
@@ -236,12 +240,15 @@ class NodeEngine:
 
     async def _resume_clock(self, nodes: Sequence[Node]) -> None:
         """Give the clock the times in the database, which may be the only other clock."""
+        # A node's ``certain_us`` is a time that had certainly been reached at its last heartbeat.
         certain_us = max((node.certain_us for node in nodes), default=0)
         # Commands may have used a wrong clock while no node was running.
         changes = await self.dependencies.store.list_audit(None, RECENT_CHANGES)  # the last first
         last_change_us = changes[0].at_us if changes else 0
         times_us = [change.at_us for change in changes] + [node.heartbeat_us for node in nodes]
-        self.clock.resume(certain_us, max(times_us, default=0), last_change_us)
+        self.clock.resume(
+            certain_us=certain_us, newest_us=max(times_us, default=0), changed_us=last_change_us
+        )
 
     async def _send_first_heartbeat(self) -> None:
         """Send heartbeats until one has compared this node's clock with that of the database.
@@ -311,7 +318,10 @@ class NodeEngine:
             await self.intake.stop()
         await self.run_loop.stop()
         try:
+            # ``return_all`` only knows the claims in memory. So first add those whose reply never
+            # arrived, for example because the loops above were stopped during a claim.
             await claims.lost.find()
+            # End the runs that were cancelled meanwhile, instead of returning them to the queue.
             await claims.verify()
             await claims.return_all()
         except StoreError as error:
@@ -358,70 +368,70 @@ class NodeEngine:
                 self.run_loop.poll_now()
                 self.run_loop.needs.poll_soon()
 
-    # RunEvents, which ``dependencies.py`` describes -------------------------------------------
+    # RunEvents: questions and events of the run loop ------------------------------------------
 
     def may_claim(self) -> bool:
-        """See RunEvents."""
+        """Return whether this node takes new work: it is active, and isn't overloaded."""
         return not self.heartbeat.throttled and self.may_claim_alerts()
 
     def may_claim_alerts(self) -> bool:
-        """See RunEvents."""
+        """Return whether this node sends messages to people, which it does even if overloaded."""
         return self._is_running and not self.heartbeat.drained and self.heartbeat.lease_holds()
 
     def overload(self) -> Wait | None:
-        """See RunEvents."""
+        """Return the load limit that keeps this node from claiming runs, or None."""
         return self.heartbeat.overload
 
     def may_start(self) -> bool:
-        """See RunEvents."""
+        """Return whether the claims are valid: the lease holds, and all changes are known."""
         if not self.watcher.is_fresh():
             self.watcher.wake()  # its last poll for changes is too old, so request a new one
             return False
         return self.heartbeat.lease_holds()
 
     def is_recovering(self) -> bool:
-        """See RunEvents."""
+        """Return whether runs that count as active may have died before this node started."""
         return self.recovery.is_waiting
 
     def on_claimed(self) -> None:
-        """See RunEvents."""
+        """This node has claimed runs: stay awake, watch for cancellations, and read the alerts."""
         self.rest.interrupt()
         self.watcher.on_claimed()
         self.run_loop.successors.on_claimed()
 
     def on_queued(self) -> None:
-        """See RunEvents."""
+        """Runs were queued: wake the agents that wait for work."""
         self.dispatcher.hints.on_queued()
 
     def on_released(self) -> None:
-        """See RunEvents."""
+        """Runs have become free to claim, as after a hold: wake agents, this node and others."""
         self.on_queued()
         self.run_loop.poll_now()
         self.notifier.notify()
 
     def on_unverified(self) -> None:
-        """See RunEvents."""
+        """Due runs may have been cancelled or held since the last poll: poll for changes now."""
         self.watcher.wake()
 
     def on_refused(self) -> None:
-        """See RunEvents."""
+        """The database has refused the start of a run: start no run until the next poll."""
         self.watcher.distrust()
 
     def on_stored_time(self, at_us: int) -> None:
-        """See RunEvents."""
+        """A time (us) was found in the database: if it is in the future, start a correction."""
         self.clock.on_stored_time(at_us)
 
     def on_forgotten(self, runs: Sequence[Run]) -> None:
-        """See RunEvents."""
+        """The database shows these runs as active here, but this node lacks them: recover them."""
         self.recovery.add_orphans(runs)
 
     def on_failure(self, name: str, error: BaseException) -> None:
-        """See RunEvents."""
+        """The service ``name`` has crashed: keep the first cause, and make the process stop."""
         self.failure = self.failure or f"{name}: {error}"
         self.failed.set()
 
     def on_active(self) -> None:
-        """See RunEvents."""
+        """Runs have started or have to wait: wake the reporter, which stores their progress."""
         self.reporter.on_active()
 
     # Callbacks of the other services ------------------------------------------------------------

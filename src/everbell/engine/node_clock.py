@@ -86,15 +86,15 @@ class NodeClock:
         self._database_off_since_s: float | None = None
 
     def now_us(self) -> int:
-        """See Clock.now_us. It doesn't jump when the machine's clock is set."""
+        """Return the node's time (us). It doesn't jump when the machine's clock is set."""
         return self._current.after(self.monotonic())
 
     def is_synchronized(self) -> bool:
-        """See Clock.is_synchronized."""
+        """Return whether NTP controls the machine's clock."""
         return self._clock.is_synchronized()
 
     async def sleep(self, seconds: float) -> None:
-        """See Clock.sleep."""
+        """Wait for this many seconds."""
         await self._clock.sleep(seconds)
 
     def certain_us(self) -> int:
@@ -117,14 +117,18 @@ class NodeClock:
         now_us = self.now_us()
         at_s = self.monotonic()
         if not certain_us:
+            # No node has confirmed a time, so only the last change can show a gap.
             if changed_us and now_us - changed_us > GAP_S * US:
                 self._earliest = _Instant(changed_us, at_s)
         elif now_us < certain_us - self._tolerance_s * US:
+            # The machine's clock is behind a time that was confirmed, so continue from that time.
             self._current = _Instant(certain_us, at_s)
             self._confirmed = True
         elif now_us - certain_us <= GAP_S * US:
+            # The gap is short, as after a restart.
             self._confirmed = True
         else:
+            # A long gap is either an outage or a clock that is ahead.
             self._earliest = _Instant(certain_us, at_s)
         self.on_stored_time(newest_us)
 
@@ -317,19 +321,19 @@ class DatabaseClock:
         self._clock = clock
 
     def now_us(self) -> int:
-        """See Clock.now_us."""
+        """Return the node's time (us), or the database's while the node's clock is wrong."""
         return self._clock.now_us() + self._clock.lag_us()
 
     def monotonic(self) -> float:
-        """See Clock.monotonic."""
+        """Return seconds since an arbitrary moment. Setting a clock doesn't change them."""
         return self._clock.monotonic()
 
     def is_synchronized(self) -> bool:
-        """See Clock.is_synchronized."""
+        """Return whether NTP controls the machine's clock."""
         return self._clock.is_synchronized()
 
     async def sleep(self, seconds: float) -> None:
-        """See Clock.sleep."""
+        """Wait for this many seconds."""
         await self._clock.sleep(seconds)
 
 

@@ -2,6 +2,10 @@
 
 A *quarantined* job has a stored problem, and its slots aren't planned until the quarantine ends.
 The run loop passes the due jobs that this node can't plan to ``leave_to_others``.
+
+A *note* is a row in which one node says that it can't plan one version of a job. A *parked* job was
+switched off after repeated failures. A quarantine has no alert event or job filter of its own, so
+it uses those named ``parked``.
 """
 
 from __future__ import annotations
@@ -38,9 +42,32 @@ log = logging.getLogger(__name__)
 RETRY_S = 10.0
 """How often this node tries again to read jobs: a time zone may have been installed since."""
 SEARCHES = 2
-"""How many times the node searches for quarantined jobs after an event that suggests there are
-some. The second search finds a quarantine that another node stored during the first. A search reads
-all jobs, so the node doesn't search without such an event."""
+"""The second search finds a quarantine that another node stored during the first."""
+
+
+class _SearchBudget:
+    """How many more times this node searches for quarantined jobs.
+
+    A search reads all jobs, so the node only searches after a sign that some may be quarantined.
+    Each of these signs renews the budget:
+
+    - The node has started, or has a new id after being declared dead.
+    - The run loop has found a due job that this node can't plan.
+    - A search has found a quarantined job that this node still can't plan.
+    """
+
+    def __init__(self) -> None:
+        self._left = SEARCHES
+
+    def renew(self) -> None:
+        self._left = SEARCHES
+
+    def take(self) -> bool:
+        """Use up one search; return False if none is left."""
+        if not self._left:
+            return False
+        self._left -= 1
+        return True
 
 
 class _Unplanned(NamedTuple):
@@ -83,7 +110,7 @@ class Quarantine(Service):
         self._noted_versions: dict[int, int] = {}
         """By job id, the version for which this node, as ``_node_id``, has stored its note."""
         self._node_id = ""
-        self._searches_left = SEARCHES
+        self._searches = _SearchBudget()
         self._retry_at_s = -math.inf
 
     def leave_to_others(self, due: DueJob, entry: Entry) -> None:
@@ -94,25 +121,41 @@ class Quarantine(Service):
 
     async def step(self) -> float:
         """Quarantine due jobs that no node can plan; from time to time, try to read jobs again."""
-        if self._node_id != self._events.node_id:  # it has started, or was declared dead
-            self._node_id = self._events.node_id
-            self._noted_versions = {}
-            self._searches_left = SEARCHES
+        if self._node_id != self._events.node_id:
+            self._adopt_node_id()
         if self._unplanned:
-            self._searches_left = SEARCHES
-            unplanned = list(self._unplanned.values())
-            self._unplanned = {}
-            await self._store_notes(unplanned)
-            for due, entry in await self._refused_by_all(unplanned):
-                await self._quarantine(due, entry)
+            await self._handle_unplanned()
         if self.clock.monotonic() >= self._retry_at_s:
-            # Without their cached entries, these jobs are read and checked again when they are due.
-            self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
-            if self._is_scheduler and self._searches_left:
-                self._searches_left -= 1
-                await self._end_quarantines()
-            self._retry_at_s = self.clock.monotonic() + max(RETRY_S, self.period_s)
-        return self.period_s if self._noted_versions else self._retry_at_s - self.clock.monotonic()
+            await self._retry_unreadable()
+        if self._noted_versions:
+            # A job that has its note no longer wakes this service. So poll, to see whether the
+            # other nodes have stored their notes too.
+            return self.period_s
+        return self._retry_at_s - self.clock.monotonic()
+
+    def _adopt_node_id(self) -> None:
+        """Start over after the node has started or was declared dead: notes belong to one id."""
+        self._node_id = self._events.node_id
+        self._noted_versions = {}
+        self._searches.renew()
+
+    async def _handle_unplanned(self) -> None:
+        """Note the jobs that this node can't plan, and quarantine those that no node can plan."""
+        self._searches.renew()
+        unplanned = list(self._unplanned.values())
+        self._unplanned = {}
+        await self._store_notes(unplanned)
+        for due, entry in await self._refused_by_all(unplanned):
+            await self._quarantine(due, entry)
+
+    async def _retry_unreadable(self) -> None:
+        """Give another try to the jobs that this node couldn't plan or run."""
+        # Without their cached entries, these jobs are read and checked again when they are due.
+        self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
+        # A quarantined job never comes due, so only a search finds it.
+        if self._is_scheduler and self._searches.take():
+            await self._end_quarantines()
+        self._retry_at_s = self.clock.monotonic() + max(RETRY_S, self.period_s)
 
     async def _store_notes(self, unplanned: list[_Unplanned]) -> None:
         """Store that this node can't plan these jobs, once for each version."""
@@ -141,7 +184,7 @@ class Quarantine(Service):
         return refused
 
     async def _quarantine(self, due: DueJob, entry: Entry) -> None:
-        """Quarantine a job, unless it has changed or moved on, and report it as parked."""
+        """Quarantine a job, unless it has changed or moved on, and send the ``parked`` alerts."""
         job = entry.job
         now_us = self.clock.now_us()
         decision = quarantine(due, entry.problem).decision
@@ -164,10 +207,10 @@ class Quarantine(Service):
         """Let the quarantined jobs that this node can plan continue where they stopped."""
         async for job in all_jobs(self._store, JobFilter(parked=True)):
             if not job.quarantined:
-                continue
+                continue  # it is only parked
             now_us = self.clock.now_us()
             if not _can_plan(job, now_us):
-                self._searches_left = SEARCHES
+                self._searches.renew()
                 continue
             with contextlib.suppress(StoreConflict, NotFoundError):  # another node was faster
                 await self._store.change_job(replace(job, quarantined=""), job.version, now_us)
@@ -176,8 +219,13 @@ class Quarantine(Service):
 
 
 def _may_decide(scheduler: Node, job: Job) -> bool:
-    """Return whether a scheduler counts for a job. A worker only does if it could run the job."""
-    return "worker" not in scheduler.roles or matches(job.definition.run_on, scheduler.labels)
+    """Return whether a quarantine must wait for the note of this scheduler.
+
+    A node can have both roles, scheduler and worker. Such a node counts only if its labels match
+    the job's ``run_on``. A node that only schedules counts for every job.
+    """
+    is_also_worker = "worker" in scheduler.roles
+    return not is_also_worker or matches(job.definition.run_on, scheduler.labels)
 
 
 def _scope(due: DueJob) -> Topic:

@@ -200,6 +200,7 @@ class Recovery(Service):
         forgotten_keys = {run.key for run in forgotten}
         verdicts = []
         for run in runs:
+            # A node's format is the number that says which stored forms its release can read.
             # The database has lost the end of a forgotten run, so it may have lost the start.
             node_format = None if run.key in forgotten_keys else formats.get(run.node, 0)
             job = jobs.get(run.key.job_id)

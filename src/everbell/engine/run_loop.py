@@ -14,6 +14,9 @@ tasks do the other steps.
 A *lane* has the runs of one project that call the same destination or function. A *share* is the
 set of jobs that this node decides first. An attempt is *fenced* when this node abandons it, as
 after being declared dead. The result of a fenced attempt isn't stored.
+
+A lane is *crowded* if its runs have waited here so long that they went back to the database. A job
+is *foreign* if this node's executors can't run it. An *offer* passes a queued run to other nodes.
 """
 
 from __future__ import annotations
@@ -368,14 +371,18 @@ class RunLoop(Service):
             if mark.state == "queued"
         ]
         if queued:
-            self._events.on_queued()
-            if self.is_worker:
-                self.poll_now()  # no other node offers what was queued here
-            if not self.is_worker or self.inflight.ready.crowded:
-                self._notifier.offer(queued)
-            if any(key.job_id in self.catalog.foreign for key in queued):
-                self._notifier.notify()  # an offer could reach a node that can't run it either
+            self._announce_queued(queued)
         return has_overlaps or bool(stored)
+
+    def _announce_queued(self, queued: list[RunKey]) -> None:
+        """Wake the agents and nodes that may take the slots which this node has queued."""
+        self._events.on_queued()
+        if self.is_worker:
+            self.poll_now()  # no other node offers what was queued here
+        if not self.is_worker or self.inflight.ready.crowded:
+            self._notifier.offer(queued)
+        if any(key.job_id in self.catalog.foreign for key in queued):
+            self._notifier.notify()  # an offer could reach a node that can't run it either
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
         """Claim queued runs that another node offered."""

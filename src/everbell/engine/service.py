@@ -108,9 +108,10 @@ class Service:
         self.wakeup = Wakeup(clock)
         self.healthy = True
         self.outage: DatabaseOutage | None = None
-        # ``pause_polls`` sets the first. The second is set when the last step has been done.
-        self._must_pause = False
+        self._is_pause_requested = False
+        """True from ``pause_polls`` until ``resume_polls``."""
         self.is_paused = False
+        """Whether that request has taken effect: the service now waits until it is woken."""
         self._task: asyncio.Task[None] | None = None
 
     def start(self, on_failure: Callable[[str, BaseException], None]) -> None:
@@ -144,11 +145,11 @@ class Service:
 
     def pause_polls(self) -> None:
         """After one more step, wait for ``wake`` or ``resume_polls`` instead of the usual pause."""
-        self._must_pause = True
+        self._is_pause_requested = True
 
     def resume_polls(self) -> None:
         """Make the next step run now, and the later ones at their usual times."""
-        self._must_pause = False
+        self._is_pause_requested = False
         self.is_paused = False
         self.wake()
 
@@ -161,9 +162,12 @@ class Service:
         failures = 0
         while True:
             try:
-                is_last_before_pause = self._must_pause
+                was_pause_requested = self._is_pause_requested
                 delay_s = await self.step()
-                self.is_paused = is_last_before_pause and self._must_pause and delay_s > 0
+                # Pause only after a step that began after the request, because an earlier step
+                # may have missed work. A delay of 0 means that work is left.
+                is_last_step = was_pause_requested and self._is_pause_requested
+                self.is_paused = is_last_step and delay_s > 0
                 if self.is_paused:
                     delay_s = IDLE_S
                 retry_pause_s = RETRY_MIN_S

@@ -75,7 +75,7 @@ class AgentAttempt:
         self._cancel = asyncio.Event()
         self._kill = asyncio.Event()
         self._stop_reason: StopReason = ""
-        self._holds: Callable[[], bool] = lambda: True
+        self._may_start: Callable[[], bool] = lambda: True
         self.task: asyncio.Task[None] | None = None
 
     @property
@@ -93,10 +93,12 @@ class AgentAttempt:
         """Whether it has a result, or output that didn't fit into the last sync."""
         return self._result is not None or bool(self._unsent)
 
-    def start(self, order: Order, holds: Callable[[], bool], on_end: Callable[[], None]) -> None:
-        """Run the attempt in a task. ``holds`` returns whether its program may still be started."""
+    def start(
+        self, order: Order, may_start: Callable[[], bool], on_end: Callable[[], None]
+    ) -> None:
+        """Run the attempt in a task. ``may_start`` returns whether its program may still start."""
         self._result = None
-        self._holds = holds
+        self._may_start = may_start
         self.task = asyncio.get_running_loop().create_task(self._run(order))
         self.task.add_done_callback(lambda _: on_end())
 
@@ -238,7 +240,7 @@ class AgentAttempt:
             ends_with_account=order.ends_with_account,
             owner=order.owner,
             work_id=order.work_id,
-            holds=self._holds,
+            holds=self._may_start,
             kill=self._kill,
         )
 

@@ -110,7 +110,10 @@ class AgentResults:
         return stored
 
     async def end_lingering(self, session: str, reports: Sequence[Report]) -> None:
-        """Free the shared limits of deleted jobs whose commands have ended. Raises StoreError."""
+        """Free the shared limits of deleted jobs whose commands have ended. Raises StoreError.
+
+        Work *lingers* if it still runs although its run is gone. It keeps its limits meanwhile.
+        """
         running = {report.run for report in reports if report.result is None}
         session_work = (work for work in await self._store.list_lingering() if work.node == session)
         if ended := [work for work in session_work if work.key.id not in running]:

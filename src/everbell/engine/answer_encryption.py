@@ -18,7 +18,7 @@ AGAIN_S = 86_400.0
 restored into a cluster whose nodes keep running."""
 
 
-class EarlierAnswers(Service):
+class AnswerEncryption(Service):
     """Encrypts the plain answers in batches, in the background."""
 
     name = "answers"
