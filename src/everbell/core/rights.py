@@ -4,8 +4,11 @@ Use cases ask before they change or start a job, and the engine asks before it s
 ``domain.rights`` has the rule itself.
 
 A follower is a job that ``then`` starts after another job. Each entry of ``then`` is a link, and a
-chain is a job with all jobs that its links lead to. ``Rights`` are ordered levels: for example, a
-job that runs a command takes ``EXEC``, which is more than ``ORDINARY``.
+chain is a job with all jobs that its links lead to. ``Rights`` are three levels, the lowest first:
+
+1. ``ORDINARY``: the scope ``write``.
+2. ``EXEC``: also the scope ``exec``, which a job that runs a command takes.
+3. ``ANY_USER``: ``exec`` for all projects, which may run commands *as any user* of the machine.
 
 The rule: a follower receives the output of the job before it. So to control a job, such as to
 change it, a user needs the highest rights that any job in its chain takes.
@@ -65,8 +68,9 @@ class Chains:
     async def rights(self, definition: Definition, *, awaits: bool = True) -> Rights:
         """Return the rights that it takes to control a job, as ``rights_for`` does.
 
-        ``awaits``: a follower that doesn't exist yet counts as a command (``Rights.EXEC``), if
-        ``then_rights`` shows that the author of the link could create one. False = it is ignored.
+        ``awaits`` says whether links that wait for their follower to be created count. If True,
+        such a follower counts as a command (``Rights.EXEC``), provided that ``then_rights`` shows
+        that the author of the link could create one. If False, only existing followers count.
         """
         return rights_for(definition, await self.followers(definition), awaits=awaits)
 
@@ -79,6 +83,8 @@ class Chains:
                 continue
             if name not in self._by_name:
                 if self._lookups >= LOOKUPS_MAX:
+                    # Leaving the name out is safe: ``rights_for`` then assumes the most rights
+                    # that its link allows.
                     continue
                 self._by_name[name] = await self._find(name)
             follower = self._by_name[name]

@@ -65,7 +65,10 @@ async def lingering_text(store: Store, job: Job) -> str:
 
 
 async def wait_text(store: Store, job: Job, now_us: int) -> str:
-    """Return which lingering work or full limit keeps a job's runs from starting; "" = none."""
+    """Return which lingering work or machine's limit keeps a job's runs waiting; "" = none.
+
+    Shared limits are left out: the health rule, which receives this text, names those itself.
+    """
     text = await lingering_text(store, job)
     if text:
         return text

@@ -142,7 +142,9 @@ class Schedules:
         if job is None:
             message = f"job {self._job!r} has no schedule with the key {key!r:.80}"
             raise NotFoundError(message, hint="add it with `set`")
-        if action_of(job).retired:  # restore it first: doing that later would undo this change
+        if action_of(job).retired:
+            # The schedule was disabled when its parent left the code, and the parent is back now.
+            # Restoring a schedule enables it, so restore it first: later, that would undo a pause.
             parent = self.app.drafts[self._job]
             await self._stored().update(job, lambda latest: following(parent, latest))
         await jobs.set_enabled(self.app.services, self.app.actor, job.id, enabled)

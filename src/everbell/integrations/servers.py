@@ -129,19 +129,27 @@ def _gunicorn_master() -> Process:
 
 def _after_uwsgi_fork(start: Start) -> None:
     uwsgi = _uwsgi()
-    # Importing `uwsgidecorators` overwrites the three hooks below. Import it before we add our
-    # hook, unless one of the three is set: then it is imported already, or it would overwrite a
-    # hook of the application. The import fails if uWSGI has no master process.
-    has_hook = any(name in vars(uwsgi) for name in ("post_fork_hook", "spooler", "mule_msg_hook"))
-    if uwsgi.masterpid() and not has_hook:
-        with contextlib.suppress(ImportError):  # a later import would replace our hook
-            importlib.import_module("uwsgidecorators")
+    _import_uwsgi_decorators(uwsgi)
 
     def start_in_worker() -> None:
         if uwsgi.worker_id():
             start()
 
     _extend_hook(uwsgi, "post_fork_hook", start_in_worker)
+
+
+def _import_uwsgi_decorators(uwsgi: Any) -> None:
+    """Import ``uwsgidecorators`` now if that is safe, so a later import can't remove our hook.
+
+    The first import of that module overwrites three hooks of uWSGI, including ``post_fork_hook``.
+    """
+    if not uwsgi.masterpid():
+        return  # the import fails without a master process
+    overwritten_hooks = ("post_fork_hook", "spooler", "mule_msg_hook")
+    if any(name in vars(uwsgi) for name in overwritten_hooks):
+        return  # it is imported already, or it would overwrite a hook of the application
+    with contextlib.suppress(ImportError):
+        importlib.import_module("uwsgidecorators")
 
 
 def _uwsgi() -> Any:

@@ -10,7 +10,7 @@ the summary. The runs of the two messages have the trigger ids ``FIRST`` and ``R
 summary is sent, ``close_period`` fixes which events are in it.
 
 Nodes agree through ``store.remember``, where the first write of a key wins: it returns None if it
-has stored the value, and else the value that is already there.
+has stored the value, and else the value that is already there. A *scope* names a group of keys.
 
 All functions raise StoreError.
 """

@@ -4,6 +4,7 @@ An alert is a job that sends messages about other jobs. It reports the first pro
 then its recovery. A spell is the last such event that one alert has reported about one job. The
 store keeps it, and it is open until the job recovers. A stall is overdue work, as opposed to failed
 work. To resolve a job is what a person does to end its failures without a success.
+A job is parked when it is switched off after repeated failures.
 
 The engine calls ``on_end`` and ``on_missed`` just before it stores the end of a run, or missed
 slots. That write can fail and be repeated, so a spell that names the same run gives the same answer

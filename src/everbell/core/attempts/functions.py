@@ -159,9 +159,13 @@ def _context_name(call: Callable[..., Any]) -> str:
 
 
 class Target(NamedTuple):
-    """The code that an action names in its arguments.
+    """The code that a job really runs, if its registered function only passes the call on.
 
-    ``find(name)`` raises an error if this process lacks that code. The call may block, for example
+    For example, all jobs that run a Django command have the function ``run_command``, with the
+    command as their first argument. For ``clearsessions``, ``name`` is "clearsessions", and
+    ``find`` looks up a command. So a node can leave the job to others if it lacks that command.
+
+    ``find(name)`` raises an error if this process lacks the code. The call may block, for example
     during an import.
     """
 
@@ -169,46 +173,65 @@ class Target(NamedTuple):
     name: str
 
 
+class _NameOwners:
+    """Which jobs each function name belongs to, so that no job calls the function of another.
+
+    Lambdas, partials and closures share their names. For example, the module ``shop`` adds the jobs
+    ``a`` and ``b``, each with a lambda. The first is registered as ``shop:<lambda>``, and the
+    second as ``shop:<lambda>#b``. A process that adds only ``b`` registers the lambda of ``b`` as
+    ``shop:<lambda>``. That is the name which ``a`` has stored, but it is a *namesake*: the process
+    must not call it for ``a``.
+    """
+
+    def __init__(self) -> None:
+        self._jobs_by_function: dict[str, set[str]] = {}
+        self._ambiguous_names: set[str] = set()
+        """Names without their suffix that several functions may have, such as ``shop:<lambda>``."""
+
+    def add(self, function_name: str, job: str) -> None:
+        self._jobs_by_function.setdefault(function_name, set()).add(job)
+        base_name, _, suffix = function_name.partition("#")
+        has_job_suffix = suffix not in {"", "check"}
+        is_anonymous = base_name.endswith(("<lambda>", "functools:partial"))
+        if job and (has_job_suffix or is_anonymous):
+            self._ambiguous_names.add(base_name)
+
+    def is_namesake(self, function_name: str, job: str) -> bool:
+        base_name, _, _ = function_name.partition("#")
+        is_ambiguous = base_name in self._ambiguous_names
+        return is_ambiguous and job not in self._jobs_by_function.get(function_name, ())
+
+
 class Functions:
-    """The functions that this process registered, by (app, name).
+    """The functions that this process registered, by (app, name), and the settings for their calls.
 
     ``app`` is the name of a program. The name of a function is ``module:function``. A check has the
     suffix ``#check``, and a second function with the same name has the suffix ``#JOB``.
 
     Nodes without registered functions can still call those of allowed modules (``python.allow``).
-    ``hooks`` wrap each call, see ``core.attempts.hooks``. The child process of a run gets the
-    variables ``child_environment``, and first calls ``child_setup``, a ``module:function``.
-
-    Some functions only call what their arguments name. For the name of each, ``targets`` has a
-    function that returns the ``Target`` of an action.
     """
 
     def __init__(self, hooks: list[Hook] | None = None, child_setup: str = "") -> None:
-        self.hooks = [] if hooks is None else hooks
-        self.child_setup = child_setup
-        self.child_environment: dict[str, str] = {}
-        self.targets: dict[str, Callable[[PythonAction], Target]] = {}
-        self._jobs_by_function: dict[str, set[str]] = {}
-        self._shared_names: set[str] = set()  # without suffix; several functions may have each
         self._known: dict[tuple[str, str], Function] = {}
+        self._owners = _NameOwners()
+
+        self.hooks = [] if hooks is None else hooks
+        """Generators that wrap each call: each runs up to its ``yield`` before the function."""
+        self.child_setup = child_setup
+        """A ``module:function`` that the child process of a run calls first."""
+        self.child_environment: dict[str, str] = {}
+        """Environment variables for that child process."""
+        self.targets: dict[str, Callable[[PythonAction], Target]] = {}
+        """By the name of a function that only passes calls on, how to get an action's target."""
 
     def add(self, app: str, function: Function, job: str = "") -> None:
         """Register the function of a job. It replaces an earlier one with the same name."""
         self._known[app, function.name] = function
-        self._jobs_by_function.setdefault(function.name, set()).add(job)
-        name, _, suffix = function.name.partition("#")
-        has_job_suffix = suffix not in {"", "check"}
-        is_anonymous = name.endswith(("<lambda>", "functools:partial"))
-        if job and (has_job_suffix or is_anonymous):
-            self._shared_names.add(name)
+        self._owners.add(function.name, job)
 
     def is_namesake(self, action: PythonAction, job: str) -> bool:
-        """Return whether this process has the action's name for the function of another job.
-
-        Lambdas, partials and closures share their names, and the first one gets no suffix.
-        """
-        is_shared = action.function.partition("#")[0] in self._shared_names
-        return is_shared and job not in self._jobs_by_function.get(action.function, ())
+        """Return whether this process has the action's name for the function of another job."""
+        return self._owners.is_namesake(action.function, job)
 
     def find(self, action: PythonAction) -> Function | None:
         """Return the function of an action, if it is registered here."""

@@ -107,7 +107,7 @@ async def with_lease(worker: Worker, work: AttemptRequest, sink: OutputSink) -> 
             return await worker.call(work, sink)
         except LeaseInDoubt:
             await worker.clock.sleep(LEASE_RECHECK_S)
-        while not (worker.cancel.is_set() or work.holds()):
+        while not (worker.cancel.is_set() or work.holds()):  # ``holds``: the lease is valid
             await worker.clock.sleep(LEASE_RECHECK_S)
         if worker.cancel.is_set():
             return Outcome(state="cancelled", error="cancelled before it was started")
@@ -130,7 +130,7 @@ class TextSearch:
         self.found: set[str] = set()
 
     def write(self, stream: str, data: bytes) -> None:
-        """See OutputSink."""
+        """Search the next piece of a stream, and add the texts that it completes to ``found``."""
         if not self._missing:
             return
         if self._skips_line and stream == "out":

@@ -22,7 +22,7 @@ from everbell.domain.pipelines.chain import followers as links_for_state
 from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
-from everbell.domain.runs.keys import links
+from everbell.domain.runs.keys import links as count_earlier_runs
 from everbell.ports.store import NewRun, Store
 
 log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ async def followers(
     Jobs that can't follow are logged and left out.
     """
     due_links = links_for_state(job.definition, state)
-    if due_links and links(run.key) >= LINKS_MAX:
+    if due_links and count_earlier_runs(run.key) >= LINKS_MAX:
         text = "run %s: chain stopped because it has reached its limit of %d runs"
         log.error(text, run.id, LINKS_MAX)
         return ()

@@ -52,11 +52,17 @@ async def read_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[l
     needs_by_run = await _read_direct_needs(store, runs)
     giving_up = await _claimed_to_give_up(store, needs_by_run)
     if giving_up:
+        # These runs are claimed only to be failed, so they must not count as running.
         for needs in needs_by_run:
-            for position, need in enumerate(needs):
-                if need.run is not None and need.run.key in giving_up:
-                    needs[position] = replace(need, state="queued")
+            _show_as_queued(needs, giving_up)
     return needs_by_run
+
+
+def _show_as_queued(needs: list[Need], run_keys: set[RunKey]) -> None:
+    """Give the needs for these runs the state ``queued``, in place."""
+    for position, need in enumerate(needs):
+        if need.run is not None and need.run.key in run_keys:
+            needs[position] = replace(need, state="queued")
 
 
 async def read_slots(store: Store, slots: Sequence[tuple[Job, int]]) -> list[Need]:

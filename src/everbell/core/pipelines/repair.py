@@ -170,6 +170,9 @@ class _Search:
 
     Both receive ``has_quit``: some run on the way here has given up, so it needs a retry too. Both
     return whether their commands include that retry, through ``--downstream``.
+
+    For example, ``report`` gave up waiting for ``load``, which failed. ``follow`` visits the run of
+    ``report``, and ``fix`` adds a retry of ``load`` with ``--downstream``, which repairs both.
     """
 
     def __init__(self, store: Store, project_option: str, *, for_later: bool) -> None:

@@ -142,7 +142,7 @@ class RedactedWriter:
         self._held: dict[str, bytearray] = {}  # the unfinished last line of each stream
 
     def write(self, stream: str, data: bytes) -> None:
-        """See OutputSink."""
+        """Pass on the complete lines without their secrets, and keep back an unfinished line."""
         if stream == "result":  # the return value of a function, as JSON
             self._sink.write(stream, self._result(data))
             return
@@ -183,19 +183,19 @@ class RedactedSink(RedactedWriter):
 
     @property
     def total_bytes(self) -> int:
-        """See CaptureSink."""
+        """How many bytes of output there are, including unfinished lines that are kept back."""
         return self._sink.total_bytes + sum(map(len, self._held.values()))
 
     @property
     def truncated(self) -> bool:
-        """See CaptureSink."""
+        """Whether output was dropped because it exceeded the limit."""
         return self._sink.truncated
 
     def drain(self) -> list[tuple[str, bytes]]:
-        """See CaptureSink."""
+        """Return the new output as (stream, data), without unfinished lines."""
         return self._sink.drain()
 
     def finish(self) -> list[tuple[str, bytes]]:
-        """See CaptureSink."""
+        """Return all remaining output as (stream, data), including unfinished lines."""
         self.flush()
         return self._sink.finish()
