@@ -76,7 +76,9 @@ class Place:
         self._run(*EVERBELL, "apply", "-f", "30.json", "--yes")
 
     def _start(self, *words: str) -> subprocess.Popen[bytes]:
-        with (self._path / "log").open("wb") as log:
+        (self._path / "log").write_bytes(b"")
+        # Appending, so that a node that is still running doesn't overwrite a command's counts.
+        with (self._path / "log").open("ab") as log:
             return subprocess.Popen(words, cwd=self._path, env=self._env, stdout=log, stderr=log)
 
     def _log(self) -> str:
