@@ -38,6 +38,7 @@ def test_the_upgrade_changes_nothing_until_an_older_node_has_stopped(
             assert "upgrading" not in refused.stderr
         # The release would refuse tables that are newer than its own.
         assert "kept" in old.commands("job list")[0]
+        assert "no node is up" not in new_command(old, "doctor").stdout
 
         assert old.stop() == 0
         upgraded = new_command(old, "job", "disable", "kept")

@@ -196,7 +196,8 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
         yield from port(loaded.settings, ())
         return
     yield from _file(path, found)
-    yield from _inside(loaded, found, SystemClock().now_us())  # the check may have taken long
+    if found.schema == found.newest:
+        yield from _inside(loaded, found, SystemClock().now_us())  # the check may have taken long
 
 
 def _missing(loaded: Loaded, where: str) -> Finding:
@@ -214,19 +215,18 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 
 
 def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
+    """Check the content of a database. Only one with the current schema has been read."""
     yield from _key(loaded, found.secret_check)
     yield from check_nodes(found.nodes, now_us, DatabaseDisk(loaded.database_directory).problems())
     alive = tuple(one for one in found.nodes if is_alive(one, now_us))
     yield from port(loaded.settings, alive)
     yield from descriptors(loaded.settings, alive)
     yield from _jobs(found, up=bool(alive))
-    named = asyncio.run(_named_users(loaded)) if found.schema == found.newest else ()
-    yield from processes(loaded.settings, alive, named)
+    yield from processes(loaded.settings, alive, asyncio.run(_named_users(loaded)))
     yield from _credentials(found)
-    if found.schema == found.newest:
-        yield from asyncio.run(_work(loaded, now_us))
-        yield from asyncio.run(_keys_of_values(loaded))
-        yield from asyncio.run(password_hashing(loaded))
+    yield from asyncio.run(_work(loaded, now_us))
+    yield from asyncio.run(_keys_of_values(loaded))
+    yield from asyncio.run(password_hashing(loaded))
     yield from interpreters(loaded.settings, found.interpreters)
 
 
