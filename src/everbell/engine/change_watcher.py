@@ -3,6 +3,10 @@
 The database has a *change counter* that moves when, for example, a job is changed or a run is
 cancelled. This service polls it. After each change, it *verifies* the node's claims, so that runs
 of deleted or held jobs don't start. The node starts runs only while the last poll is *fresh*.
+
+Two other parts of the node depend on this counter instead of polling it themselves: the service for
+lingering work (``lingering.py``), and the catalog's salts, which select the secrets that sign
+callbacks.
 """
 
 from __future__ import annotations
@@ -85,6 +89,7 @@ class ChangeWatcher(Service):
         inflight = self._run_loop.inflight
         has_changed = self.counter is not None and counter != self.counter
         if has_changed:
+            # The change may be a request to stop work that has outlived its run.
             self._run_loop.lingering.wake()
         if has_changed or self._must_verify:
             await self._verify_claims()
@@ -92,10 +97,13 @@ class ChangeWatcher(Service):
             await claims.return_given_up()
             self._run_loop.wake()
         if counter != self.counter:  # also at the first poll
+            # A project may have replaced its signing secret.
             await self._run_loop.catalog.read_salts()
         self.counter = counter
         if self._is_distrusted:
-            return 0.0  # the refused run wasn't among those that were verified
+            # ``distrust`` was called while this poll waited for the database, so no verification
+            # has covered the refused run. Poll again before any run starts.
+            return 0.0
         self._polled_s = polled.monotonic_us / US
         inflight.on_polled(polled)
         self._run_loop.start_ready()

@@ -122,21 +122,25 @@ class Heartbeat(Service):
         """The times that the other nodes run by, which may differ from this node's time."""
         self._machine_cpu = _SmoothedCpu()
 
-        # The lease. Times in seconds are monotonic. The long lease of a rest counts as a usual
-        # lease that begins ``REST_S`` in the future.
+        # Below, times named ``_s`` are monotonic, and times named ``_us`` are by the wall clock.
+        # A lease always lasts ``settings.lease``, and usually *begins* when its heartbeat is sent.
+        # The long lease of a rest counts as a lease that begins ``REST_S`` in the future.
         self._is_resting = False
+
+        # The last heartbeat that was sent, whether or not the database has confirmed it.
         self.last_sent: Node | None = None
         self._sent_s = clock.monotonic()
         self._sent_begins_s = clock.monotonic()
-        """When the lease in ``last_sent`` begins, whether or not the database has confirmed it."""
-        self._renewed_s = clock.monotonic()
-        """When the last lease that the database has confirmed begins."""
-        self._stored_us = 0
-        """The same moment as ``_renewed_s``, by the time in the heartbeat."""
+        """When its lease begins: at ``_sent_s``, or later during a rest."""
 
-        # The wall clock and the monotonic clock at the last heartbeat without a jump between them.
+        # When the last lease that the database has confirmed begins, by both clocks.
+        self._renewed_s = clock.monotonic()
+        self._stored_us = 0
+
+        # One moment by both clocks. If they advance differently from it, the wall clock has jumped.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
+
         self.reliable_from_s = clock.monotonic()
         """From when this node can judge the leases of others; see ``lease_checks_reliable``."""
 
@@ -224,7 +228,16 @@ class Heartbeat(Service):
 
         It can't while its clock is wrong. It also can't for the duration of one lease after the
         clock jumped or this node couldn't renew its own lease: live nodes would seem dead, too.
+
+        This is more than a query. It first handles a jump of the clock, because the caller must
+        not judge leases by a jump that happened since the last heartbeat.
         """
+        self._handle_clock_jump()
+        has_waited = self.clock.monotonic() >= self.reliable_from_s
+        return self.lease_holds() and has_waited and self.clock.agrees_with_database()
+
+    def _handle_clock_jump(self) -> None:
+        """If the clock has jumped, log that, suspend lease checks, and request a heartbeat now."""
         passed_us = (self.clock.monotonic() - self._steady_s) * US
         drift_us = abs(self.clock.now_us() - self._steady_us - passed_us)
         if drift_us > self._margin_s * US:
@@ -236,8 +249,6 @@ class Heartbeat(Service):
             self._note_steady_clock()
             self.reliable_from_s = self.clock.monotonic() + self._settings.lease
             self.wake()
-        has_waited = self.clock.monotonic() >= self.reliable_from_s
-        return self.lease_holds() and has_waited and self.clock.agrees_with_database()
 
     def lease_check_time_us(self) -> int:
         """Return the time (us) to compare the leases of other nodes with; 0 = none has expired."""
@@ -355,7 +366,10 @@ class Heartbeat(Service):
         state, reason = self._state_and_reason()
         total_bytes, free_bytes = self._load.memory_bytes()
         offset_s = self.clock.offset_s
-        certain_us = self.clock.confirmed_us()
+        # The earliest time that it can be now, from which nodes that start later continue.
+        # It is 0 if nothing has confirmed this node's clock, and must then stay 0.
+        confirmed_us = self.clock.confirmed_us()
+        certain_us = confirmed_us + lag_us if confirmed_us else 0
         machine_cpu = self._machine_cpu.update(cpu_percent)
         return Node(
             id=self.node_id,
@@ -384,7 +398,7 @@ class Heartbeat(Service):
             format=FORMAT,
             schema=self._schema or 0,
             clock_offset_s=None if offset_s is None else round(offset_s, 3),
-            certain_us=certain_us + lag_us if certain_us else 0,
+            certain_us=certain_us,
         )
 
     def _check_load(self, rss_bytes: int, cpu_percent: float) -> None:
@@ -393,7 +407,7 @@ class Heartbeat(Service):
         reason = ""
         self.overload = None
         if limits.max_memory and rss_bytes >= MEMORY_SHARE * limits.max_memory * 1024 * 1024:
-            limit = f"70 % of node.max_memory ({limits.max_memory:g} MiB)"
+            limit = f"{MEMORY_SHARE * 100:.0f} % of node.max_memory ({limits.max_memory:g} MiB)"
             reason = f"memory {rss_bytes >> 20} MiB is above {limit}"
             self.overload = Wait.MEMORY
         elif limits.max_cpu and cpu_percent > limits.max_cpu:

@@ -26,6 +26,9 @@ CLAIMS_MAX = 100
 runs wait for the event loop meanwhile."""
 TURN_US = US // 5
 """Lanes that fill whole batches are left out of a batch this often, so other lanes get a turn."""
+_LEFT_OUT_MAX = CLAIMS_MAX
+"""When more lanes than this are left out, all are served again. Otherwise the first lane would wait
+for any number of others. One batch can have this many lanes: one for each run."""
 OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
@@ -98,15 +101,19 @@ class QueuedRuns:
                 self.is_requested = True
             raise
         if self.expected_us <= now_us:
-            self.expected_us = NEVER_US
+            self.expected_us = NEVER_US  # this search has included the expected run
 
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
+        # Read the lanes that this search left out before ``_take_turns`` chooses the next ones.
         self.has_more = is_whole_batch or bool(self._left_out)
         self._take_turns(lanes, now_us, is_whole_batch=is_whole_batch)
         if takes_all and self.has_more:
+            # The remaining runs may never be offered, so the next search must include them too.
             self.is_requested = True
         elif takes_all and self._inflight.ready.crowded:
+            # This search was complete. So a lane that had room and got no run has none left in the
+            # database, and is no longer crowded.
             self._inflight.ready.clear_crowded(room, lanes)
         return taken
 
@@ -116,7 +123,7 @@ class QueuedRuns:
         Every ``TURN_US``, the lanes of a whole batch are left out. As long as the next batches are
         whole too, their lanes are added. After that, all lanes are served again.
         """
-        if not is_whole_batch or len(self._left_out) > CLAIMS_MAX:
+        if not is_whole_batch or len(self._left_out) > _LEFT_OUT_MAX:
             self._left_out = set()
             return
         is_turn_due = abs(now_us - self._left_out_at_us) >= TURN_US  # the clock may go back
@@ -127,6 +134,8 @@ class QueuedRuns:
     async def take_alerts(self, node_id: str, now_us: int) -> list[Run]:
         """Claim only messages to people."""
         room = self._room()
+        # Messages have their own places, and need neither a worker nor a connection. Every other
+        # run needs one of the two, so it doesn't fit into this room.
         room.free_workers = 0
         room.free_connections = 0
         return await self._claim(node_id, now_us, room)

@@ -47,7 +47,8 @@ class Recovery(Service):
     ``on_death`` is called when a node died, ``on_recovered`` when its runs are in the queue.
 
     ``is_waiting``: this node found runs with expired leases when it started, and can't tell yet
-    whether their nodes are dead (see ``Heartbeat.lease_check_time_us``).
+    whether their nodes are dead (see ``Heartbeat.lease_check_time_us``). The slot planner reads
+    this through ``is_recovering``. Meanwhile, it postpones plans that skip a slot or replace a run.
     """
 
     name = "recovery"
@@ -138,12 +139,16 @@ class Recovery(Service):
 
         # 2. Read their runs.
         if self.is_waiting:
-            # Before recovering: a read of due jobs that is in progress still counts these runs.
+            # Check before recovering, so that the flag stays set until the next search for orphans.
+            # In the other order, it could be cleared during a read of due jobs that still counts
+            # the recovered runs as active, and the planner would skip slots because of them.
             await self._check_waiting()
         limit = self._orphans_max()
         orphans = await self._store.orphans(lease_check_time_us, limit)
         if not self._heartbeat.lease_checks_reliable():
-            return pause_s  # after a pause, the others may run by an earlier time than the query's
+            # This process may have been suspended during the query. If the other nodes' clocks were
+            # set back meanwhile, their new leases look expired at ``lease_check_time_us``.
+            return pause_s
 
         # 3. Recover them.
         has_more = await self._recover(orphans, limit)
@@ -183,8 +188,10 @@ class Recovery(Service):
         await self._end_cancelled(now_us)
         await self._agents.report_takeovers()
 
-        has_progressed = bool(verdicts) or self._orphans_max() > limit
-        return len(runs) >= limit and has_progressed
+        # Each run that waits for its agent raises the limit, so the next read gets further.
+        more_wait_for_agents = self._orphans_max() > limit
+        next_read_differs = bool(verdicts) or more_wait_for_agents
+        return len(runs) >= limit and next_read_differs
 
     async def _jobs_of(self, runs: Sequence[Run]) -> dict[int, Job]:
         if not runs:
@@ -200,25 +207,29 @@ class Recovery(Service):
         forgotten_keys = {run.key for run in forgotten}
         verdicts = []
         for run in runs:
-            # A node's format is the number that says which stored forms its release can read.
-            # The database has lost the end of a forgotten run, so it may have lost the start.
-            node_format = None if run.key in forgotten_keys else formats.get(run.node, 0)
             job = jobs.get(run.key.job_id)
-            verdicts.append(await self._verdict(run, job, node_format, now_us))
+            node_format = formats.get(run.node, 0)
+            # The database has lost the end of a forgotten run, so it may have lost the start.
+            may_lack_start = run.key in forgotten_keys
+            verdict = await self._verdict(
+                run, job, node_format, now_us, may_lack_start=may_lack_start
+            )
+            verdicts.append(verdict)
             if run.cancel_requested and run.due_us > now_us:
                 self._cancelled.add(run.key)
         return verdicts
 
     async def _verdict(
-        self, run: Run, job: Job | None, node_format: int | None, now_us: int
+        self, run: Run, job: Job | None, node_format: int, now_us: int, *, may_lack_start: bool
     ) -> Verdict:
         """Decide whether an orphan is queued again or given up.
 
         ``node_format`` stands for the release of the run's node, which decides whether the node
-        would have stored the run's start. It is None if the run's row may not show the start.
+        would have stored the run's start. ``may_lack_start``: even so, the run may have started
+        without its row showing that.
         """
         definition = job.definition if job is not None and is_readable(job) else None
-        if definition and node_format is not None and has_only_waited(run, definition, node_format):
+        if definition and not may_lack_start and has_only_waited(run, definition, node_format):
             return Verdict(run=run, state="queued", reason="node_died", has_only_waited=True)
         state, reason = recover(run, definition, self._defaults, now_us)
         then: tuple[NewRun, ...] = ()

@@ -10,6 +10,18 @@ This is the object that an application creates. It works in three stages:
 3. The code makes calls, such as ``JOB.run_now``. ``link`` carries each call to the node. A process
    that runs no node, such as the master of a web server, opens the database for the call instead.
 
+Three attributes refer to the node, for different purposes:
+
+- ``_node`` is the node itself. It is set only between the end of its start and its shutdown.
+- ``link.node`` has the node's services and event loop, to which calls go. It is set for longer:
+  from ``prepare`` until the shutdown has finished.
+- ``link.current`` is what the calling code can use now: the database that was opened for this call,
+  or else ``link.node``.
+
+The test kit (``everbell.testing``) runs a program's jobs in its tests. It sets ``link.node`` to its
+own node, whose loop runs only during calls. ``link.is_frozen`` is then true, and ``running`` starts
+no other node.
+
 The child of a run is the process in which a job with ``mode="subprocess"`` runs. It imports the
 program again, so it declares the same jobs, but it stores none and starts no node.
 
@@ -191,6 +203,8 @@ class Everbell:
         body["action"] = register_action(self, name, function, call_fields)
         if check is not None:
             body["check"] = register_check(self, name, check)
+        # UTC is provisional, because the settings may not be loaded yet. If the job names no zone,
+        # ``_choose_zones`` decides it before the job is stored.
         job = AppJob(self, function, self._draft(body, default_zone="UTC"))
 
         if not is_child_of_run():  # the parent process has logged the same warnings

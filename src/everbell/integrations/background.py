@@ -194,7 +194,7 @@ class Background:
         """Run the node, and restart it after each failure, until it should end."""
         if self._stop_requested.wait(self._delay_s):
             return
-        self._set_state("running")
+        self._on_delay_passed()
         while not self._should_end():
             try:
                 run_in_new_loop(self._run())
@@ -212,13 +212,22 @@ class Background:
         else:
             self._set_state("idle")
 
+    def _on_delay_passed(self) -> None:
+        """Leave ``pending``. There is no node yet, so calls continue to wait."""
+        self._set_state("running")
+
+    def _on_node_started(self) -> None:
+        """Clear the problem of an earlier start, and wake the calls that wait for the node."""
+        self._set_state("running", problem="")
+
     def _on_start_failure(self, error: Exception) -> None:
+        """Log the error, and let waiting calls fail with it. The thread will try again."""
         parts = (str(error), getattr(error, "hint", ""))
         problem = "; ".join(part for part in parts if part)
         # Only a bug gets a traceback: Sentry would send its variables, such as a password.
         is_bug = not isinstance(error, EverbellError)
         log.critical("the node inside %s can't start: %s", self._app.name, problem, exc_info=is_bug)
-        self._set_state("running", problem or type(error).__name__)
+        self._set_state("running", problem=problem or type(error).__name__)
 
     async def _run(self) -> None:
         async with self._app.running():
@@ -226,23 +235,33 @@ class Background:
             assert node is not None
             self._stop_before_exit()
             log.info("%s runs jobs in process %d", self._app.name, os.getpid())
-            self._set_state("running")
+            self._on_node_started()
             while not (self._should_end() or node.engine.failed.is_set()):
                 await node.services.clock.sleep(POLL_S)
 
     def _stop_before_exit(self) -> None:
-        """Let running jobs finish when the program ends."""
-        self._node_ended = threading.Event()
-        with contextlib.suppress(RuntimeError):  # it is ending already
-            # At its exit, Python waits only for threads that aren't daemons.
-            threading.Thread(
-                target=self._node_ended.wait, name="everbell-exit", daemon=False
-            ).start()
-            # Before that, it closes thread pools, which jobs may need. The last hook runs first.
-            importlib.import_module("concurrent.futures.thread")
-            register = getattr(threading, "_register_atexit", None)
-            if register is not None:
-                register(self.stop, STOP_S)
+        """Arrange that running jobs can finish when the program ends.
+
+        At its exit, Python first calls the hooks of ``threading``, the last registered one first.
+        Then it waits for the threads that aren't daemons. The node uses both steps.
+        """
+        self._node_ended = threading.Event()  # the event of an earlier node is already set
+        with contextlib.suppress(RuntimeError):  # the program is ending already
+            self._start_exit_thread()
+            self._register_exit_hook()
+
+    def _start_exit_thread(self) -> None:
+        """Make Python wait for the end of the node, whose own thread is a daemon."""
+        thread = threading.Thread(target=self._node_ended.wait, name="everbell-exit", daemon=False)
+        thread.start()
+
+    def _register_exit_hook(self) -> None:
+        """Make Python stop the node before it closes thread pools, which jobs may need."""
+        # This import registers the hook that closes the pools, so the hook below runs before it.
+        importlib.import_module("concurrent.futures.thread")
+        register = getattr(threading, "_register_atexit", None)
+        if register is not None:
+            register(self.stop, STOP_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.

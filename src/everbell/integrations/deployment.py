@@ -54,7 +54,19 @@ TOGETHER = 8
 class _Task(Enum):
     """What ``watch`` may have to do after the peers have changed, in the order in which it does.
 
-    A task stays pending until it has succeeded, so it is tried again after an error.
+    An error leaves a task pending, so the next check tries it again.
+
+    task      added when                  runs if                   cleared when
+    STORE     a version has gone, and     this version is still     it has run, or another
+              this one is the newest      the newest                version is the newest
+    RESTORE   a version has come or       STORE doesn't run         it or STORE has run
+              gone, or this node has
+              a new id
+    RETIRE    a version has gone, or      all live peers declare    no undeclared job had to
+              ``start`` has kept an       the same names            be kept
+              undeclared job
+    FOLLOW    RESTORE is added, or        this node started last    it has run to its end with
+              RETIRE has finished         of those of its version   the same live versions
     """
 
     STORE = auto()
@@ -164,6 +176,8 @@ class Deployment:
         self._checked_us = now_us
         self._note_changes(peers, own_id, is_newest=is_newest)
 
+        # Storing all jobs also restores them. If a newer version has started since STORE was added,
+        # that version has stored its own jobs, so STORE is dropped.
         if _Task.STORE in self._pending and is_newest:
             await self._stored(services).store(self._app.drafts)
         elif _Task.RESTORE in self._pending:
@@ -187,6 +201,8 @@ class Deployment:
             self._pending |= {_Task.RESTORE, _Task.RETIRE, _Task.FOLLOW}
         if gone and is_newest:
             self._pending.add(_Task.STORE)
+        # The id is new at the first check, and after this node was declared dead and has rejoined.
+        # In both cases, peers couldn't see this node for a while, and may have retired its jobs.
         if versions != self._seen_versions or own_id != self._seen_own_id:
             self._pending |= {_Task.RESTORE, _Task.FOLLOW}
         self._seen_versions = versions
@@ -268,14 +284,19 @@ class Deployment:
         active_names = {job.name async for job in stored.declared() if not action_of(job).retired}
         outdated = []
         async for job in stored.declared_and_schedules():
-            parent = action_of(job).of
+            parent_name = action_of(job).of
+            if not parent_name:
+                continue  # a declared job, not a schedule
             is_retired = bool(action_of(job).retired)
-            if parent in drafts:
-                if is_retired or (updates and differs(job, following(drafts[parent], job))):
+            if parent_name in drafts:
+                # This code declares the parent, so the schedule must be active and match it.
+                parent = drafts[parent_name]
+                if is_retired or (updates and differs(job, following(parent, job))):
                     outdated.append(job)
-            elif parent and retires and not is_retired:
-                is_parent_gone = parent not in active_names
-                if is_parent_gone and self._may_retire(parent):
+            elif retires and not is_retired:
+                # This code lacks the parent, but the schedule stays until the parent is retired.
+                is_parent_gone = parent_name not in active_names
+                if is_parent_gone and self._may_retire(parent_name):
                     outdated.append(job)
         return outdated
 

@@ -1,8 +1,9 @@
 """A function that is a job, and handles of the runs that a program starts.
 
 ``Everbell.job`` and ``Everbell.add`` return an ``AppJob``. Its ``run_now`` and ``run_at`` return a
-``RunHandle``. Both only call use cases. ``@with_services`` moves such a call to the event loop of
-the node, or opens the database for it if this process runs no node.
+``RunHandle``. Both make changes through use cases, but a handle reads its run and the run's output
+directly from the store. ``@with_services`` moves a call to the event loop of the node, or opens the
+database for it if this process runs no node.
 
 A run's output has three streams: ``out``, ``err``, and ``result`` with the return value as JSON.
 """

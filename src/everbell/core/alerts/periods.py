@@ -73,6 +73,8 @@ async def choose_period(
     scope = topic("first", alert.id, period.start_us)
     first_name = await store.remember(scope, "", name, clock.now_us())
     is_first = first_name is None or first_name == name
+    # A new urgent period reports after ``URGENT_US``. If the normal one ends within twice that
+    # time, the extra message would be at most ``URGENT_US`` ahead of the normal summary.
     ends_soon = period.end_us <= clock.now_us() + 2 * URGENT_US
     if is_urgent and not is_first and not ends_soon:
         return await _urgent_period(store, alert, clock.now_us()) or period
@@ -82,6 +84,7 @@ async def choose_period(
 async def _normal_period(store: DefinitionStore, alert: Job, now_us: int) -> Period:
     length_us = period_us(action_of(alert))
     scope = topic("periods", alert.id)
+    # Two lengths cover the current interval and all of the previous one; see ``_join_or_begin``.
     starts_us = await _read_starts(store, scope, since_us=now_us - 2 * length_us)
     start_us = await _join_or_begin(store, scope, starts_us, length_us, now_us)
     return Period(start_us, start_us + length_us, is_quiet=False)
@@ -97,6 +100,7 @@ async def _urgent_period(store: DefinitionStore, alert: Job, now_us: int) -> Per
             return None
     # One microsecond later, because the start names a period, and a normal one may begin now too.
     start_us = await _join_or_begin(store, scope, starts_us, URGENT_US, now_us) + 1
+    # ``is_quiet`` doesn't mean quiet hours here, only that the summary is the period's one message.
     return Period(start_us, start_us + URGENT_US, is_quiet=True)
 
 

@@ -44,7 +44,10 @@ def readable(output: str) -> str:
 def _line(written: str) -> str:
     """Return a line as it looks after its carriage returns and backspaces."""
     data = written.encode(errors="replace")
-    drawn, _, _ = data[last_drawn(data) :].partition(b"\r")
+    # Each carriage return starts the line again, so only the last text that was drawn counts.
+    last_text = data[last_drawn(data) :]
+    # Any further carriage return is followed only by spaces and escape sequences.
+    drawn, _, _ = last_text.partition(b"\r")
     first, *after_backspaces = drawn.decode().split("\b")
     characters = list(first)
     for part in after_backspaces:

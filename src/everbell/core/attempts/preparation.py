@@ -36,6 +36,9 @@ class Prepared(NamedTuple):
     ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how
     the attempt fails, because a secret or the run's input can't be used. With either, nothing may
     be run. ``secrets`` are the values that were filled in, and ``redaction`` hides them in output.
+
+    ``work_id`` is the id of the first run of the same work, such as the failed run that this one
+    retries. It is empty for a planned run, which is always the first.
     """
 
     action: Action
@@ -76,8 +79,8 @@ class Preparation:
         timeout_s = timeout_of(definition, self._defaults)
         # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
         #    marked as running has passed this, before the reply to its agent was lost.
-        must_wait = definition.needs is not None and run.state != "running"
-        if must_wait:
+        must_check_needs = definition.needs is not None and run.state != "running"
+        if must_check_needs:
             needs = await needs_of(self._store, job, run.key)
             unmet = refusal(needs)
             if unmet is not None:

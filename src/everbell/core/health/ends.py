@@ -42,7 +42,11 @@ class _Batches(Generic[Request, Answer]):
         self._queues: dict[int, _Queue[Request, Answer]] = {}
 
     async def ask(self, job_id: int, request: Request) -> Answer:
-        """Return the answer of the first call that begins after this request."""
+        """Return the answer of the first call that begins after this request.
+
+        If a call fails, only the request that made it gets the error, and the next waiting request
+        calls again for the others.
+        """
         queue = self._queues.setdefault(job_id, _Queue())
         own_answer = asyncio.Future[Answer]()
         queue.waiting[own_answer] = request

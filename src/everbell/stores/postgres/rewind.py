@@ -38,8 +38,12 @@ _DELETE_DECISIONS = f"""
     DELETE FROM {{table}} r USING unnest(:jobs::bigint[], :since::bigint[]) AS a (job, since)
     WHERE r.job_id = a.job
     AND r.slot_us > a.since
-    -- The slot is ahead, or the row is a range that extends into the future at all.
-    AND coalesce(r.until_us + {AHEAD_US}, r.slot_us) > :ahead
+    AND CASE
+        -- A single slot must be ahead.
+        WHEN r.until_us IS NULL THEN r.slot_us > :ahead
+        -- A range gets no such margin, because a correct clock never ends one in the future.
+        ELSE r.until_us > :now
+    END
     AND {DECIDED_TOO_EARLY}
 """
 _SET_BACK_VERSIONS = """
@@ -59,7 +63,6 @@ _ADD_VERSIONS = f"""
     FROM {_REWINDS}
     JOIN jobs j ON j.id = a.job AND j.created_us <> a.created
     JOIN job_versions v ON v.job_id = j.id AND v.version = j.version
-    WHERE :now::bigint > 0
 """
 _SET_BACK_JOBS = f"""
     UPDATE jobs SET
@@ -87,14 +90,14 @@ _END_LEASES = f"""
         started_us = least(started_us, :now)
     WHERE (heartbeat_us > :ahead OR lease_until_us > :ahead + {LEASE_MAX_US})
     -- The node has ended, or has sent no heartbeat since the caller found it silent.
-    AND (state IN ('dead', 'left') OR heartbeat_us = ANY (:silent::bigint[]))
+    AND (state IN ('dead', 'left') OR heartbeat_us = ANY (:silent_heartbeats::bigint[]))
 """
 
 
 async def rewind(
     sql: PostgresSql, rewinds: Sequence[Rewind], now_us: int, silent: Sequence[int] = ()
 ) -> int:
-    """See RunStore.rewind."""
+    """See RunStore.rewind. ``silent`` has the last heartbeat times (us) of the silent nodes."""
     ahead_us = now_us + AHEAD_US
     applicable = await _lock_unchanged(sql, rewinds)
     if applicable:
@@ -103,7 +106,9 @@ async def rewind(
         statement = _SET_BACK_STARTED_RUNS.format(table=table)
         await sql.change(*named(statement, ahead=ahead_us, now=now_us))
     await set_back_waits(sql, now_us)
-    await sql.change(*named(_END_LEASES, ahead=ahead_us, now=now_us, silent=list(silent)))
+    await sql.change(
+        *named(_END_LEASES, ahead=ahead_us, now=now_us, silent_heartbeats=list(silent))
+    )
     await sql.change("DELETE FROM spare_leases WHERE until_us > $1", now_us + LEASE_MAX_US)
     return len(applicable)
 
@@ -128,11 +133,21 @@ async def _rewind_jobs(sql: PostgresSql, rewinds: Sequence[Rewind], now_us: int)
         "created": [change.created_us for change in rewinds],
     }
     for table in _RUN_TABLES:
-        # The parts are copied from their range, so they come before its deletion.
+        # ``change.kept`` has the parts of a range that stay, because their slots can't be planned
+        # again. Each part is copied from its range, so this comes before the deletion.
         keep_part = _KEEP_RANGE_PART.format(table=table)
         for change in rewinds:
             for part in change.kept:
-                await sql.change(*named(keep_part, job=change.job_id, **part._asdict()))
+                query = named(
+                    keep_part,
+                    job=change.job_id,
+                    range_us=part.range_us,
+                    version=part.version,
+                    first_us=part.first_us,
+                    last_us=part.last_us,
+                    slots=part.slots,
+                )
+                await sql.change(*query)
         await sql.change(*named(_DELETE_DECISIONS.format(table=table), **values))
     for statement in (_SET_BACK_VERSIONS, _ADD_VERSIONS, _SET_BACK_JOBS):
         await sql.change(*named(statement, **values))

@@ -132,6 +132,7 @@ async def prepare(
     if not version and not create:
         message = f"no Everbell database at {where}: it has no tables yet"
         raise DatabaseMissing(message, hint="`everbell init` creates them")
+    # An empty database has version 0. It needs the migrations, but has no upgrade to announce.
     if needs_upgrade(version, newest):
         live_nodes = [LiveNode(*row) for row in await con.fetch(_LIVE_NODES)]
         announce_upgrade(upgrade, where, version, newest, live_nodes)
@@ -219,10 +220,12 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
     owner = await ownership.read_owner(con)
     if owner is not None and owner.has_tables and not ownership.can_upgrade(owner):
         raise await _not_owner(con, where)
+    # A *stray* is one of Everbell's tables or other objects that has the wrong owner. If this role
+    # can't change a stray, the database may refuse any of the migrations.
     strays = await ownership.find_strays(con, own_names())
-    # Any migration may need an object that this role can't change, and no release can start on
-    # half of an upgrade. Otherwise each migration commits, so that running nodes wait less.
     may_be_refused = not all(stray.can_change for stray in strays)
+    # If a migration may be refused, run all in one transaction, because no release can start on
+    # half of an upgrade. Otherwise commit each one, so that running nodes wait less.
     try:
         async with con.transaction() if may_be_refused else contextlib.nullcontext():
             for number, sql in migrations():

@@ -35,6 +35,8 @@ async def heartbeat(client: Client, node: Node) -> HeartbeatReply:
         statement(_REPLY, [node.id, node.name]),
     ]
     results = await client.transact(statements)
+    # rqlite stops at the first error, so the last result has the error of either statement.
+    # The caller translates it like an error of SQLite.
     if results[-1].error:
         raise apsw.SQLError(results[-1].error)
     [(state, drained, schema, epoch)] = results[-1].rows()

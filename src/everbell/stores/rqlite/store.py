@@ -44,15 +44,24 @@ class RqliteStore(SqlStore):
     Any number of processes on any machines may use a cluster, through any of its nodes. Frequent
     operations are one request each (``batches``); the others run as on SQLite (``replay``).
 
-    Ordinary writes increase ``change_counter``, which wakes the nodes. Writes through
-    ``_uncounted`` don't. Reads through ``_strong`` never miss a change (``Client.query``).
+    ``Replay.call`` runs a callback until it needs a result that isn't known yet, fetches that
+    result, and runs the callback again from its beginning. At the end, one transaction stores the
+    writes, with *guards* that fail if a read has become outdated. So a callback must not change
+    anything except through its cursor, read a clock or random numbers, or catch BaseException.
+
+    Operations use the inherited writer and reader, with two exceptions:
+
+    - ``_uncounted`` is for writes that shouldn't wake the nodes. Other writes increase
+      ``change_counter``, which does.
+    - ``_strong`` is for reads that decide something without a write, so that no guard would notice
+      an outdated result. It never misses a change (``Client.query``).
     """
 
     unseen_s = 0.0
     sees_deaths = False
 
     def __init__(self, client: Client, *, has_members: bool) -> None:
-        super().__init__(Replay(client, counts=True), Replay(client))
+        super().__init__(writer=Replay(client, counts=True), reader=Replay(client))
         self._client = client
         self._has_members = has_members
         self._uncounted = Replay(client)
@@ -155,9 +164,6 @@ class RqliteStore(SqlStore):
 
     async def _finish_one(self, end: Finish, now_us: int) -> list[Finished]:
         return await self._uncounted.call(lambda sql: ledger.finish_singly(sql, [end], now_us))
-
-    # The following operations either decide something without a write, so no guard would notice an
-    # outdated read, or they write something that shouldn't wake the nodes.
 
     async def still_claimed(self, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
         """See RunStore."""
