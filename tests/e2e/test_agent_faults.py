@@ -112,9 +112,10 @@ def test_an_outage_of_the_proxy_costs_no_work(stack, tmp_path):
 @pytest.mark.parametrize("release", [None, WITH_AGENTS], ids=str)
 def test_all_output_gets_through_a_proxy_that_refuses_large_requests(stack, tmp_path, release):
     directory = tmp_path / "node"
-    node = stack(ReleasedNode(release, directory) if release else NodeProcess(directory))
+    # A released node has an administrator's key, and our commands must not upgrade its tables.
+    node = stack(ReleasedNode(release, directory) if release else as_admin(NodeProcess(directory)))
     node.start()
-    nginx = stack(Nginx(tmp_path / "nginx", [as_admin(node)], most="8k"))
+    nginx = stack(Nginx(tmp_path / "nginx", [node], most="8k"))
     url = f"https://localhost:{nginx.port}"
     agent = stack(AgentProcess(node, tmp_path / "web1", url, nginx.ca)).start()
     node.make("/jobs", {"name": "count", "run_on": "host=web1", "action": script("seq 30000")})
