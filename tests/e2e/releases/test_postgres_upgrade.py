@@ -48,7 +48,9 @@ def receiver():
 
 def guide(start, **values):
     """Return the command of "Go back" that has this start, with values for its placeholders."""
-    section = (ROOT / "docs/how-to/upgrade.md").read_text().partition("## Go back\n")[2]
+    pages = ("docs/how-to/upgrade.md", "docs/reference/upgrade-archive.md")
+    endings = [(ROOT / page).read_text().partition("\n## Go back")[2] for page in pages]
+    section = "\n".join(ending.partition("\n## ")[0] for ending in endings)
     [command] = set(re.findall(rf"`({re.escape(start)} [^`]+)`", section))
     return [values.get(word, word) for word in shlex.split(command)]
 
