@@ -36,7 +36,7 @@ def test_every_named_test_exists() -> None:
 
 
 def test_every_feature_of_the_five_schedulers_names_a_test():
-    lines = (ROOT / "docs/reference/five-schedulers.md").read_text().splitlines()
+    lines = (ROOT / "docs/reference/other-schedulers.md").read_text().splitlines()
     named = {line.rpartition(" | ")[2].strip("`") for line in lines if " | " in line}
     sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))
     assert named - set(re.findall(r"def (test_\w+)", sources)) == {"test", "---"}
