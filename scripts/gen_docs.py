@@ -112,7 +112,8 @@ def commands(command: click.Command, path: str) -> Iterator[tuple[str, click.Com
 CLI_INTRO = """\
 # Command line
 
-All commands have a summary (`-h`) and full help (`--help`), and accept these options:
+All commands have a summary (`-h`) and full help (`--help`). This page also lists the spellings that
+only repeat another option, which the help leaves out. All commands accept these options:
 
 {options}
 These options have the same meaning in all commands that list them:
@@ -137,7 +138,7 @@ GUIDES = {
     "ping": "how-to/watch-other-jobs.md",
     "alert": "how-to/alerts.md",
     "import crontab": "how-to/from-crontab.md",
-    "import keiji": "how-to/drop-in-replacement.md#keiji",
+    "import keiji": "how-to/from-another-scheduler.md#keiji",
     "apply": "how-to/apply-a-file.md",
     "verify": "how-to/ledger.md#did-everything-run",
     "limit set": "how-to/chain-jobs.md#limit-jobs-that-share-a-resource",
@@ -208,10 +209,13 @@ def description(path: str, command: click.Command) -> str:
 
 
 def options_of(command: click.Command) -> dict[str, str]:
-    """Return the visible options of a command as they are written, each with its help."""
+    """Return the options of a command as they are written, each with its help.
+
+    That includes the names that its own help leaves out, because they only repeat others.
+    """
     context = click.Context(command)
     records = [
-        param.get_help_record(context)
+        click.Option.get_help_record(param, context)
         for param in command.get_params(context)
         if isinstance(param, click.Option) and "--help" not in param.opts
     ]

@@ -5,10 +5,11 @@ Imported for every ``--help``, so it imports nothing but click and the error cla
 
 from __future__ import annotations
 
+import copy
 import difflib
 import os
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
@@ -114,7 +115,24 @@ def state() -> State:
 # --- options -------------------------------------------------------------------------------------
 
 
-class CommonOption(click.Option):
+class RepeatingOption(click.Option):
+    """An option whose names in ``unlisted`` only repeat another name, or another option.
+
+    They work like any other. The help leaves them out, and the reference lists them.
+    """
+
+    def __init__(self, names: Sequence[str], unlisted: Sequence[str] = (), **kwargs: Any) -> None:
+        super().__init__(names, **kwargs)
+        self.unlisted = unlisted
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        """Return the line of the help text; None if it has no name that is listed."""
+        listed = copy.copy(self)
+        listed.opts = [name for name in self.opts if name not in self.unlisted]
+        return click.Option.get_help_record(listed, ctx) if listed.opts else None
+
+
+class CommonOption(RepeatingOption):
     """An option that every command takes. Only ``everbell --help`` describes it."""
 
     def __init__(self, names: list[str], **kwargs: Any) -> None:
@@ -147,6 +165,7 @@ def common_options() -> list[click.Option]:
     return [
         CommonOption(
             ["-c", "--config", "-config"],
+            unlisted=["-config"],
             metavar="FILE",
             help="Configuration file (default: everbell.toml or another known name, here).",
         ),

@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.base import Command, job_argument, project_option, state, yes_option
+from everbell.cli.base import (
+    Command,
+    RepeatingOption,
+    job_argument,
+    project_option,
+    state,
+    yes_option,
+)
 from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say
@@ -226,7 +233,14 @@ _OUTCOMES = {"late": "runs late", "catch_up": "caught up", "again": "runs again"
 @click.option(
     "--date", metavar="DAY", help="Day of the outage: 2027-03-28, tomorrow (default: today)."
 )
-@click.option("--zone", "--tz", help="Time zone of these times (default: the job's, else UTC).")
+@click.option(
+    "--tz",
+    "--zone",
+    "zone",
+    cls=RepeatingOption,
+    unlisted=["--zone"],
+    help="Time zone of these times (default: the job's, else UTC).",
+)
 @click.option("--job", "job_key", metavar="JOB", help="Only this job.")
 @project_option
 @click.option("--takes", type=DURATION, default="0s", help="How long each run lasts (default: 0s).")

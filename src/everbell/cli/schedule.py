@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from everbell.cli.base import Layout, LazyGroup, state
+from everbell.cli.base import Layout, LazyGroup, RepeatingOption, state
 from everbell.cli.jobs.job_options import RULES
 from everbell.cli.messages import note
 from everbell.cli.output import local_time, print_answer, print_json
@@ -36,6 +36,8 @@ def _options(function: Any) -> Any:
             "--tz",
             "--timezone",
             "tz",
+            cls=RepeatingOption,
+            unlisted=["--timezone"],
             default=field_default(Definition, "timezone"),
             show_default=True,
             shell_complete=zones,

@@ -278,9 +278,10 @@ def _suggest(name: str) -> str:
     near = difflib.get_close_matches(key, inside, n=1)
     if near:
         return f"did you mean `{section}.{near[0]}`?"
-    elsewhere = [field.name for field in fields if field.key == key]
+    elsewhere = [field for field in fields if field.key == key]
     if elsewhere:
-        return f"did you mean `{elsewhere[0]}`?"
+        meant = elsewhere[0]
+        return f"did you mean `{meant.name}`? In a file, it needs the heading `{meant.section}`"
     if inside:
         return f"the keys of `{section}` are {_keys_of(section)}"
     return _closest(name, [*section_docs(), *compat.SETTINGS, *all_fields()])

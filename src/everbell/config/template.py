@@ -1,4 +1,9 @@
-"""Writes a new configuration file, in which every setting is commented out."""
+"""Writes new configuration files, in which every setting is commented out.
+
+The *short* file of ``everbell init`` has the settings that people often change. Its headings are
+comments too, because TOML allows each heading only once, and guides tell people to append sections.
+The *complete* file of ``everbell config init`` has all settings, each under its heading.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +28,40 @@ _HEAD = """\
 """
 
 
+_SHORT_HEAD = """\
+# The common settings of an Everbell node, with their defaults. To change one,
+# remove the `#` from its line and from its [heading]. Then restart the node.
+# `everbell config show` lists all settings; add any of them under its heading.
+"""
+_COMMON = {
+    "server.host": '"0.0.0.0" lets other machines connect',
+    "server.port": "of the API and the dashboard",
+    "server.timezone": "for new jobs, such as Europe/Berlin",
+    "server.public_url": "how others reach it, for links",
+    "database.url": "or postgresql://USER:PASSWORD@HOST/NAME",
+    "engine.max_workers": "commands and functions at once",
+    "engine.history_days": "how long finished runs are kept",
+    "notifications.sender": "the address that mail comes from",
+    "notifications.smtp.host": "a mail server, instead of sendmail",
+    "notifications.heartbeat_url": "called each minute while all is well",
+}
+"""The settings of the short file, each with a remark that fits beside it."""
+
+
+def short_config_text() -> str:
+    """Return the short file, in TOML."""
+    common = [all_fields()[name] for name in _COMMON]
+    lines = {field.name: f"# {field.key} = {toml.value(field.default)}" for field in common}
+    width = max(map(len, lines.values()))
+    parts = [_SHORT_HEAD]
+    for section, fields in groupby(common, key=lambda field: field.section):
+        parts.append(f"\n# [{section}]\n")
+        parts.extend(f"{lines[field.name]:{width}}  # {_COMMON[field.name]}\n" for field in fields)
+    return "".join(parts)
+
+
 def config_text(form: Literal["toml", "yaml"] = "toml") -> str:
-    """Return a configuration file with every setting commented out."""
+    """Return the complete file."""
     parts = [_HEAD]
     for section, fields in groupby(all_fields().values(), key=lambda field: field.section):
         header = f"[{section}]" if form == "toml" else f"{section}:"
@@ -43,7 +80,11 @@ def _entry(field: Field, form: str) -> str:
 
 
 def write_config(
-    directory: Path, form: Literal["toml", "yaml"], *, force: bool, name: str | None = None
+    directory: Path,
+    form: Literal["toml", "yaml", "short"],
+    *,
+    force: bool,
+    name: str | None = None,
 ) -> tuple[Path, bool]:
     """Write a configuration file unless the directory has one; return its path and if it is new.
 
@@ -54,14 +95,15 @@ def write_config(
         path = directory / name
         existing = path if path.exists() else None
     else:
-        path = directory / ("everbell.toml" if form == "toml" else "everbell.yml")
+        path = directory / ("everbell.yml" if form == "yaml" else "everbell.toml")
         existing = find_file(directory)
     if existing is not None and not force:
         return existing, False
+    text = short_config_text() if form == "short" else config_text(form)
     try:
         if path.exists():
             write_private(_free_backup(path), path.read_bytes(), replace=False)
-        write_private(path, config_text(form).encode(), replace=force)
+        write_private(path, text.encode(), replace=force)
     except OSError as error:
         message = f"can't write {path}: {error.strerror or error}"
         raise ConfigError(
@@ -75,7 +117,7 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
 
     Raises ConfigError if the file has another format or already has addresses, OSError.
     """
-    old = path.read_text(encoding="utf-8") if path.exists() else config_text()
+    old = path.read_text(encoding="utf-8") if path.exists() else short_config_text()
     section = f"[cluster]\nmembers = {toml.value(members)}\naddress = {toml.value(address)}"
     new, found = re.subn(r"(?m)^\[cluster\]", lambda _: section, old)
     new = new if found else f"{old}\n{section}\n"
@@ -94,10 +136,10 @@ def write_database(path: Path, parts: Mapping[str, str]) -> bool:
     Return False if it is another file, or can't be written.
     """
     lines = "".join(f"{key} = {toml.value(value)}\n" for key, value in parts.items())
-    text = config_text()
-    with contextlib.suppress(OSError):
-        if path.read_bytes() == text.encode():
-            new = text.replace("\n[database]\n", f"\n[database]\n{lines}")
+    with contextlib.suppress(OSError, UnicodeDecodeError):
+        text = path.read_text(encoding="utf-8")
+        if text in {short_config_text(), config_text()}:
+            new = re.sub(r"(?m)^(# )?\[database\]\n", lambda _: f"[database]\n{lines}", text)
             write_private(path, new.encode(), replace=True)
             return True
     return False

@@ -8,6 +8,7 @@ import pytest
 
 from everbell.cli.base import FIRST_EXAMPLES, CommonOption
 from everbell.cli.main import cli as root
+from support.pages import ROOT
 
 COLUMNS, LINES = 80, 24
 
@@ -27,7 +28,8 @@ def entries(command):
     for param in command.params:
         is_listed = command is root or not isinstance(param, CommonOption)
         if isinstance(param, click.Option) and not param.hidden and is_listed:
-            names += [*param.opts, *param.secondary_opts]
+            unlisted = getattr(param, "unlisted", ())
+            names += [name for name in (*param.opts, *param.secondary_opts) if name not in unlisted]
     if isinstance(command, click.Group):
         names += [name for name, (_, about) in command.lazy.items() if about]
         names += [name for name, child in command.commands.items() if not child.hidden]
@@ -83,3 +85,19 @@ def test_the_summary_leads_to_a_nightly_backup_with_a_mail(ready, tmp_path, word
     for line in FIRST_EXAMPLES.values():
         assert line in summary
         assert ready(*shlex.split(line)[1:]) == 0, ready.err
+
+
+@pytest.mark.parametrize(
+    ("words", "name"),
+    [
+        *((("job", "create"), name) for name in ("--cron", "--times", "--interval", "--timezone")),
+        *((("job", "edit"), name) for name in ("--override-times", "--override-interval")),
+        (("schedule", "next"), "--timezone"),
+        (("simulate",), "--zone"),
+        ((), " -config"),
+    ],
+)
+def test_a_spelling_that_repeats_another_is_only_in_the_reference(cli, words, name):
+    assert cli(*words, "--help") == 0
+    assert name not in cli.out
+    assert name in (ROOT / "docs/reference/cli.md").read_text()

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from everbell.cli.base import FIRST_EXAMPLES, Layout, job_argument, project_option, state
+from everbell.cli.base import (
+    FIRST_EXAMPLES,
+    Layout,
+    RepeatingOption,
+    job_argument,
+    project_option,
+    state,
+)
 from everbell.cli.connection import connect, get_job, note_if_no_node
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
@@ -78,22 +85,31 @@ RULES = (
 )
 """Rules that the schedule's text doesn't contain; `everbell schedule` takes them, too."""
 
+
+def _same_as(name: str, metavar: str, other: str) -> Callable[..., Any]:
+    """Return an option that only repeats another one, so that the help leaves it out."""
+    about = f"The same as `{other}`."
+    return click.option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=about)
+
+
 _SCHEDULE = (
     click.option(
-        "--schedule", metavar="TEXT", help='When to run: "daily at 02:00", or cron syntax.'
+        "--schedule", metavar="TEXT", help='When to run: "daily at 02:00", or cron: "0 2 * * *".'
     ),
-    click.option("--cron", metavar="EXPR", help='Cron expression, such as "0 2 * * 1-5".'),
     click.option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
     click.option("--at", metavar="TIME", help="Once, such as 2026-12-24T18:00."),
-    click.option("--times", metavar="LIST", help="Every day at these times: 02:00,14:30:15."),
-    click.option("--interval", metavar="SPAN", help="Interval as MM:SS or HH:MM:SS."),
     click.option("--override", metavar="TEXT", help="Replaces the schedule until it is removed."),
-    click.option("--override-times", metavar="LIST", help="Override as times of day."),
-    click.option("--override-interval", metavar="SPAN", help="Override as MM:SS or HH:MM:SS."),
+    _same_as("--cron", "EXPR", "--schedule EXPR"),
+    _same_as("--times", "LIST", '--schedule "times LIST"'),
+    _same_as("--interval", "SPAN", '--schedule "interval SPAN"'),
+    _same_as("--override-times", "LIST", '--override "times LIST"'),
+    _same_as("--override-interval", "SPAN", '--override "interval SPAN"'),
     click.option(
         "--tz",
         "--timezone",
         "tz",
+        cls=RepeatingOption,
+        unlisted=["--timezone"],
         shell_complete=zones,
         help="Time zone (default: setting server.timezone, or UTC).",
     ),
@@ -219,10 +235,9 @@ _EXPECT = (
 
 _HEADINGS = {
     "Common options": "--schedule --tz --cwd --timeout --retries --script --http",
-    "Other ways to write the schedule": "--cron --every --at --times --interval --once",
+    "Other ways to write the schedule": "--every --at --once",
     "Holidays and clock changes": "--exclude --on-day-off --dst-gap --dst-overlap",
-    "Adjusting the schedule": "--start-at --end-at --jitter --anchor-at --week-start --override"
-    " --override-times --override-interval",
+    "Adjusting the schedule": "--start-at --end-at --jitter --anchor-at --week-start --override",
     "Commands and scripts": "--env --user --interpreter --umask --keep-background --leftovers",
     "HTTP requests": "--method --header --body --batch",
     "Where it runs": "--run-on --container --service --queue --external --grace",
@@ -541,9 +556,9 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
         options = " and ".join(f"--{name.replace('_', '-')}" for name in named)
         raise UsageError(f"{options} can't be combined", hint="use one of them")
     value, kind = str(given[named[0]]), named[0].split("_")[-1]
-    if kind == "cron" and re.fullmatch(r"[\d*/,-]+", value.strip()):
-        hint = 'put the expression in quotes, or the shell splits it: --cron "0 2 * * *"'
-        raise UsageError(f"--cron got only one field: `{value}`", hint=hint)
+    if kind in {"cron", "schedule"} and re.fullmatch(r"[\d*/,-]+", value.strip()):
+        hint = f'put the expression in quotes, or the shell splits it: --{kind} "0 2 * * *"'
+        raise UsageError(f"--{kind} got only one field: `{value}`", hint=hint)
     if kind == "every" and not value.startswith("@") and not _GO_DURATION.fullmatch(value):
         try:
             value = duration_text(parse_duration(value), days=False)

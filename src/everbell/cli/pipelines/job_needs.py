@@ -25,12 +25,14 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
     schedule = same and (same[0]["override"] or same[0]["schedule"])
     if not schedule:
         problem = "has no schedule" if same else "doesn't exist"
-        hint = "a job with --needs has its own schedule: add --cron or --every"
+        hint = "a job with --needs has its own schedule: add --schedule or --every"
         raise UsageError(f"can't copy the schedule of `{name}`: it {problem}", hint=hint)
     other = same[0]
     if other["jitter"] or _depends_on_job(schedule):
         message = f"can't copy the schedule of `{name}`: H, ~ or jitter gives each job other times"
-        hint = f"add --cron with a time at or after its own, which `everbell job get {name}` shows"
+        hint = (
+            f"add --schedule with a time at or after its own, which `everbell job get {name}` shows"
+        )
         raise UsageError(message, hint=hint)
     copied = {field: other[field] for field in ("timezone", "dst", "week_start")}
     body["exclude"] = list(dict.fromkeys([*other["exclude"], *(body.get("exclude") or ())]))

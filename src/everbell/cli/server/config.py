@@ -187,7 +187,7 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
     from everbell.bootstrap.storage import database_exists
 
     chosen = Path(at.config).expanduser() if at.config else home
-    path, wrote = (chosen, False) if chosen.is_file() else write_config(home, "toml", force=False)
+    path, wrote = (chosen, False) if chosen.is_file() else write_config(home, "short", force=False)
     say(f"{'wrote' if wrote else 'kept'} {path}")
     loaded = load_settings(path.absolute(), os.environ, at.overrides)
     secrets = load_secrets(loaded.directory, os.environ)

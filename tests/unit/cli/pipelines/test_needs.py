@@ -23,7 +23,7 @@ def test_a_schedule_that_gives_each_job_other_times_is_not_copied(ready, when):
     assert ready("job", "create", "a", "--cron", *when, "--", "true") == 0
     assert ready("job", "create", "b", "--needs", "a", "--", "true") == 2
     assert "gives each job other times" in ready.err
-    assert "add --cron" in ready.err
+    assert "add --schedule" in ready.err
 
 
 def test_deleting_or_disabling_a_needed_job_names_those_that_need_it(ready):
