@@ -99,14 +99,20 @@ def _follows(key: RunKey, where: RunFilter, parameters: Parameters) -> str:
     return f"{condition} AND slot_us {operator}= {parameters.add(key.slot_us)}"
 
 
-async def get_run(sql: Sql, key: RunKey) -> Run:
-    """See RunStore.get_run."""
+async def find_run(sql: Sql, key: RunKey) -> Run | None:
+    """Return a run, or None."""
     query = f"SELECT {rows.RUN} FROM {sql.dialect.ledger} WHERE {rows.HAS_KEY}"
     row = await sql.row(query, *astuple(key))
-    if row is None:
+    return None if row is None else rows.run(row)
+
+
+async def get_run(sql: Sql, key: RunKey) -> Run:
+    """See RunStore.get_run."""
+    run = await find_run(sql, key)
+    if run is None:
         message = f"no run {key.id!r}"
         raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
-    return rows.run(row)
+    return run
 
 
 async def read_input(sql: Sql, key: RunKey) -> str:

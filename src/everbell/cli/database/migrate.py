@@ -19,6 +19,7 @@ from everbell.config.addresses import rqlite_address
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
+from everbell.domain.database.upgrade import needs_upgrade
 from everbell.domain.secrets.secrets import key_check
 from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso
@@ -160,7 +161,7 @@ def _schemas(found: Source, target_state: TargetState) -> str:
     if found.schema < found.newest:
         source += f", upgraded to {found.newest} first"
     target = str(target_state.schema) if target_state.schema else "none yet"
-    if 0 < target_state.schema < target_state.newest:
+    if needs_upgrade(target_state.schema, target_state.newest):
         target += f", upgraded to {target_state.newest} first"
     return f"{source}; in the target {target}"
 

@@ -15,13 +15,15 @@ from typing import Any
 import apsw
 from msgspec.structs import replace
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import FINAL, Run
 from everbell.domain.runs.run_rules import after_end
 from everbell.ports.store import Finish, Finished, Marked
 from everbell.stores import conditions, rows
+from everbell.stores.history import find_run
 from everbell.stores.rows import ended, key_of
 from everbell.stores.sqlite.claims import Tokens, follow
 from everbell.stores.sqlite.failures import list_failures
+from everbell.stores.sqlite.shared import run_shared
 
 HAS_KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 HAS_FENCE = f"{HAS_KEY} AND attempt = ? AND token = ?"
@@ -208,7 +210,7 @@ def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
     is_first_claim_of_slot = run.attempt == 1 and not run.key.trigger_id and run.token != 0
     if not is_first_claim_of_slot:
         return None
-    if get(sql, run.key) is not None:
+    if run_shared(sql, find_run, run.key) is not None:
         return None
     if sql.execute("SELECT 1 FROM jobs WHERE id = ?", (run.key.job_id,)).get is None:
         return None
@@ -269,7 +271,7 @@ def keep_attempt(sql: apsw.Cursor, run: Run) -> None:
 def _repeated_finish(sql: apsw.Cursor, end: Finish) -> Finished:
     """Answer a finish that changed nothing: it was repeated (its reply was lost) or superseded."""
     run = end.run
-    current = get(sql, run.key)
+    current = run_shared(sql, find_run, run.key)
     if current is None:
         return STALE
     if end.next_due_us is None:
@@ -302,11 +304,3 @@ def _count_failures(sql: apsw.Cursor, end: Finish, job_id: int) -> None:
             "UPDATE jobs SET parked = ?, updated_us = ? WHERE id = ?",
             (parked, end.finished_us, job_id),
         )
-
-
-def get(sql: apsw.Cursor, key: RunKey) -> Run | None:
-    """Return a run, or None."""
-    row = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE {HAS_KEY}", (key.slot_us, key.job_id, key.trigger_id)
-    ).fetchone()
-    return None if row is None else rows.run(row)
