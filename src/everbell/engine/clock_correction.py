@@ -137,7 +137,7 @@ class ClockCorrection(Service):
         stored_length_us = node.lease_until_us - node.heartbeat_us
         if stored_length_us > LEASE_MAX_US:
             # No real lease is this long: its end was computed from a time that was ahead. So the
-            # length is unknown, and this node's own setting stands in for it.
+            # length is unknown, and this node's own setting is used instead.
             return self._lease_s
         return stored_length_us / US
 

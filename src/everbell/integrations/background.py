@@ -20,7 +20,7 @@ The node shuts down when ``stop`` is called, or when the main thread has ended:
 - The program calls ``stop`` through ``stop_background``, and a master calls it before a fork.
 - At a normal exit, a private hook of ``threading`` calls ``stop``, before thread pools are closed.
 - If Python lacks that hook, the node's thread notices that the main thread has ended. A second
-  thread, which is no daemon, makes Python wait for the shutdown.
+  thread, which isn't a daemon, makes Python wait for the shutdown.
 - uWSGI ends a worker without waiting for threads, so its own hook calls ``stop`` (``at_exit``).
 """
 

@@ -124,7 +124,7 @@ class Examiner:
         jobs: list[Job] = []
         for offset in range(0, len(ids), _JOBS_PER_QUERY):
             jobs += await self._store.get_jobs(ids[offset : offset + _JOBS_PER_QUERY])
-        # Held jobs are no suspects, unless their hold should have ended. The first page adds them.
+        # A held job is only a suspect if its hold should have ended. The first page adds those.
         if not after and await self._pauses.expired_holds():
             held = JobFilter(project_ids=project_ids, held=True, enabled=True)
             held_jobs, _ = await self._store.list_jobs(held, Page(limit=JUDGED))
