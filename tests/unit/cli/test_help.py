@@ -1,5 +1,6 @@
 """`--help` has every entry once, `-h` fits a screen, and the examples are valid."""
 
+import json
 import re
 import shlex
 
@@ -101,3 +102,24 @@ def test_a_spelling_that_repeats_another_is_only_in_the_reference(cli, words, na
     assert cli(*words, "--help") == 0
     assert name not in cli.out
     assert name in (ROOT / "docs/reference/cli.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("unlisted", "listed"),
+    [
+        ("--cron '0 2 * * *'", "--schedule '0 2 * * *'"),
+        ("--times 02:00,14:30", "--schedule 'times 02:00,14:30'"),
+        ("--interval 05:00", "--schedule 'interval 05:00'"),
+        ("--every 1h --override-times 02:00", "--every 1h --override 'times 02:00'"),
+        ("--every 1h --override-interval 05:00", "--every 1h --override 'interval 05:00'"),
+        ("--every 1h --timezone Asia/Tokyo", "--every 1h --tz Asia/Tokyo"),
+    ],
+)
+def test_such_a_spelling_stores_what_the_listed_one_stores(ready, unlisted, listed):
+    stored = []
+    for name, options in (("unlisted", unlisted), ("listed", listed)):
+        assert ready("job", "create", name, *shlex.split(options), "--", "true") == 0, ready.err
+        assert ready("job", "get", name, "--json") == 0
+        job = json.loads(ready.out)["data"]
+        stored.append([job[field] for field in ("schedule", "override", "timezone")])
+    assert stored[0] == stored[1]
