@@ -90,3 +90,20 @@ def test_jobs_bound_to_machines_are_found_without_reading_all_jobs(
     asked = "SELECT id FROM jobs WHERE 1 AND run_on <> '' ORDER BY id LIMIT 1000 OFFSET 0"
     [step] = counted[0].execute(f"EXPLAIN QUERY PLAN {asked}").fetchall()
     assert "jobs_bound" in str(step)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "UPDATE runs SET state = 'succeeded', reason = '', started_us = 1"
+        " WHERE slot_us = 1 AND job_id = 1 AND trigger_id = ''",
+        "DELETE FROM runs WHERE slot_us = 1 AND job_id = 1 AND trigger_id = ''",
+    ],
+)
+def test_no_index_builds_a_temporary_table_when_a_run_is_written(file: Path, write: str) -> None:
+    """SQLite does that for an IN with three or more values, in each execution of the statement."""
+    db = open_writer(str(file), synchronous="off", busy_timeout_s=1)
+    opcodes = [row[1] for row in db.execute(f"EXPLAIN {write}")]
+    db.close()
+    assert "OpenWrite" in opcodes
+    assert "OpenEphemeral" not in opcodes

@@ -13,9 +13,9 @@ CREATE INDEX runs_skipped ON runs (job_id, slot_us) WHERE state = 'skipped';
 
 -- The runs that may mean that their job needs attention. Nodes search for them every minute, so
 -- they must not have to read the others. The condition is `_IS_ODD` in stores/health.py.
-CREATE INDEX runs_odd ON runs (slot_us) WHERE state IN ('lost', 'missed', 'cancelled')
+CREATE INDEX runs_odd ON runs (slot_us) WHERE state = 'lost' OR state = 'missed' OR state = 'cancelled'
     OR (state = 'failed' AND reason = 'needs')
     OR (state = 'skipped' AND started_us IS NULL
-        AND reason NOT IN
-            ('disabled', 'held', 'needs', 'nothing_to_do', 'quarantined', 'rescheduled')
+        AND reason <> 'disabled' AND reason <> 'held' AND reason <> 'needs'
+        AND reason <> 'nothing_to_do' AND reason <> 'quarantined' AND reason <> 'rescheduled'
         AND NOT (reason = 'by_hand' OR substr(reason, 1, 9) = 'by_hand: '));
