@@ -208,7 +208,9 @@ class Finisher(Service):
 
     async def _store_waits(self) -> None:
         waited = self._waited[:]  # a copy: the queue may grow during the write
-        await self._store.set_waited_for(waited)
+        # One statement writes them all, so it may name each claim only once.
+        latest_of_claim = {(run.key, run.token): run for run in waited}
+        await self._store.set_waited_for(list(latest_of_claim.values()))
         del self._waited[: len(waited)]
 
     async def _store_output(self) -> None:

@@ -61,9 +61,10 @@ class Lane(NamedTuple):
     def with_wider_lanes(self) -> tuple[Lane, ...]:
         """Return this lane, then the ones that stand for its project and for all projects."""
         if self.number == ALERTS:  # messages to people pass the limits of other runs
-            return self, self._replace(project_id=ANY_PROJECT)
-        of_project = self._replace(number=ANY_LANE)
-        return self, of_project, of_project._replace(project_id=ANY_PROJECT)
+            return self, Lane(ANY_PROJECT, self.needs_worker, ALERTS)
+        of_project = Lane(self.project_id, self.needs_worker, ANY_LANE)
+        of_all_projects = Lane(ANY_PROJECT, self.needs_worker, ANY_LANE)
+        return self, of_project, of_all_projects
 
 
 def needs_worker(definition: Definition) -> bool:

@@ -16,10 +16,14 @@ _CHANGED = """
     FROM (SELECT value FROM json_each(?)) CROSS JOIN jobs ON id = value ->> 0
     WHERE line <> value ->> 1 OR lane_hash <> value ->> 2
 """
+# For a JSON list of (slot, job id, trigger id, token, cause). An overloaded node stores a cause for
+# every run, and with a statement for each, its writer would wait for the interpreter each time.
 _SET_WAITED_FOR = f"""
-    UPDATE runs SET waited_for = ?
-    WHERE slot_us = ? AND job_id = ? AND trigger_id = ? AND token = ?
-        AND state IN {rows.ACTIVE_STATES}
+    UPDATE runs SET waited_for = waited ->> 4
+    FROM (SELECT value AS waited FROM json_each(?))
+    WHERE ({rows.KEY}) = (waited ->> 0, waited ->> 1, waited ->> 2)
+    AND token = waited ->> 3
+    AND +state IN {rows.ACTIVE_STATES}  -- `+`: by key, not by the partial index
 """
 
 
@@ -36,5 +40,5 @@ def set_lanes(sql: apsw.Cursor, lanes: Mapping[int, Lane]) -> None:
 
 def set_waited_for(sql: apsw.Cursor, runs: Sequence[Run]) -> None:
     """See WaitingStore.set_waited_for."""
-    for run in runs:
-        sql.execute(_SET_WAITED_FOR, (run.waited_for, *rows.key_of(run), run.token))
+    waits = rows.json_list((*rows.key_of(run), run.token, run.waited_for) for run in runs)
+    sql.execute(_SET_WAITED_FOR, (waits,))
