@@ -40,7 +40,10 @@ class WaitingStore(Protocol):
         ...
 
     async def set_waited_for(self, runs: Sequence[Run]) -> None:
-        """Store ``waited_for`` of runs that are still active with their token. Skip locked rows."""
+        """Store ``waited_for`` of runs that are still active with their token. Skip locked rows.
+
+        ``runs`` may have each key and token only once.
+        """
         ...
 
     async def add_lingering(self, work: Lingering) -> None:

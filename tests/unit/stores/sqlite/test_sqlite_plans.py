@@ -94,16 +94,13 @@ def test_jobs_bound_to_machines_are_found_without_reading_all_jobs(
 
 @pytest.mark.parametrize(
     "write",
-    [
-        "UPDATE runs SET state = 'succeeded', reason = '', started_us = 1"
-        " WHERE slot_us = 1 AND job_id = 1 AND trigger_id = ''",
-        "DELETE FROM runs WHERE slot_us = 1 AND job_id = 1 AND trigger_id = ''",
-    ],
+    ["UPDATE runs SET state = 'succeeded', started_us = 1", "DELETE FROM runs"],
 )
 def test_no_index_builds_a_temporary_table_when_a_run_is_written(file: Path, write: str) -> None:
     """SQLite does that for an IN with three or more values, in each execution of the statement."""
     db = open_writer(str(file), synchronous="off", busy_timeout_s=1)
-    opcodes = [row[1] for row in db.execute(f"EXPLAIN {write}")]
+    one_run = "slot_us = 1 AND job_id = 1 AND trigger_id = ''"
+    opcodes = [row[1] for row in db.execute(f"EXPLAIN {write} WHERE {one_run}")]
     db.close()
     assert "OpenWrite" in opcodes
     assert "OpenEphemeral" not in opcodes
