@@ -68,7 +68,24 @@ def test_without_their_marks_the_lines_set_the_defaults(tmp_path):
 def test_a_line_without_its_heading_gets_a_hint(tmp_path):
     with pytest.raises(ConfigError) as refused:
         load(tmp_path / "everbell.toml", short_config_text().replace("# timezone", "timezone"))
-    assert "needs the heading `server`" in refused.value.hint
+    assert "write `timezone` under the heading `server`" in refused.value.hint
+
+
+def test_a_dotted_name_under_a_heading_gets_its_line_and_a_hint(tmp_path):
+    """The guides name settings like this, so people append them to the file like this."""
+    for field in all_fields().values():
+        for heading in ("engine", field.section):
+            with pytest.raises(ConfigError) as refused:
+                load(tmp_path / "everbell.toml", f"[{heading}]\n{field.name} = 1\n")
+            assert "everbell.toml:2" in refused.value.message
+            assert f"write `{field.key}` under the heading `{field.section}`" in refused.value.hint
+
+
+@pytest.mark.parametrize("heading", ["", "[engine]"])
+def test_a_key_with_a_dot_without_its_heading_gets_a_hint(tmp_path, heading):
+    with pytest.raises(ConfigError) as refused:
+        load(tmp_path / "everbell.toml", f'{heading}\nsmtp.host = "mail"\n')
+    assert "write `smtp.host` under the heading `notifications`" in refused.value.hint
 
 
 @pytest.mark.parametrize("text", [short_config_text(), config_text()], ids=["short", "complete"])

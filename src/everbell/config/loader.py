@@ -16,7 +16,7 @@ from everbell.compat.earlier import settings as earlier
 from everbell.config.addresses import api_socket
 from everbell.config.cross_checks import check_together, compose_cluster, compose_database
 from everbell.config.earlier import LenientCollector, is_in_use, keep_database
-from everbell.config.fields import Collector, all_fields, section_docs, without_password
+from everbell.config.fields import Collector, Field, all_fields, section_docs, without_password
 from everbell.config.files import DEFAULT_NAMES, Document, find_file, read_document
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
@@ -207,7 +207,7 @@ def _take_file(into: Collector, document: Document) -> None:
         if name in all_fields():
             into.put_from_file(name, value, name, where)
         elif not _is_section(name):
-            into.problem(name, f"{where}: unknown key `{name}`", _suggest(name))
+            _refuse_key(into, document, path, value)
         elif isinstance(value, dict):
             for key, one in value.items():
                 take((*path, str(key)), one)
@@ -225,6 +225,20 @@ def _take_file(into: Collector, document: Document) -> None:
             into.notes.append(f"{where}: `{key}` {foreign.note}")
         for name in foreign.ours:
             into.put_from_file(name, foreign.read(value), key, where)
+
+
+def _refuse_key(into: Collector, document: Document, path: tuple[str, ...], value: Any) -> None:
+    """Report an unknown key of a file. It may be the start of a setting's dotted name."""
+    inner_keys: list[str] = []
+    while isinstance(value, dict) and value:
+        key, value = next(iter(value.items()))
+        inner_keys.append(str(key))
+    meant = _field_called(".".join((path[-1], *inner_keys))) if inner_keys else None
+    if meant is not None:
+        path = (*path, *inner_keys)
+    name = ".".join(path)
+    hint = _suggest(name) if meant is None else _placement_hint(meant)
+    into.problem(name, f"{document.where(*path)}: unknown key `{name}`", hint)
 
 
 def _is_section(name: str) -> bool:
@@ -278,13 +292,22 @@ def _suggest(name: str) -> str:
     near = difflib.get_close_matches(key, inside, n=1)
     if near:
         return f"did you mean `{section}.{near[0]}`?"
-    elsewhere = [field for field in fields if field.key == key]
-    if elsewhere:
-        meant = elsewhere[0]
-        return f"did you mean `{meant.name}`? In a file, it needs the heading `{meant.section}`"
+    if meant := _field_called(key):
+        return _placement_hint(meant)
     if inside:
         return f"the keys of `{section}` are {_keys_of(section)}"
     return _closest(name, [*section_docs(), *compat.SETTINGS, *all_fields()])
+
+
+def _field_called(name: str) -> Field | None:
+    """Return the first setting with this name, with or without its section."""
+    fields = all_fields().values()
+    return next((field for field in fields if name in {field.name, field.key}), None)
+
+
+def _placement_hint(field: Field) -> str:
+    placement = f"write `{field.key}` under the heading `{field.section}`"
+    return f"did you mean `{field.name}`? In a file, {placement}"
 
 
 def _keys_of(section: str) -> str:

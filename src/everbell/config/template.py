@@ -31,7 +31,8 @@ _HEAD = """\
 _SHORT_HEAD = """\
 # The common settings of an Everbell node, with their defaults. To change one,
 # remove the `#` from its line and from its [heading]. Then restart the node.
-# `everbell config show` lists all settings; add any of them under its heading.
+# `everbell config show` lists all settings, and you can add any of them.
+# For example, `callbacks.rate` is written as `rate = 5` under [callbacks].
 """
 _COMMON = {
     "server.host": '"0.0.0.0" lets other machines connect',
