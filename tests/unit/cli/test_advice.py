@@ -54,3 +54,12 @@ def test_a_list_at_80_columns_keeps_a_long_name(cli, monkeypatch):
     cli("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
     cli("job", "list")
     assert name in cli.out
+
+
+def test_the_advice_to_start_a_new_job_works_beside_a_namesake(cli):
+    assert cli("project", "create", "shop") == 0
+    assert cli("job", "create", "remind", "--", "true") == 0
+    assert cli("job", "create", "remind", "--project", "shop", "--", "true") == 0
+    command = (cli.out + cli.err).partition("start it with `everbell ")[2].partition("`")[0]
+    assert command == "job run remind --project shop"
+    assert cli(*command.split()) == 0

@@ -310,7 +310,8 @@ def create(
         where = "an executable file here" if "/" in program else "in this shell's PATH"
         note(f"`{program}` is not {where}; make sure that the node finds it")
     if "schedule" not in body and not given["start_url"] and not given["external"]:
-        say(f"no schedule; start it with `everbell job run {name}`")
+        in_project = f" --project {shlex.quote(project)}" if project else ""
+        say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
     if not given["external"]:
         note_if_no_node(api)
 
