@@ -17,7 +17,7 @@ _CHANGED = """
     WHERE line <> value ->> 1 OR lane_hash <> value ->> 2
 """
 # For a JSON list of (slot, job id, trigger id, token, cause). An overloaded node stores a cause for
-# every run, and with a statement for each, its writer would wait for the interpreter each time.
+# every run. They share one statement, because the writer waits for the GIL after each statement.
 _SET_WAITED_FOR = f"""
     UPDATE runs SET waited_for = waited ->> 4
     FROM (SELECT value AS waited FROM json_each(?))
