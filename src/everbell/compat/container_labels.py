@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import shlex
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -19,6 +18,7 @@ from everbell.compat import ofelia
 from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule.phrases import counts_weeks
+from everbell.domain.shell_words import split_words
 
 PREFIX = "everbell."
 PREFIXES = (PREFIX, ofelia.PREFIX)
@@ -200,7 +200,7 @@ def _action(
         return action | ofelia.to_program(container, group.split(".")[1], keys, version)
     if "command" in keys:
         try:
-            action["argv"] = shlex.split(keys["command"])
+            action["argv"] = split_words(keys["command"])
         except ValueError:
             raise ValueError("`command` has a quote that isn't closed") from None
         if not action["argv"]:

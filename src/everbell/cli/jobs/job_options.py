@@ -47,6 +47,7 @@ from everbell.domain.job import (
     ThenOn,
 )
 from everbell.domain.machines.containers import OWNER_PREFIX
+from everbell.domain.shell_words import split_words
 from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
@@ -518,7 +519,7 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
     if command is None:
         return None
     try:
-        return {"kind": "command", "argv": shlex.split(command)}
+        return {"kind": "command", "argv": split_words(command)}
     except ValueError as error:
         raise UsageError(f"can't read --check: {str(error).lower()}") from None
 

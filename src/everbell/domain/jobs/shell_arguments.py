@@ -7,12 +7,12 @@ shell drops them without a word, so that ``--dry-run`` would have no effect.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
 from everbell.domain.secrets.shell_text import shell_texts
+from everbell.domain.shell_words import split_words
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""
@@ -121,12 +121,12 @@ def _is_one_program(line: str) -> bool:
     )
     if _NOT_PLAIN.search(_REDIRECTION.sub(" ", masked)):
         return False
-    words = shlex.split(_REDIRECTION.sub(" ", masked))
+    words = split_words(_REDIRECTION.sub(" ", masked))
     program = next((word for word in words if not _ASSIGNMENT.fullmatch(word)), None)
     if program is None or program in _NOT_PROGRAMS:
         return False
     # In a line such as `flock FILE -c '...'`, the next shell would drop the arguments.
-    return next(shell_texts(shlex.split(line)), None) is None
+    return next(shell_texts(split_words(line)), None) is None
 
 
 def _has_command(token: re.Match[str]) -> bool:

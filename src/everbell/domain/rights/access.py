@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from everbell.domain.job import Record
 from everbell.domain.records import Scope
+from everbell.domain.shell_words import split_words
 
 ROLES: dict[str, tuple[Scope, ...]] = {
     "viewer": ("read",),
@@ -73,7 +74,7 @@ def _fits(key: str, pattern: str, value: str) -> bool:
 def parse_rule(text: str) -> AccessRule:
     """Parse ``operator group=shop project=shop``. Raises ValueError with the reason."""
     try:
-        role, *words = shlex.split(text) or [""]
+        role, *words = split_words(text) or [""]
     except ValueError:
         raise ValueError("has a quote that isn't closed") from None
     if role not in ROLES:
