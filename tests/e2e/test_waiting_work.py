@@ -18,14 +18,14 @@ import pytest
 
 from support.effort import EFFORT
 from support.nodes import NodeProcess, until
-from support.releases import RELEASES, ReleasedNode
+from support.releases import PREVIOUS, ReleasedNode
 from support.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.timeout(300)]
 
 DATABASES = ("sqlite", "postgres", "rqlite")
 SLOW_STEP_DATABASES = DATABASES if EFFORT > 1 else ("sqlite",)
-"""The databases for the pause and for release 1.3, which each take seconds."""
+"""The databases for the pause and for the previous release, which each take seconds."""
 UNFINISHED = "&state=queued,claimed,running"
 MAX_CRASHES = 1
 MAX_CONNECTIONS = 12
@@ -361,7 +361,7 @@ def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, 
     assert max(run["attempt"] for run in runs.values()) == 2
 
 
-# A node of release 1.3 runs beside a new one -------------------------------------------------
+# A node of the previous release runs beside a new one ----------------------------------------
 
 
 def is_drained(node: NodeProcess) -> bool:
@@ -370,7 +370,7 @@ def is_drained(node: NodeProcess) -> bool:
 
 
 class MixedCluster:
-    """A node of release 1.3, and a new node that has migrated the tables while the old one ran."""
+    """A node of the previous release, and a new node that has migrated the tables beside it."""
 
     RATE = 10
 
@@ -436,7 +436,6 @@ def check_why_names_the_rate_limit(mixed: MixedCluster, job: str, asked: NodePro
 
 
 def check_jobs_of_the_old_node_pass_a_blocked_destination(mixed: MixedCluster) -> None:
-    """The old node doesn't know the columns by which the new one passes over blocked runs."""
     blocked = mixed.cluster.destination(hangs=True)
     healthy = mixed.cluster.destination()
     create_job(mixed.new, "blocked", blocked)
@@ -473,7 +472,6 @@ def check_a_kill_of_the_old_node_repeats_no_at_most_once_run(mixed: MixedCluster
     runs = ledger(mixed.new)
     arrived = arrivals(destination)
     assert set(arrived.values()) == {1}
-    # Release 1.3 stores a start before it asks the rate limit, so it can also lose waiting runs.
     lost = {run_id for run_id in requested if runs[run_id]["state"] == "lost"}
     succeeded = {run_id for run_id in requested if runs[run_id]["state"] == "succeeded"}
     assert lost | succeeded == set(requested)
@@ -484,9 +482,8 @@ def check_a_kill_of_the_old_node_repeats_no_at_most_once_run(mixed: MixedCluster
 
 @pytest.mark.parametrize("is_migrated", [False], ids=["empty"])
 @pytest.mark.parametrize("database", SLOW_STEP_DATABASES)
-def test_a_node_of_1_3_shares_waiting_runs_with_a_new_one(cluster, tmp_path):
-    [release] = (it for it in RELEASES if it.format == 4)
-    mixed = MixedCluster(cluster, ReleasedNode(release, tmp_path / "cluster", cluster.url))
+def test_a_node_of_the_previous_release_shares_waiting_runs_with_a_new_one(cluster, tmp_path):
+    mixed = MixedCluster(cluster, ReleasedNode(PREVIOUS, tmp_path / "cluster", cluster.url))
     check_both_nodes_share_a_backlog(mixed)
     with mixed.drained(mixed.new):
         check_why_names_the_rate_limit(mixed, "waits-on-old", asked=mixed.new)

@@ -235,9 +235,7 @@ def test_a_node_of_the_previous_release_runs_beside_this_one(database, url, tmp_
     new.make("/jobs", {"name": "later", "action": TRUE, "leftovers": "stop"})
     new.make("/jobs", {"name": "judged", "action": TRUE, "expect": {"codes": [0, 24]}})
     alert = {"kind": "notify", "to": ["http://127.0.0.1:9/"], "tags": ["!noisy"]}
-    too_new = {"name": "too-new", "action": alert}
-    status, answer = new.call("POST", "/jobs", too_new)
-    assert (status, "runs an older version" in answer["detail"]) == (409, True)
+    new.make("/jobs", {"name": "choosy", "action": alert})
     (tmp_path / "sync.timer").write_text("[Timer]\nOnCalendar=2100-01-01\n")
     (tmp_path / "sync.service").write_text("[Service]\nExecStart=true\nSuccessExitStatus=24\n")
     new.cli("import", "systemd", str(tmp_path / "sync.timer"), "--as-node")
@@ -253,7 +251,6 @@ def test_a_node_of_the_previous_release_runs_beside_this_one(database, url, tmp_
         until(partial(runs_all, other), 20, f"node {other} runs every job")
         new.make(f"/nodes/{drained}/resume", {})
     assert old.stop() == 0
-    new.make("/jobs", too_new)
     assert [job["name"] for job in get(new, "/jobs") if job["quarantined"]] == []
     assert new.runs("&state=missed,skipped,failed,lost") == []
     assert get(new, "/verify")["unexplained"] == 0
