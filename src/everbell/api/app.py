@@ -24,8 +24,9 @@ from everbell.api.table import ENDPOINTS
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.serving.auth import LOCAL_FLAG, address_of, identify
+from everbell.serving.bodies import has_large_body
 from everbell.serving.guesses import Guesses
-from everbell.serving.limits import LARGE_BYTES, RateLimiter
+from everbell.serving.limits import RateLimiter
 from everbell.serving.problems import HeadersTooLarge, MethodError, answer_error
 from everbell.serving.refusals import Refusals
 from everbell.shapes.reading import closest
@@ -204,16 +205,9 @@ async def _perform(
     if endpoint.scope is None:
         return await endpoint.handler(call)
     held.enter_context(share.requesting())
-    large = endpoint.large or _has_large_body(request)
+    large = endpoint.large or has_large_body(request)
     async with share.large if large else nullcontext(), share.working:
         return await endpoint.handler(call)
-
-
-def _has_large_body(request: Request) -> bool:
-    """Return whether a body is large. A chunked one may be, because its length is unknown."""
-    length = request.headers.get("content-length", "0")
-    known = length.isdigit() and "transfer-encoding" not in request.headers
-    return not known or int(length) > LARGE_BYTES
 
 
 def _check_head(request: Request, most: int) -> None:

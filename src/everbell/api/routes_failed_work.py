@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.runs.work import expiry_us
+from everbell.domain.runs.expiry import expiry_us
 from everbell.shapes.failed_work import (
     FailedChangeOut,
     FailedCountOut,

@@ -23,8 +23,6 @@ from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import name_warnings
 from everbell.domain.records import Credential, Project
-from everbell.serving.bodies import decode
-from everbell.shapes.reading import convert
 from everbell.shapes.records import (
     CredentialIn,
     CredentialOut,
@@ -57,7 +55,7 @@ REPLAYED = {"idempotent-replayed": "true"}
 async def create_project(call: Call) -> Response:
     """Create a project."""
     raw = await call.raw()
-    given = convert(decode(raw, call.request.headers.get("content-type")), ProjectIn)
+    given = await call.body(ProjectIn)
     plan = await idempotency.plan(
         call.services, call.actor, call.keyed_request("POST /projects"), raw
     )

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import re
 from typing import Any
-from urllib.parse import parse_qsl
 
 import msgspec
 from starlette.responses import Response
@@ -19,6 +18,7 @@ from everbell.api.job_urls import JobEndpoint, find_job
 from everbell.api.routes_jobs import REPLAYED
 from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import EverbellError, LimitError
+from everbell.domain.form_text import form_fields
 from everbell.domain.job import Job
 from everbell.domain.run_input import MAX_BYTES
 from everbell.serving.bodies import decode, read_body
@@ -99,7 +99,7 @@ def _data(body: bytes, content_type: str) -> Any:
 def _fields(text: str) -> Any:
     """Return the fields of a form, or the text if an object can't hold them."""
     try:
-        pairs = parse_qsl(text, keep_blank_values=True, strict_parsing=True, errors="strict")
+        pairs = form_fields(text.encode(), MAX_BYTES, is_strict=True)
     except ValueError:
         return text
     fields = dict(pairs)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -13,18 +12,20 @@ from starlette.requests import Request
 from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import LimitError, ValidationError
+from everbell.serving.json_text import decode_json
+from everbell.serving.limits import LARGE_BYTES
 from everbell.serving.problems import JsonError, MediaTypeError, SlowBody
 from everbell.shapes.job import Draft
 from everbell.shapes.reading import MAX_SHOWN, convert
 
 T = TypeVar("T", bound=msgspec.Struct)
-_BYTE = re.compile(r"\(byte (\d+)\)")
-MAX_TOKENS = 250_000
-"""Maximum texts, brackets and commas in one body. A thousand jobs have about 35,000."""
 
-# Possessive quantifiers keep it fast for any text. An unfinished string ends with the body.
-_TOKEN = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+(?:"\s*+:?+)?+|[\[\]{},]', re.DOTALL)
-_QUOTE, _COLON, _BRACE, _CLOSING_BRACE = b'":{}'
+
+def has_large_body(request: Request) -> bool:
+    """Return whether a body is large. A chunked one may be, because its length is unknown."""
+    length = request.headers.get("content-length", "0")
+    is_known = length.isdigit() and "transfer-encoding" not in request.headers
+    return not is_known or int(length) > LARGE_BYTES
 
 
 async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
@@ -81,7 +82,7 @@ async def _whole(request: Request, limit: int) -> bytes:
 def decode(body: bytes, content_type: str | None) -> Any:
     """Return the JSON value of a body.
 
-    Raises MediaTypeError, JsonError (with line and column, or a duplicate key), LimitError.
+    Raises MediaTypeError, and the errors of ``decode_json``.
     """
     if content_type is not None:
         kind = content_type.partition(";")[0].strip().lower()
@@ -94,62 +95,7 @@ def decode(body: bytes, content_type: str | None) -> Any:
             )
     if not body.strip():
         raise JsonError("the body is empty", hint="send a JSON object")
-    try:
-        duplicate = _duplicate_key(body)
-        value = msgspec.json.decode(body)
-    except msgspec.DecodeError as error:
-        raise _bad_json(body, str(error)) from None
-    except RecursionError:
-        raise JsonError(
-            "the body is nested too deeply", hint="use fewer levels of nesting"
-        ) from None
-    except (UnicodeDecodeError, ValueError):
-        raise JsonError("the body is not UTF-8", hint="encode it as UTF-8") from None
-    if duplicate is not None:
-        # Otherwise the last value would be used without a warning.
-        message = f"duplicate key {duplicate[:MAX_SHOWN]} in an object"
-        raise JsonError(message, hint="keep one of them")
-    return value
-
-
-def _duplicate_key(body: bytes) -> str | None:
-    """Return a key that an object has twice, if there is one.
-
-    Raises LimitError for more than MAX_TOKENS.
-
-    Python's and msgspec's parsers block all other threads until they are done. This loop doesn't,
-    and its limit also limits how long they take.
-    """
-    found: bytes | None = None
-    outer: list[set[bytes]] = []
-    keys: set[bytes] = set()
-    for count, token in enumerate(_TOKEN.finditer(body)):
-        if count == MAX_TOKENS:
-            raise LimitError(
-                f"the body has more than {MAX_TOKENS} values",
-                hint="send fewer jobs in one request, or large `data` as one text",
-            )
-        start, end = token.span()
-        if body[start] == _BRACE:
-            outer.append(keys)
-            keys = set()
-        elif body[start] == _CLOSING_BRACE and outer:
-            keys = outer.pop()
-        elif body[end - 1] == _COLON and body[start] == _QUOTE:
-            name = token.group()[:-1].rstrip()
-            if b"\\" in name:
-                name = _unescaped(name)
-            found = name if name in keys and found is None else found
-            keys.add(name)
-    return None if found is None else found.decode(errors="replace")
-
-
-def _unescaped(name: bytes) -> bytes:
-    """Return a key without escapes, so that different spellings are equal."""
-    try:
-        return msgspec.json.encode(msgspec.json.decode(name))
-    except msgspec.DecodeError:
-        return name
+    return decode_json(body)
 
 
 def read(body: bytes, content_type: str | None, kind: type[T]) -> T:
@@ -161,22 +107,6 @@ def _too_large(limit: int) -> LimitError:
     return LimitError(
         f"the body is longer than {limit} bytes", hint="send less (setting api.max_body)"
     )
-
-
-def _bad_json(body: bytes, message: str) -> JsonError:
-    found = _BYTE.search(message)
-    where = ""
-    hint = "check quotes and commas"
-    if found:
-        at = int(found.group(1))
-        before = body[:at]
-        line = before.count(b"\n") + 1
-        column = at - (before.rfind(b"\n") + 1) + 1
-        where = f" at line {line}, column {column}"
-        if body.startswith((b"NaN", b"Infinity"), at):  # Python's `json.dumps` writes these
-            hint = "JSON has no NaN or Infinity; send a finite number"
-    reason = _BYTE.sub("", message).removeprefix("JSON is malformed: ").strip(" :")
-    return JsonError(f"the body is not JSON{where}: {reason}", hint=hint)
 
 
 def read_jobs(

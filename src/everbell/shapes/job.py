@@ -277,7 +277,10 @@ def _is_external(action: Any) -> bool:
 def _other_kind(name: str, value: dict[str, Any], current: dict[str, Any]) -> bool:
     if name not in {"action", "check"}:
         return False
-    return value.get("kind", "") not in ("", (current.get(name) or {}).get("kind"))
+    stored = current.get(name)
+    # A variable, a header or an argument can have one of these names too, and any value.
+    stored_kind = stored.get("kind") if isinstance(stored, dict) else None
+    return value.get("kind", "") not in ("", stored_kind)
 
 
 def _without_shown(body: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:

@@ -30,6 +30,8 @@ from everbell.web.visit import Needs, Route, Visit, invalid
 
 NAMED = 3
 """How many jobs the line of a summary names."""
+_LISTS = ("to", "jobs", "tags")
+_CHANGE_ALERT = Needs("change alerts", "write", control_of="id")
 EVENTS = {
     "failure": "A job fails",
     "recovered": "It works again",
@@ -120,7 +122,7 @@ async def _subjects(visit: Visit, messages: list[Run]) -> dict[str, str]:
     return found
 
 
-@Route("POST", "alerts/{id}/test")
+@Route("POST", "alerts/{id}/test", Needs("send test messages", "run"))
 async def send_test(visit: Visit) -> Response:
     """Queue a test message."""
     job = await visit.job()
@@ -168,12 +170,12 @@ def _draft(visit: Visit, before: dict[str, Any]) -> Draft:
     return to_draft(before | given | {"action": action})[0]
 
 
-@Route("GET POST", "alerts/new", Needs("create alerts", "write"))
+@Route("GET POST", "alerts/new", Needs("create alerts", "write"), long_fields=_LISTS)
 async def create_alert(visit: Visit) -> Response:
     """Create an alert."""
 
     async def create() -> Response:
-        draft = _draft(visit, {"project": project_of(visit)})
+        draft = await visit.services.offload.run(_draft, visit, {"project": project_of(visit)})
         try:
             [job] = await jobs.create(visit.services, visit.actor, [draft])
         except ConflictError as error:
@@ -188,13 +190,14 @@ async def create_alert(visit: Visit) -> Response:
     return await ask(visit, Sheet("New alert", text, "Create", visit.url("alerts"), fields), create)
 
 
-@Route("GET POST", "alerts/{id}/edit", Needs("change alerts", "write", control_of="id"))
+@Route("GET POST", "alerts/{id}/edit", _CHANGE_ALERT, long_fields=_LISTS)
 async def edit_alert(visit: Visit) -> Response:
     """Change an alert, unless another request has changed it since the form was shown."""
     job = await visit.job()
 
     async def save() -> Response:
-        draft, version = _draft(visit, as_body(job)), visit.number("version")
+        draft = await visit.services.offload.run(_draft, visit, as_body(job))
+        version = visit.number("version")
         visit.form["version"] = str(job.version)  # after a conflict, saving again replaces it
         saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
         said = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-import hmac
 from collections.abc import Callable
-from contextlib import AsyncExitStack
-from urllib.parse import parse_qsl, quote
+from contextlib import AsyncExitStack, nullcontext
+from urllib.parse import quote
 
 import msgspec
 from msgspec.structs import replace
 from starlette import routing
-from starlette.datastructures import MultiDict
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
@@ -19,7 +17,6 @@ from starlette.types import Receive, Scope, Send
 
 from everbell.domain.errors import (
     AuthenticationError,
-    ForbiddenError,
     LimitError,
     NotFoundError,
     StoreError,
@@ -27,13 +24,14 @@ from everbell.domain.errors import (
 )
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.serving.auth import address_of
-from everbell.serving.bodies import read_body
+from everbell.serving.bodies import has_large_body
 from everbell.serving.limits import RateLimiter
 from everbell.serving.problems import MethodError, answer_error
 from everbell.shapes.records import Problem
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.offload import InPlace, Offload
 from everbell.web import cookies, live, render, sign_in
+from everbell.web.forms import read_form
 from everbell.web.table import ROUTES
 from everbell.web.visit import Route, Visit
 
@@ -46,9 +44,6 @@ HEADERS = {
     "referrer-policy": "no-referrer",
     "cache-control": "no-store",
 }
-MAX_FIELDS = 1000
-PUBLIC_BYTES = 16_384
-"""Maximum size of a form from a person who hasn't signed in."""
 _VISITOR = Actor(name="", scopes=())
 
 
@@ -159,42 +154,20 @@ class _Resource:
         visit.csrf = cookies.csrf_token(services.secret_key, cookie) if cookie else ""
         if "\0" in "".join((*request.query_params.values(), *request.path_params.values())):
             raise UserError("the address has a NUL character")
-        async with visit.share.working:
+        is_large = visit.is_post and bool(route.long_fields) and has_large_body(request)
+        async with visit.share.large if is_large else nullcontext(), visit.share.working:
+            if route.needs:
+                route.needs.require_scopes(visit)
             if visit.is_post:
-                most = PUBLIC_BYTES if route.is_public else services.settings.api.max_body
-                visit.form = await _read_form(visit, most)
+                visit.form = await read_form(visit, route)
             elif route.needs:
-                await route.needs.require(visit)
+                await route.needs.require_control(visit)
             if visit.is_refresh and not route.is_public:
                 return await self.feed.refreshed(visit, route.handler)
             response = await route.handler(visit)
         if visit.is_post and response.status_code == 303:
             services.recent.expire()
         return response
-
-
-async def _read_form(visit: Visit, most: int) -> MultiDict:
-    """Return the fields of a form of our own. Raises ForbiddenError, LimitError, UserError."""
-    body = await read_body(visit.request, most, visit.services.settings.api.body_timeout)
-    try:
-        pairs = parse_qsl(
-            body.decode(), keep_blank_values=True, errors="strict", max_num_fields=MAX_FIELDS
-        )
-    except UnicodeDecodeError:
-        raise UserError("the form is not UTF-8") from None
-    except ValueError:
-        raise LimitError(f"the form has more than {MAX_FIELDS} fields") from None
-    form = MultiDict([(name, value.replace("\r\n", "\n")) for name, value in pairs])
-    is_foreign = visit.request.headers.get("sec-fetch-site") in {"cross-site", "same-site"}
-    is_known = hmac.compare_digest(form.get("csrf", "").encode(), visit.csrf.encode())
-    if is_foreign or not (visit.csrf and is_known):
-        raise ForbiddenError(
-            "this form is outdated, or came from another site",
-            hint="go back, reload the page, and send it again; cookies must be allowed",
-        )
-    if any("\0" in value for _, value in pairs):
-        raise UserError("the form has a NUL character")
-    return form
 
 
 async def _error_page(visit: Visit, error: Exception, *, has_page: bool) -> Response:
@@ -211,7 +184,7 @@ async def _error_page(visit: Visit, error: Exception, *, has_page: bool) -> Resp
     if isinstance(error, UserError) and visit.actor.has("read") and problem.status != 429:
         try:
             response = await render.page(visit, "error.html", problem.status, problem=problem)
-        except StoreError:
+        except (StoreError, LimitError):  # the request may have used up its CPU time
             response = None
     response = response or render.bare(visit, "error.html", problem.status, problem=problem)
     for name in set(answer.headers) & {"retry-after", "allow", "connection"}:

@@ -27,7 +27,7 @@ _FIELDS = frozenset({"text", "timezone", "project", "run_on", "user", "cwd"})
 _TAKE_OVER = {"yes": True, "no": False}
 
 
-@Route("GET POST", "jobs/crontab", Needs("import crontabs", "write", "exec"))
+@Route("GET POST", "jobs/crontab", Needs("import crontabs", "write", "exec"), long_fields=("text",))
 async def paste_crontab(visit: Visit) -> Response:
     """Show the jobs of a crontab; with ``do=create``, store exactly those that were shown."""
     services, actor = visit.services, visit.actor

@@ -9,7 +9,8 @@ from typing import get_args
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
-from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk, expiry_us
+from everbell.domain.runs.expiry import expiry_us
+from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk
 from everbell.shapes.failed_work import FailedCountOut
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import shlex
+from collections.abc import Callable
+from typing import Any
 
-import msgspec
 from starlette.responses import Response
 
 from everbell.domain.job import ExternalAction, Job
-from everbell.domain.run_input import RunInput
+from everbell.domain.run_input import MAX_BYTES, RunInput
 from everbell.ports.store import RunFilter
 from everbell.shapes.job import Draft, to_change
 from everbell.usecases import views
 from everbell.usecases.jobs import job_warnings, jobs, referrers
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
-from everbell.web.job_fields import pairs_of
+from everbell.web.job_fields import arguments_of, json_of, pairs_of, refuse_long_text
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
 from everbell.web.words import count
@@ -23,6 +23,15 @@ from everbell.web.words import count
 REASON_LENGTH = 1000
 NAMED = 20
 _REASON = Field("reason", "Reason", hint="Optional. It is stored with the run.")
+_PARAMETERS: dict[str, Callable[[str], Any]] = {
+    "data": json_of,
+    "args": lambda text: tuple(arguments_of(text)),
+    "env": lambda text: pairs_of(text, "="),
+}
+"""How the form's fields become those of ``RunInput``."""
+_MAX_PARAMETER_CHARS = 4 * MAX_BYTES
+"""More than a run can store, because typed text has quotes and indentation."""
+_RUN_JOBS = Needs("run jobs", "run")
 
 
 def reason(visit: Visit) -> str:
@@ -45,13 +54,13 @@ async def _patch(visit: Visit, job: Job, body: dict[str, object]) -> Job:
     return await jobs.change(visit.services, visit.actor, job.id, edit)
 
 
-@Route("GET POST", "jobs/{id}/run", Needs("run jobs", "run"))
+@Route("GET POST", "jobs/{id}/run", _RUN_JOBS, long_fields=_PARAMETERS)
 async def run_now(visit: Visit) -> Response:
     """Run a job now; the form has parameters for this run."""
     return await _run(visit, is_later=False)
 
 
-@Route("GET POST", "jobs/{id}/run-later", Needs("run jobs", "run"))
+@Route("GET POST", "jobs/{id}/run-later", _RUN_JOBS, long_fields=_PARAMETERS)
 async def run_later(visit: Visit) -> Response:
     """Run a job at a later time."""
     return await _run(visit, is_later=True)
@@ -61,18 +70,7 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
     job = await visit.job()
 
     async def start() -> Response:
-        try:
-            data = msgspec.json.decode(visit.text("data")) if visit.text("data") else msgspec.UNSET
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise invalid("data", f"is not JSON: {error}") from None
-        try:
-            args = tuple(shlex.split(visit.text("args")))
-        except ValueError:
-            raise invalid("args", "has a quote that isn't closed") from None
-        try:
-            given = RunInput(data=data, args=args, env=pairs_of(visit.text("env"), "="))
-        except ValueError as error:
-            raise invalid("env", str(error)) from None
+        given = await visit.services.offload.run(_run_input, visit)
         if is_later:
             return await _queue_for_later(visit, job, given)
         run = await runs.trigger(
@@ -92,6 +90,21 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
         fields.insert(0, Field("at", "Run at", hint=hint))
         words = (f"Run {job.name} later", "It runs once, besides its planned runs.", "Run later")
     return await ask(visit, _sheet(visit, job, words, *fields, _REASON), start)
+
+
+def _run_input(visit: Visit) -> RunInput:
+    """Return the parameters in the form. Raises ValidationError."""
+    values = {}
+    for name, read in _PARAMETERS.items():
+        text = visit.text(name)
+        if not text:
+            continue
+        try:
+            refuse_long_text(text, _MAX_PARAMETER_CHARS)
+            values[name] = read(text)
+        except ValueError as error:
+            raise invalid(name, str(error)) from None
+    return RunInput(**values)
 
 
 async def _queue_for_later(visit: Visit, job: Job, given: RunInput) -> Response:
@@ -124,7 +137,7 @@ async def skip_slot(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words, instead, _REASON), skip)
 
 
-@Route("GET POST", "jobs/{id}/backfill", Needs("run jobs", "run"))
+@Route("GET POST", "jobs/{id}/backfill", _RUN_JOBS)
 async def fill_slots(visit: Visit) -> Response:
     """Run a job for past slots without a successful run."""
     job = await visit.job()
@@ -234,7 +247,7 @@ async def delete_job(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
 
 
-@Route("POST", "jobs/{id}/resolve")
+@Route("POST", "jobs/{id}/resolve", Needs("resume jobs", "write"))
 async def resume_job(visit: Visit) -> Response:
     """Let a parked job run again."""
     job = await jobs.resolve(visit.services, visit.actor, visit.key)

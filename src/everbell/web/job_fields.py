@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import re
 import shlex
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
 
-from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Action
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
+from everbell.domain.shell_words import split_words
 from everbell.domain.times import duration_text
+from everbell.serving.json_text import decode_json
+from everbell.web.forms import MAX_FIELD_CHARS
 
 Body = dict[str, Any]
 SHELL = ["/bin/sh", "-c"]
@@ -27,6 +31,8 @@ _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
 _PROCESSES = ("command", "script")
 _PROGRAMS = (*_PROCESSES, "container")
 _VERBATIM = ("text", "body", "expect_text", "no_text")
+MAX_COMMAND_CHARS = 2_097_152
+"""By default, Linux starts no program whose arguments and variables are longer than this."""
 
 
 def pairs_of(text: str, separator: str) -> dict[str, str]:
@@ -60,12 +66,13 @@ def _argv(text: str) -> list[str]:
                 ' Variables, and write `"$NAME"` here'
             )
         return [*SHELL, text]
-    return _arguments(text)
+    return arguments_of(text)
 
 
-def _arguments(text: str) -> list[str]:
+def arguments_of(text: str) -> list[str]:
+    """Return the words of a text, without their quotes. Raises ValueError."""
     try:
-        return shlex.split(text)
+        return split_words(text)
     except ValueError:
         raise ValueError("has a quote that isn't closed") from None
 
@@ -76,11 +83,14 @@ def command_text(argv: Sequence[str]) -> str:
     return argv[2] if is_line else shlex.join(argv)
 
 
-def _json(text: str) -> Any:
+def json_of(text: str) -> Any:
+    """Return the value of a field with JSON. Raises ValueError."""
     try:
-        return msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise ValueError(f"is not JSON ({error}); put a text in double quotes") from None
+        return decode_json(text.encode(), "this")
+    except UserError as error:
+        is_plain_text = not text.startswith(("{", "[", '"'))
+        hint = "put a text in double quotes" if is_plain_text else error.hint
+        raise ValueError(f"{error.message}; {hint}") from None
 
 
 def _json_text(value: Any) -> str:
@@ -127,7 +137,7 @@ def _codes(text: str) -> list[int]:
 
 def _check(text: str) -> Any:
     if re.match(r'{\s*"', text):
-        return _json(text)
+        return json_of(text)
     if text.startswith(("http://", "https://")):
         return {"kind": "http", "url": text, "method": "GET"}
     return {"kind": "command", "argv": _argv(text)}
@@ -136,11 +146,10 @@ def _check(text: str) -> Any:
 def _check_text(it: Body) -> str:
     """Return a check as a command or a URL if that says everything, or else as JSON."""
     text: str = command_text(it["argv"]) if "argv" in it else it.get("url", "")
-    with suppress(ValueError, msgspec.ValidationError):
-        if "\n" not in text and msgspec.convert(_check(text), Action) == msgspec.convert(
-            it, Action
-        ):
-            return text
+    if "\n" not in text and len(text) <= MAX_FIELD_CHARS:
+        with suppress(ValueError, msgspec.ValidationError):
+            if msgspec.convert(_check(text), Action) == msgspec.convert(it, Action):
+                return text
     return _json_text(it)
 
 
@@ -197,7 +206,7 @@ FIELDS = {
     "background": _switch("action/keep_background", "keep", *_PROCESSES),
     "leftovers": Field("leftovers"),
     "env": _pairs("action/env", "=", *_PROGRAMS),
-    "data": Field("data", _json, _json_text),
+    "data": Field("data", json_of, _json_text),
     "timezone": Field("timezone"),
     "overlap": Field("overlap"),
     "misfire": Field("misfire/policy"),
@@ -226,11 +235,11 @@ FIELDS = {
     "batch": _switch("action/batch", "yes", "http"),
     "format": Field("action/format", kinds=("http",)),
     "interpreter": Field("action/interpreter", kinds=("script",)),
-    "script_args": Field("action/args", _arguments, shlex.join, ("script",)),
-    "args": Field("action/args", _json, _unless_empty(_json_text), ("python",)),
-    "kwargs": Field("action/kwargs", _json, _unless_empty(_json_text), ("python",)),
+    "script_args": Field("action/args", arguments_of, shlex.join, ("script",)),
+    "args": Field("action/args", json_of, _unless_empty(_json_text), ("python",)),
+    "kwargs": Field("action/kwargs", json_of, _unless_empty(_json_text), ("python",)),
     "mode": Field("action/mode", kinds=("python",)),
-    "message": Field("action/data", _json, _json_text, ("queue",)),
+    "message": Field("action/data", json_of, _json_text, ("queue",)),
     "max_length": Field("action/max_length", _whole, kinds=("queue",)),
     "start": Field("start_at"),
     "end": Field("end_at"),
@@ -248,6 +257,20 @@ FIELDS = {
 }
 MAIN = {kind: name for name, it in reversed(FIELDS.items()) for kind in it.kinds}
 """The first field of each kind of action."""
+_MAX_CHARS = {
+    **dict.fromkeys(("argv", "script_args", "env", "check"), MAX_COMMAND_CHARS),
+    # The rules of jobs allow less than this in each of these lists.
+    **dict.fromkeys(("headers", "exclude"), MAX_COMMAND_CHARS),
+    # These are taken as they are, or as JSON, for which ``api.max_body`` is limit enough.
+    **dict.fromkeys(("text", "body", "data", "args", "kwargs", "message"), sys.maxsize),
+}
+"""The limits of the fields that can be longer than ``MAX_FIELD_CHARS``."""
+
+
+def refuse_long_text(text: str, max_chars: int) -> None:
+    """Raise ValueError if the text of a field is too long to be read."""
+    if len(text) > max_chars:
+        raise ValueError(f"is {len(text):,} characters long; the limit is {max_chars:,}")
 
 
 def on_one_line(body: Body) -> Body:
@@ -275,7 +298,11 @@ def texts_of(body: Body) -> dict[str, str]:
 
 def as_sent(text: str) -> str:
     """Return a text as it comes back from a field with several lines."""
-    return re.sub("\r\n?", "\n", text)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _without_line_ends(text: str) -> str:
+    return text.replace("\r", "").replace("\n", "")
 
 
 def changed(body: Body, texts: Mapping[str, str]) -> Body:
@@ -288,10 +315,10 @@ def changed(body: Body, texts: Mapping[str, str]) -> Body:
     for name, field in FIELDS.items():
         text = texts.get(name, before[name])
         # Browsers drop the line ends of a one-line field, and turn CR into LF in the others.
-        is_same = re.sub("[\r\n]", "", text) == re.sub("[\r\n]", "", before[name])
         if (field.kinds and kind not in field.kinds) or as_sent(text) == as_sent(before[name]):
             continue
-        if is_same and "\n" not in text and name not in _VERBATIM:
+        is_one_line = "\n" not in text and name not in _VERBATIM
+        if is_one_line and _without_line_ends(text) == _without_line_ends(before[name]):
             continue
         if name == "body" and 0 < before[name].count("\r\n") == before[name].count("\n"):
             text = text.replace("\n", "\r\n")  # a multipart body needs them
@@ -301,6 +328,8 @@ def changed(body: Body, texts: Mapping[str, str]) -> Body:
             target[part] = target.get(part) or {}
             target = target[part]
         try:
+            # Only now, so that a job with a longer value from elsewhere can still be edited.
+            refuse_long_text(text, _MAX_CHARS.get(name, MAX_FIELD_CHARS))
             target.pop(last, None)
             if text.strip():
                 target[last] = field.read(text if name in _VERBATIM else text.strip())

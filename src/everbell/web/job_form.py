@@ -55,6 +55,7 @@ FIRST_TIME = "04:00"
 _TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
 _SET_BY_IMPORT = frozenset({"delivery", "user", "env", "umask", "background", "run_on", "tags"})
 _NEW = Definition(name="", action=CommandAction(argv=()))
+_CREATE_JOB = Needs("create jobs", "write", control_of="from")
 _CHANGED = (
     "Not saved: the job was changed while this form was open. To replace that change with what you"
     " see here, save again."
@@ -144,21 +145,22 @@ def _draft(visit: Visit, job: Job | None) -> Draft:
     )[0]
 
 
-@Route("GET POST", "jobs/new", Needs("create jobs", "write", control_of="from"))
+@Route("GET POST", "jobs/new", _CREATE_JOB, long_fields=job_fields.FIELDS)
 async def create_job(visit: Visit) -> Response:
     """Create a job, or a duplicate of the job ``from``; with ``do=run``, also run it once."""
+    compute = visit.services.offload.run
     model = await _duplicate(visit)
     if visit.is_post and visit.text("do") != "preview":
         try:
             if visit.text("do") == "run":
                 visit.actor.require("run")
-            draft = _draft(visit, model)
+            draft = await compute(_draft, visit, model)
             if model is not None:
                 whole = unmasked(draft.definition, model.definition)
                 draft = replace(draft, definition=whole, project=draft.project or model.project_id)
             job = await _create(visit, draft)
         except UserError as error:
-            _refuse(visit, error)
+            await _refuse(visit, error)
         else:
             if visit.text("do") != "run" or job.definition.on_each:
                 return await _done(visit, "Created", job)
@@ -183,9 +185,10 @@ async def _create(visit: Visit, draft: Draft) -> Job:
     return (await jobs.create(services, actor, drafts))[0]
 
 
-@Route("GET POST", "jobs/{id}/edit", CHANGE_JOB)
+@Route("GET POST", "jobs/{id}/edit", CHANGE_JOB, long_fields=job_fields.FIELDS)
 async def edit_job(visit: Visit) -> Response:
     """Change the fields that were edited, unless another request has changed the same ones."""
+    compute = visit.services.offload.run
     job = await _as_seen(visit, visit.key)
     if kind_of(job.definition.action).sends_messages:
         return visit.go(visit.url("alerts", job.id, "edit"))
@@ -193,15 +196,17 @@ async def edit_job(visit: Visit) -> Response:
         # A page that was opened before an upgrade from 1.1 has only the version to compare.
         if visit.text("seen"):
             visit.form["version"] = str(job.version)
-            if both := job_merge.merge(visit.form, _texts(visit, job)):
+            stored_texts = await compute(_texts, visit, job)
+            if both := await compute(job_merge.merge, visit.form, stored_texts):
                 visit.errors |= {"": _CHANGED, **both}
                 return await _form(visit, job)
         try:
-            draft, version = _draft(visit, job), visit.number("version")
+            draft = await compute(_draft, visit, job)
+            version = visit.number("version")
             saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
             return await _done(visit, "Saved", saved)
         except UserError as error:
-            _refuse(visit, error)
+            await _refuse(visit, error)
             if error.code == "version_mismatch":
                 visit.form["version"], visit.errors[""] = str(job.version), _CHANGED
     return await _form(visit, job)
@@ -217,9 +222,12 @@ async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     return visit.done("; ".join(said).replace("`", ""), *(parts or ("jobs", job.id)))
 
 
-def _refuse(visit: Visit, error: UserError) -> None:
+async def _refuse(visit: Visit, error: UserError) -> None:
     if isinstance(error, NameTaken):
         error = invalid("name", error.message, error.hint)
+    secret_field = ""
+    if isinstance(error, SecretRefused):
+        secret_field = await visit.services.offload.run(_field_with_secret, visit, error.name)
 
     def field_of(pointer: str) -> str:
         if pointer.startswith(("/1/", "/action/to")):  # the alert
@@ -228,11 +236,7 @@ def _refuse(visit: Visit, error: UserError) -> None:
         if pointer == "/schedule":
             return visit.text("when") if visit.text("when") in WHEN else ""
         if pointer == "/action":  # the node refuses a secret, the command or the address
-            for name in job_fields.FIELDS:
-                secrets = REFERENCE_IN_TEXT.findall(visit.text(name))
-                if isinstance(error, SecretRefused) and error.name in secrets:
-                    return name
-            return job_fields.MAIN.get(visit.text("kind"), "")
+            return secret_field or job_fields.MAIN.get(visit.text("kind"), "")
         if pointer in {"/project", "/needs"}:
             return pointer[1:]
         return job_fields.field_of(pointer, visit.text("kind"))
@@ -240,16 +244,30 @@ def _refuse(visit: Visit, error: UserError) -> None:
     visit.refuse(error, field_of)
 
 
+def _field_with_secret(visit: Visit, secret: str) -> str:
+    """Return the first field that refers to a secret; "" = there is none."""
+    for name in job_fields.FIELDS:
+        references = REFERENCE_IN_TEXT.finditer(visit.text(name))
+        if any(reference[1] == secret for reference in references):
+            return name
+    return ""
+
+
+def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
+    """Return the fields of a form that was just opened."""
+    texts = _texts(visit, job)
+    if job is not None and not is_new:
+        texts |= {"seen": job_merge.digests(texts), "version": str(job.version)}
+    project = str(job.project_id) if job else visit.text("project")
+    texts |= {"times": FIRST_TIME, "every": "15 minutes", "project": project}
+    return MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
+
+
 async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Response:
     services, actor = visit.services, visit.actor
     definition = _NEW if job is None else job.definition
     if not visit.is_post:
-        texts = _texts(visit, job)
-        if job is not None and not is_new:
-            texts |= {"seen": job_merge.digests(texts), "version": str(job.version)}
-        project = str(job.project_id) if job else visit.text("project")
-        texts |= {"times": FIRST_TIME, "every": "15 minutes", "project": project}
-        visit.form = MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
+        visit.form = await services.offload.run(_first_form, visit, job, is_new=is_new)
     kinds = settings_words.KINDS
     allowed = {it.name for it in KINDS if it.rights <= actor.rights}
     offered = {it: kinds[it] for it in kinds if it in allowed}
@@ -272,7 +290,7 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
         usual_timeout=settings_words.policies(replace(definition, timeout_s=None), defaults)[
             "timeout"
         ],
-        is_set=_set_fields(visit, definition),
+        is_set=await services.offload.run(_set_fields, visit, definition),
         when=WHEN,
         days=DAYS,
         words=settings_words,
@@ -295,10 +313,31 @@ def _set_fields(visit: Visit, definition: Definition) -> set[str]:
     return {it for it, text in usual.items() if visit.text(it) not in {"", text}} | {*visit.errors}
 
 
-@Route("POST", "jobs/preview")
+@Route("POST", "jobs/preview", long_fields=("exclude",))
 async def preview_schedule(visit: Visit) -> Response:
     """Show only the preview, while someone types. It changes nothing."""
     return HTMLResponse(str(part(visit, "preview.html", **await _preview(visit))))
+
+
+def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
+    """Return the schedule in the form; None = it has none. Raises ValidationError."""
+    schedule = _schedule(visit)
+    if schedule is None:
+        return None
+    names = ("timezone", "gap", "twice", "exclude", "start", "end", "week_start", "on_day_off")
+    example = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    body = job_fields.changed(example, {name: visit.text(name) for name in names})
+    definition = to_draft(body)[0].definition
+    return preview.PreviewRequest(
+        schedule=schedule,
+        timezone=definition.timezone,
+        exclude=definition.exclude,
+        dst=definition.dst,
+        start_us=definition.start_us,
+        end_us=definition.end_us,
+        week_start=definition.week_start,
+        on_day_off=definition.on_day_off,
+    )
 
 
 async def _preview(visit: Visit) -> dict[str, Any]:
@@ -306,22 +345,9 @@ async def _preview(visit: Visit) -> dict[str, Any]:
     services = visit.services
     found: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
     try:
-        if (schedule := _schedule(visit)) is None:
+        request = await services.offload.run(_preview_request, visit)
+        if request is None:
             return found
-        names = ("timezone", "gap", "twice", "exclude", "start", "end", "week_start", "on_day_off")
-        example = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
-        body = job_fields.changed(example, {name: visit.text(name) for name in names})
-        it = to_draft(body)[0].definition
-        request = preview.PreviewRequest(
-            schedule=schedule,
-            timezone=it.timezone,
-            exclude=it.exclude,
-            dst=it.dst,
-            start_us=it.start_us,
-            end_us=it.end_us,
-            week_start=it.week_start,
-            on_day_off=it.on_day_off,
-        )
         seen = await services.offload.run(preview.preview, services, request)
     except UserError as error:
         return found | {"problem": error.problems[0] if error.problems else error}

@@ -71,7 +71,7 @@ async def drain_node(visit: Visit) -> Response:
     )
 
 
-@Route("POST", "nodes")
+@Route("POST", "nodes", Needs("change nodes", "admin", all_projects=True))
 async def change_node(visit: Visit) -> Response:
     """Resume a drained node, or remove one that is gone; the button names it."""
     if name := visit.text("resume"):

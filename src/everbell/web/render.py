@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -111,7 +111,9 @@ async def page(visit: Visit, template: str, status: int = 200, **values: Any) ->
         "nodes": sum(node.is_up for node in members),
         "banners": banners or [],
     }
-    return bare(visit, template, status, frame=frame, **values)
+    # A page can show megabytes of a job, or of what was typed into its form.
+    render = partial(bare, visit, template, status, frame=frame, **values)
+    return await services.offload.run(render)
 
 
 async def _banners(visit: Visit, _: Pause) -> list[overview.Passed]:

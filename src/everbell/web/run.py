@@ -201,7 +201,7 @@ async def download_output(visit: Visit) -> Response:
     return StreamingResponse(data(), media_type="text/plain", headers=headers)
 
 
-@Route("POST", "runs/{id}/retry")
+@Route("POST", "runs/{id}/retry", Needs("retry runs", "run"))
 async def retry_run(visit: Visit) -> Response:
     """Start a run again, with its slot and parameters."""
     run = await runs.retry(visit.services, visit.actor, visit.key)

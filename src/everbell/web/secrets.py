@@ -45,7 +45,7 @@ async def _put(visit: Visit, said: str) -> Response:
     return visit.done(f"{said} {name}", "secrets")
 
 
-@Route("GET POST", "secrets/new", Needs("create secrets", "write"))
+@Route("GET POST", "secrets/new", Needs("create secrets", "write"), long_fields=("value",))
 async def create_secret(visit: Visit) -> Response:
     """Store a secret whose name is new."""
 
@@ -60,7 +60,7 @@ async def create_secret(visit: Visit) -> Response:
     return await ask(visit, Sheet("New secret", "", "Store", visit.url("secrets"), fields), create)
 
 
-@Route("GET POST", "secrets/rotate", Needs("rotate secrets", "write"))
+@Route("GET POST", "secrets/rotate", Needs("rotate secrets", "write"), long_fields=("value",))
 async def rotate_secret(visit: Visit) -> Response:
     """Replace the value of the secret ``name``. Its hosts change only together with the value."""
     it = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))

@@ -208,9 +208,9 @@ class Needs:
         self._what, self._scopes = what, scopes
         self._all_projects, self._control_of = all_projects, control_of
 
-    async def require(self, visit: Visit) -> None:
-        """Raise ForbiddenError unless the person has these rights, or NotFoundError for the job."""
-        services, actor, name = visit.services, visit.actor, self._control_of
+    def require_scopes(self, visit: Visit) -> None:
+        """Raise ForbiddenError unless the person has the scopes, for all projects if needed."""
+        actor = visit.actor
         try:
             for scope in self._scopes:
                 actor.require(scope)
@@ -218,6 +218,10 @@ class Needs:
                 actor.require_all_projects("do that")
         except ForbiddenError as error:
             raise visit.cannot(self._what, f"{error.message}; {error.hint}") from None
+
+    async def require_control(self, visit: Visit) -> None:
+        """Raise ForbiddenError unless the person controls the job, or NotFoundError."""
+        services, actor, name = visit.services, visit.actor, self._control_of
         if key := name and (visit.request.path_params.get(name) or visit.text(name)):
             job = await jobs.get(services, actor, key)
             if not await control.controlled(services, actor, [job]):
@@ -236,13 +240,16 @@ class Route:
     """A page or an action, declared above its handler: ``@Route("GET POST", "jobs/{id}/edit")``.
 
     A handler checks no rights: the use cases that it calls do. It changes nothing for a GET.
-    ``needs`` refuses the GET of a form, so that a person doesn't fill it in for nothing.
+    ``needs`` refuses the GET of a form, so that a person doesn't fill it in for nothing, and its
+    POST before the body is read. ``long_fields`` may be as long as a body, so the handler must read
+    them with ``services.offload``; other fields are short (``web.forms``).
     """
 
     methods: str
     path: str
     needs: Needs | None = None
     is_public: bool = False
+    long_fields: Collection[str] = ()
     handler: Handler | None = None
 
     def __call__(self, handler: Handler) -> Route:

@@ -9,7 +9,7 @@ import pytest
 
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
-from everbell.serving.bodies import MAX_TOKENS
+from everbell.serving.json_text import MAX_TOKENS
 from everbell.serving.limits import MAX_BUCKETS, RateLimited, RateLimiter, TokenBuckets
 from support.asgi import AsgiClient
 

@@ -8,7 +8,7 @@ import pytest
 from everbell.api import routes_apply, routes_jobs
 from everbell.api.app import create_app
 from everbell.domain.schedule.excluding import ExcludingSchedule
-from everbell.serving import bodies
+from everbell.serving import bodies, json_text
 from everbell.usecases import offload
 from everbell.usecases.offload import RequestThreads
 from support.asgi import AsgiClient
@@ -55,7 +55,7 @@ async def test_no_request_computes_on_the_event_loop(world, monkeypatch):
 
     watch(ExcludingSchedule, "next_us")
     watch(ExcludingSchedule, "previous_us")
-    watch(bodies, "_duplicate_key")
+    watch(json_text, "_duplicate_key")
     watch(bodies, "convert")
     watch(routes_jobs, "to_draft")
     watch(routes_apply, "to_draft")

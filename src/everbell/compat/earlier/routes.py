@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import parse_qsl
 
+from everbell.domain import form_text
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
 
 PATHS = {
@@ -35,13 +35,7 @@ def form_fields(raw: bytes, headers: Mapping[str, str]) -> dict[str, Any] | None
     if site not in {"none", "same-origin"}:
         return None
     try:
-        pairs = parse_qsl(
-            raw.decode(),
-            keep_blank_values=True,
-            strict_parsing=True,
-            errors="strict",
-            max_num_fields=MAX_FIELDS,
-        )
+        pairs = form_text.form_fields(raw, MAX_FIELDS, is_strict=True)
     except ValueError:
         return None
     fields: dict[str, Any] = {}
