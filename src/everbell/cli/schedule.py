@@ -68,11 +68,13 @@ def _layout(verb: str) -> Layout:
 
 def _parse(text: str, given: dict[str, Any], anchor_us: int | None = None) -> Schedule:
     from everbell.domain.schedule import parse_schedule
+    from everbell.domain.schedule.parse import check_new_text
     from everbell.domain.schedule.zones import get_zone
 
     get_zone(given["tz"], given["tz"], 0)  # its error points into the zone, not into the text
     start = _us(given["start_at"], given["tz"], "--start-at")
     end = _us(given["end_at"], given["tz"], "--end-at")
+    check_new_text(text)
     return parse_schedule(
         text,
         given["tz"],

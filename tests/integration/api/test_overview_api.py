@@ -169,6 +169,20 @@ async def test_a_crontab_becomes_jobs_once(world):
     assert (again["jobs"], again["existing"]) == ([], [job["name"]])
 
 
+async def test_a_crontab_with_too_many_jobs_or_too_large_an_answer_is_refused(world):
+    async def preview(text):
+        return await world.local.post("/crontabs/preview", {"text": text})
+
+    most = world.services.settings.api.max_batch
+    assert len((await preview("@daily a\n" * most)).data["jobs"]) == most
+    too_many = await preview("@daily a\n" * (most + 1))
+    assert (too_many.status, f"has more than {most} jobs" in too_many.text) == (422, True)
+    variables = "".join(f"v{number}=\n" for number in range(12_000))
+    for text in (variables + "@daily a\n" * most, "a\n" * 50_000):
+        too_large = await preview(text)
+        assert (too_large.status, "characters of jobs" in too_large.text) == (422, True)
+
+
 async def test_users_of_secrets_alerts_of_jobs_and_settings(world):
     await world.job(name="plain")
     await world.local.put("/secrets/token", {"value": "marlin"})

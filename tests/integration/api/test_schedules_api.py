@@ -34,6 +34,8 @@ async def test_excluded_times_have_no_slots(world):
         ({"override": "0 25 * * *"}, "/override", "0 to 23"),
         ({"override": " "}, "/override", "@every"),
         ({"schedule": "0 25 * * *", "override": "0 9 * * *"}, "/schedule", "0 to 23"),
+        ({"schedule": "on , at 10:00", "override": "0 9 * * *"}, "/schedule", "monday"),
+        ({"override": "TZ=UTC , , at 10:00"}, "/override", "monday"),
         ({"override_times": "25:00"}, "/override_times", "23:59"),
         ({"override_interval": "5"}, "/override_interval", "MM:SS"),
         ({"override_interval": 5}, "/override_interval", ""),
@@ -50,6 +52,17 @@ async def test_invalid_fields_are_reported(world, fields, pointer, hint):
     assert error["pointer"] == pointer
     assert hint in error["hint"]
     assert (await world.local.get("/jobs")).json()["page"]["total"] == 0
+
+
+async def test_only_a_stored_job_keeps_a_schedule_without_a_weekday(world, monkeypatch):
+    text = "on , at 10:00"
+    refused = await world.local.post("/schedules/preview", {"schedule": text})
+    assert (refused.status, "the weekday is missing" in refused.text) == (422, True)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("everbell.usecases.jobs.jobs.check_new_text", lambda _: None)
+        job = await world.job(schedule=text, override="0 9 * * *")
+    changed = (await world.local.patch(f"/jobs/{job['id']}", {"override": "0 8 * * *"})).data
+    assert (changed["schedule"], changed["next_run"][11:16]) == (text, "08:00")
 
 
 async def test_an_override_replaces_and_clearing_restores(world):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from everbell.compat.crontab import daemons
 from everbell.compat.crontab.installed import Cron, installed_cron
 from everbell.compat.crontab.meanings import different_lines
-from everbell.compat.crontab.model import Crontab, Dialect, Finding, Source
+from everbell.compat.crontab.model import Crontab, Dialect, Finding, Limits, Source
 from everbell.compat.crontab.names import STDIN, Names, Owner
 from everbell.compat.crontab.parse import parse_crontab
 
@@ -23,7 +23,7 @@ _SPOOLS = (("cron", "crontabs"), ("cron", "tabs"), ("spool", "cron"))
 ETC = Path("/etc")
 
 
-def read_crontabs(
+def read_crontabs(  # noqa: PLR0913  (the options of an import)
     file: str,
     read_text: Callable[[str], str],
     zone: str,
@@ -33,10 +33,11 @@ def read_crontabs(
     system: bool,
     dialect: Dialect = "cron",
     cron: Cron | None = None,
+    limits: Limits | None = None,
 ) -> tuple[list[Crontab], list[str]]:
     """Return the crontabs of a file or directory, and the names that cron would skip.
 
-    ``cron``: None = the installed one.
+    ``cron``: None = the installed one. ``limits`` apply to each file; see ``parse_crontab``.
     """
     path, cron = Path(file), cron or installed_cron()
     names = Names()
@@ -47,7 +48,7 @@ def read_crontabs(
         shown = "stdin" if file == "-" else str(path)
         source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
         text = read_text(file)
-        source = replace(source, dialect=dialect, users=_users_in(text))
+        source = replace(source, dialect=dialect, users=_users_in(text), limits=limits)
         is_file = system and file != "-"
         return [
             _checked(cron, path, text, source, names)
@@ -61,7 +62,7 @@ def read_crontabs(
             continue
         start = f"{prefix}-{one.name}" if prefix else one.name
         source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
-        source = replace(source, dialect=dialect)
+        source = replace(source, dialect=dialect, limits=limits)
         found.append(_checked(cron, one, read_text(str(one)), source, names))
     return found, skipped
 

@@ -78,7 +78,7 @@ def _action(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
         env |= {"LOGNAME": login, "USER": login}
     if own_home := choices.homes.get(user or ""):
         env["HOME"] = own_home
-    action |= {"env": env | entry.env, "umask": CRON_UMASK, "keep_background": True}
+    action |= {"env": {**env, **entry.env}, "umask": CRON_UMASK, "keep_background": True}
     if user and not choices.as_node:
         action["user"] = user
     return action

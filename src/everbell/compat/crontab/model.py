@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
@@ -12,6 +13,24 @@ Level = Literal["error", "warning", "note"]
 Dialect = Literal["cron", "busybox", "supercronic"]
 
 
+class Limits(msgspec.Struct, frozen=True, kw_only=True):
+    """How much a crontab may yield.
+
+    ``size`` counts the characters of the findings, and of each job with the variables above it.
+    """
+
+    jobs: int
+    size: int
+
+
+class TooManyJobsError(Exception):
+    """A crontab has more jobs than its limits allow."""
+
+
+class TooLargeError(Exception):
+    """The jobs and findings of a crontab exceed the size that its limits allow."""
+
+
 class Source(msgspec.Struct, frozen=True, kw_only=True):
     """Where a crontab comes from.
 
@@ -19,7 +38,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     has a user before the command. The jobs' names begin with ``prefix``. ``now_us`` is the current
     time: warnings about clock changes leave out earlier ones. Only the ``dialect`` cron gives
     ``%`` a meaning, and only supercronic has seconds and years. ``users`` are names that exist on
-    the machine as a user but not as a program.
+    the machine as a user but not as a program. ``limits``: None = there are none.
     """
 
     name: str
@@ -29,6 +48,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     now_us: int = LINT_FROM_US
     dialect: Dialect = "cron"
     users: frozenset[str] = frozenset()
+    limits: Limits | None = None
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,7 +68,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A line that runs a command. ``env`` holds the variables set above it.
+    """A line that runs a command. ``env`` holds the variables set above it; entries share it.
 
     ``shell -c`` runs ``command``; ``stdin`` is the text after the first ``%``. ``user`` is the user
     column of a system crontab. ``jitter_s`` comes from RANDOM_DELAY. ``command_at`` is the index of
@@ -62,7 +82,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     command: str
     stdin: str | None = None
     shell: str = "/bin/sh"
-    env: dict[str, str] = {}
+    env: Mapping[str, str] = {}
     user: str | None = None
     description: str = ""
     jitter_s: float = 0.0

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import PurePath
 from typing import NamedTuple
 
+from everbell.domain.budget import check_budget
 from everbell.domain.fields import MAX_OWNER
 
 MAX_SLUG = 48
@@ -52,15 +53,21 @@ def slug(command: str) -> str:
     parts = [part.strip(" \t(){}") for part in _PARTS.split(whole)]
     parts = [part for part in parts if part]
     what = next((part for part in parts if not _GUARD.match(part)), parts[0] if parts else "")
-    while found := _BEFORE.match(what):
-        what = what[found.end() :]
+    what = _without_leading(what, _BEFORE)
     if len(_joined(what)) > MAX_SLUG:  # a wrapper must not crowd out the program
-        while found := _BEFORE.match(what) or _WRAPPER.match(what):
-            what = what[found.end() :]
+        what = _without_leading(what, _BEFORE, _WRAPPER)
     name = _joined(what)
     if len(name) > MAX_SLUG:
         name = f"{name[:MAX_SLUG].rpartition('-')[0] or name[:MAX_SLUG]}-{digest(command)}"
     return name or f"command-{digest(command)}"
+
+
+def _without_leading(text: str, *patterns: re.Pattern[str]) -> str:
+    """Return a text without all that the patterns match at its start, one after the other."""
+    start = 0
+    while leading := next(filter(None, (pattern.match(text, start) for pattern in patterns)), None):
+        start = leading.end()
+    return text[start:]
 
 
 def _joined(command: str) -> str:
@@ -76,9 +83,7 @@ def programs(command: str) -> list[str]:
         return []
     found = []
     for part in _PARTS.split(_QUOTED.sub("''", command)):
-        what = part.strip(" \t(){}")
-        while before := _BEFORE.match(what) or _KEYWORD.match(what):
-            what = what[before.end() :]
+        what = _without_leading(part.strip(" \t(){}"), _BEFORE, _KEYWORD)
         if (name := _PROGRAM.match(what)) and not _BUILT_IN.fullmatch(name[0]):
             found.append(name[0])
     return list(dict.fromkeys(found))
@@ -105,6 +110,7 @@ class Names:
     def __init__(self) -> None:
         self._first: dict[str, str] = {}
         self._used: set[str] = set()
+        self._last_number: dict[str, int] = {}
 
     def take(self, prefix: str, command: str, comment: str = "") -> str:
         """Return a free name; a repeated command gets a number: ``tool``, ``tool-2``."""
@@ -113,10 +119,13 @@ class Names:
             name = f"{prefix}-{name}"
         if self._first.setdefault(name, command) != command:
             name = f"{name}-{digest(command)}"
-        free, times = name, 1
+        # No name becomes free again, so the search continues where the last one has ended.
+        number = self._last_number.get(name, 1)
+        free = name
         while free in self._used:
-            times += 1
-            free = f"{name}-{times}"
+            number += 1
+            free = f"{name}-{number}"
+        self._last_number[name] = number
         self._used.add(free)
         return free
 
@@ -185,6 +194,7 @@ def settle_names(
     for name, there in stored.items():
         by_line.setdefault(there.line, []).append(name)
     for said, line in wanted:
+        check_budget()
         known = [said] if said in stored else []
         known += [name for name in by_line.get(line, ()) if name not in taken]
         own = [name for name in known if stored[name].owner == str(owner)]

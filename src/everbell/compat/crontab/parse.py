@@ -8,13 +8,22 @@ dialects that the caller chooses.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from everbell.compat.crontab.differences import of_entry, of_file
 from everbell.compat.crontab.foreign import foreign_format
-from everbell.compat.crontab.model import Crontab, Entry, Finding, Level, Source
+from everbell.compat.crontab.model import (
+    Crontab,
+    Entry,
+    Finding,
+    Level,
+    Source,
+    TooLargeError,
+    TooManyJobsError,
+)
 from everbell.compat.crontab.moved import MARK
 from everbell.compat.crontab.names import Names
+from everbell.domain.budget import check_budget
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.machines.machines import AT_BOOT
@@ -42,16 +51,24 @@ _ART = re.compile(r"[.|┌│*]\s?[-|.─*\s]|-{3}|={3}|#{3}")
 _SYSTEM_USERS = frozenset({"root", "www-data", "nobody", "daemon"})
 # Cronie sets these from the passwd file, whatever a crontab says.
 _FIXED = frozenset({"LOGNAME", "USER"})
+_MAX_DELAY_MINUTES = 1440
+_DELAY = re.compile(r"0*([0-9]{1,4})")
+# A variable and a finding also take room for their punctuation and field names. Without that, a
+# crontab of empty variables would pass the limit on its size with a far larger answer.
+_VARIABLE_OVERHEAD = 16
+_FINDING_OVERHEAD = 100
 
 
 def parse_crontab(text: str, source: Source, names: Names | None = None) -> Crontab:
     """Parse a crontab. Lines that can't be parsed become findings with the level ``error``.
 
-    The files of one import share ``names``, so that no two jobs get the same name.
+    The files of one import share ``names``, so that no two jobs get the same name. Raises
+    TooManyJobsError or TooLargeError at the first line beyond the limits of the source.
     """
     reader = _Reader(source, names or Names())
     lines = text.split("\n")
     for number, line in enumerate(lines, 1):
+        check_budget()
         reader.read(number, line)
     is_bad = any(one.level == "error" for one in reader.findings)
     if is_bad and not reader.entries and (foreign := foreign_format(text)):
@@ -99,6 +116,32 @@ class _Refused(Exception):
         self.hint = hint
 
 
+class _Variables:
+    """The variables that are set so far, and their size in a job."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._values: dict[str, str] = {}
+        self._is_shared = False
+
+    def set(self, name: str, value: str) -> None:
+        """Set a variable for the lines that follow."""
+        if self._is_shared:
+            self._values = dict(self._values)
+            self._is_shared = False
+        if name in self._values:
+            self.size -= len(self._values[name])
+        else:
+            self.size += len(name) + _VARIABLE_OVERHEAD
+        self.size += len(value)
+        self._values[name] = value
+
+    def share(self) -> Mapping[str, str]:
+        """Return the variables without copying them. Later lines don't change the result."""
+        self._is_shared = True
+        return self._values
+
+
 class _Reader:
     """The state after the lines read so far: variables, time zone, comments, entries, findings."""
 
@@ -106,7 +149,8 @@ class _Reader:
         self.source = source
         self.entries: list[Entry] = []
         self.findings: list[Finding] = []
-        self._env: dict[str, str] = {}
+        self._variables = _Variables()
+        self._size = 0
         self._zone = source.timezone
         self._bad_zone_line = 0
         self._jitter_s = 0.0
@@ -115,7 +159,17 @@ class _Reader:
 
     def report(self, level: Level, code: str, message: str, *, line: int, hint: str = "") -> None:
         """Add a finding about a line."""
-        self.findings.append(Finding(level=level, code=code, message=message, line=line, hint=hint))
+        self._add_finding(Finding(level=level, code=code, message=message, line=line, hint=hint))
+
+    def _add_finding(self, finding: Finding) -> None:
+        texts = (finding.message, finding.text, finding.hint)
+        self._add_size(sum(map(len, texts)) + _FINDING_OVERHEAD)
+        self.findings.append(finding)
+
+    def _add_size(self, size: int) -> None:
+        self._size += size
+        if self.source.limits is not None and self._size > self.source.limits.size:
+            raise TooLargeError
 
     def read(self, number: int, raw: str) -> None:
         """Read one line."""
@@ -153,7 +207,7 @@ class _Reader:
             else:
                 self._entry(number, line)
         except _Refused as error:
-            self.findings.append(
+            self._add_finding(
                 Finding(
                     level="error",
                     code=error.code,
@@ -182,7 +236,7 @@ class _Reader:
                 line=number,
             )
         else:
-            self._env[name] = value
+            self._variables.set(name, value)
             self._about_setting(number, name, value)
 
     def _about_setting(self, number: int, name: str, value: str) -> None:
@@ -225,16 +279,18 @@ class _Reader:
         )
 
     def _set_delay(self, number: int, value: str, setting: re.Match[str]) -> None:
-        if not value.isascii() or not value.isdigit() or int(value[:6]) > 1440:
-            hint = "minutes, 0 to 1440"
+        delay = _DELAY.fullmatch(value)
+        if delay is None or int(delay[1]) > _MAX_DELAY_MINUTES:
+            hint = f"minutes, 0 to {_MAX_DELAY_MINUTES}"
             raise _Refused(
                 "bad_delay", f"RANDOM_DELAY is {value[:20]!r}", setting.start(4) + 1, hint
             )
-        self._jitter_s = int(value) * 60.0
+        minutes = int(delay[1])
+        self._jitter_s = minutes * 60.0
         self.report(
             "note",
             "random_delay",
-            f"the jobs below start up to {value} minutes late; each "
+            f"the jobs below start up to {minutes} minutes late; each "
             "job's delay never changes, while cronie chooses a new one at each start",
             line=number,
         )
@@ -272,22 +328,28 @@ class _Reader:
         if schedule is not None and self._bad_zone_line:
             hint = f"fix CRON_TZ in line {self._bad_zone_line}"
             raise _Refused("bad_zone", "has no valid time zone", 1, hint)
+        if self.source.limits is not None and len(self.entries) >= self.source.limits.jobs:
+            raise TooManyJobsError
+        self._add_size(len(line) + self._variables.size)
+        env = self._variables.share()
+        comment = description(self._comments)
         entry = Entry(
             line=number,
-            name=self._names.take(self.source.prefix, command, description(self._comments)),
+            name=self._names.take(self.source.prefix, command, comment),
             schedule=text,
             timezone=self._zone,
             command=command,
             stdin=stdin,
-            shell=self._env.get("SHELL") or "/bin/sh",
-            env=dict(self._env),
+            shell=env.get("SHELL") or "/bin/sh",
+            env=env,
             user=user,
-            description=description(self._comments),
+            description=comment,
             jitter_s=self._jitter_s,
             command_at=command_at,
         )
         self.entries.append(entry)
-        self.findings += of_entry(entry, schedule, self.source.now_us)
+        for finding in of_entry(entry, schedule, self.source.now_us):
+            self._add_finding(finding)
 
     def _user(self, line: str, at: int) -> tuple[str, int]:
         found = _WORD.match(line, at)

@@ -125,8 +125,12 @@ def _is_one_program(line: str) -> bool:
     program = next((word for word in words if not _ASSIGNMENT.fullmatch(word)), None)
     if program is None or program in _NOT_PROGRAMS:
         return False
+    try:
+        argv = split_words(line)
+    except ValueError:  # the file name of a redirection has an open quote, as in `>Bob's.log`
+        return False
     # In a line such as `flock FILE -c '...'`, the next shell would drop the arguments.
-    return next(shell_texts(split_words(line)), None) is None
+    return next(shell_texts(argv), None) is None
 
 
 def _has_command(token: re.Match[str]) -> bool:

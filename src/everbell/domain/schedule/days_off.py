@@ -133,10 +133,22 @@ def _first_dropped(days: MovedDays, today: int) -> int | None:
 
 def _has_slot_on(schedule: Schedule, day: int) -> bool:
     shift_us = schedule.core()[1]
-    at = schedule.next_us((day - 1) * _DAY_US)
+    # No zone is a whole day ahead of UTC.
+    at = schedule.next_us((day - 1) * _DAY_US + shift_us)
     while at is not None and _day(schedule, at - shift_us) < day:
-        at = schedule.next_us(at)
+        # A day can have 86,400 slots, so skip the rest of it in one step.
+        at = schedule.next_us(_day_end_us(schedule, at - shift_us) + shift_us - 1)
     return at is not None and _day(schedule, at - shift_us) == day
+
+
+def _day_end_us(schedule: Schedule, at_us: int) -> int:
+    """Return the next local midnight after a point in time, or a clock change before it."""
+    at_s = at_us // SECOND_US
+    segment = get_zone(schedule.tz, schedule.text, 0).segment(at_s)
+    if segment is None:
+        return at_us + _DAY_US
+    midnight_s = at_s + DAY_S - (at_s + segment.offset) % DAY_S
+    return min(midnight_s, segment.end) * SECOND_US
 
 
 def _days(schedule: Schedule) -> DayTable | None:

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from everbell.domain.budget import check_budget
 from everbell.domain.schedule.base import DAY_S, SECOND_US, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
@@ -83,6 +84,7 @@ def mark_slots(schedule: Schedule, slots: list[int]) -> tuple[Slot, ...]:
     before = schedule.previous_us(slots[0]) if slots else None
     marked = []
     for at in slots:
+        check_budget()
         mark, note = _mark(core, zone, (at - shift) // SECOND_US)
         notes = [it for it in (moved_note(schedule, at), note) if it]
         if before is not None:

@@ -31,6 +31,9 @@ _EVERY_HINT = "write every 10 seconds, every 5 minutes, every 2 hours, every 3 d
 # The maximum of Go's time.Duration: 292 years.
 _LONGEST_US = ((1 << 63) - 1) // 1000
 _INTERVAL = re.compile(r"([0-9]{1,4}):([0-9]{2})(?::([0-9]{2}))?")
+# Words with commas between them. Each character can match in only one way, so this is linear.
+_DAY_LIST = r"\S(?:[^\s,]|,[,\s]*+[^\s,]|\s++,\s*+\S)*?(?:,(?:[,\s]*,)?)?"
+_DAYS_AND_TIME = re.compile(rf"({_DAY_LIST})(?:\s++at\s++(.+))?", re.IGNORECASE)
 
 
 def parse_every(options: Options, rest: str, at: int) -> Schedule:
@@ -140,7 +143,7 @@ def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
 
 def _weekday(options: Options, _word: str, rest: str, at: int) -> Schedule:
     """``monday at 10:00PM``, ``on monday,friday at 22:00``."""
-    match = re.fullmatch(r"(\S+(?:\s*,\s*\S+)*?)(?:\s+at\s+(.+))?", rest, re.IGNORECASE)
+    match = _DAYS_AND_TIME.fullmatch(rest)
     if match is None:
         without_at = re.fullmatch(r"([A-Za-z,]{3,60}) (\d[\w:]{0,10})", rest)
         example = " at ".join(without_at.groups()) if without_at else "monday at 10:00PM"

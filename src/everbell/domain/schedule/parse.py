@@ -27,6 +27,7 @@ _ANCHORED = re.compile(r"every|interval", re.IGNORECASE)
 _CLOSE_FORM = re.compile(r"(?:on )?\S+ at [0-9:]+ ?(?:[ap]m)?|every \S+ \S+", re.IGNORECASE)
 """Invalid texts that the error of a form explains better than that of a phrase."""
 _PREFIX = re.compile(r"(?:CRON_TZ|TZ)=(\S*)")
+_NO_WEEKDAY = re.compile(r"\s*+(?:(?:CRON_)?TZ=\S*+\s++)?(?:on\s++)?(,)[,\s]*+at\s", re.IGNORECASE)
 
 
 def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides slots)
@@ -133,6 +134,17 @@ def _moved(options: Options, schedule: Schedule, way: str, at: int) -> Schedule:
         options.fail(at, message, "leave on_day_off out, or write a date such as 0 9 25 * *")
     days = MovedDays(schedule.days, 1 if way == "next" else -1, options.calendar())
     return schedule.on_days(days, lambda words: f"{words}, or on the {way} working day")
+
+
+def check_new_text(text: str) -> None:
+    """Raise ScheduleError for a text that names no weekday, such as ``on , at 10:00``.
+
+    ``parse_schedule`` reads it as a schedule without slots, because stored jobs may have it.
+    """
+    if len(text) <= MAX_TEXT and (no_weekday := _NO_WEEKDAY.match(text)):
+        position = no_weekday.start(1)
+        hint = "write monday at 10:00PM"
+        raise ScheduleError("the weekday is missing", text=text, position=position, hint=hint)
 
 
 def zone_of_weeks(text: str) -> str:

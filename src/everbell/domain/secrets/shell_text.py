@@ -10,7 +10,7 @@ from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 _SHELL = re.compile(r"(?:r?ba|da|a|r?z|[mlo]?k|pdk|t?c|fi|ya|po|hu|pw|elvi|xon)?sh[-.\d]*")
 _CALLS_SHELL = frozenset({"su", "runuser", "flock", "script"})
 """Programs that hand the value of their option ``-c`` to a shell."""
-_TEXT_OPTION = re.compile(r"-[A-Za-z]*c[A-Za-z]*|--?[Cc]ommand")
+_TEXT_OPTION = re.compile(r"-[A-Zabd-z]*c[A-Za-z]*|--?[Cc]ommand")
 _TAKES_VALUE = re.compile(r"[-+][A-Za-z]*[oO]|--rcfile|--init-file")
 _RUNS_ARGUMENT = re.compile(r'(?:\s-c|\beval)\s+"?\$(\d)')
 

@@ -18,6 +18,7 @@ from everbell.compat.crontab.mail import alert_body, set_mail_tag
 from everbell.compat.crontab.moved import TAG
 from everbell.compat.crontab.names import programs
 from everbell.compat.crontab.reimport import command_of, match_lines, merged
+from everbell.domain.budget import check_budget
 from everbell.domain.errors import ConflictError
 from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.machines.machines import AT_BOOT
@@ -71,6 +72,7 @@ def fit(
     bodies, remarks = [dict(it) for it in lines], list[Remark]()
     changes_owner = _name_jobs(bodies, jobs, owner, remarks, known, take_over=take_over)
     for index, line in enumerate(bodies):
+        check_budget()
         # A job keeps what a crontab can't set, such as a timeout.
         if job := jobs.get(line["name"]):
             bodies[index] = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
@@ -219,6 +221,7 @@ def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:
         if _FULL_PATH.fullmatch(words[0]) and _is_missing(words[0]):
             yield Remark("warning", f"`{body['name']}` will fail: there is no {words[0]:.200}")
         for program in programs(command_of(body)) if path else ():
+            check_budget()
             if not shutil.which(program, path=path):
                 said = f"`{body['name']}` won't find `{program}` on its PATH, which is {path:.500}"
                 hint = "set PATH= in the crontab, or write the full path"

@@ -15,10 +15,12 @@ import msgspec
 
 from everbell.compat.crontab import STDIN, Choices, Crontab, Owner, files, job_bodies
 from everbell.compat.crontab.environment import UNKNOWN, cron_environment
+from everbell.compat.crontab.model import Limits, TooLargeError, TooManyJobsError
 from everbell.config.addresses import is_shared
 from everbell.config.service import HOME
 from everbell.core.importing import binding, host_of
 from everbell.core.lookup import all_jobs
+from everbell.domain.budget import check_budget
 from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
@@ -42,6 +44,11 @@ from everbell.usecases.projects import projects
 
 MAX_TEXT = 100_000
 """Maximum characters of a crontab."""
+MAX_SIZE = 4_000_000
+"""Maximum characters of a crontab's jobs and findings: 1,000 jobs with 3 KB of variables fit.
+
+Each job repeats the variables above its line, so a short crontab could yield hundreds of megabytes.
+"""
 
 
 class Paste(Record, frozen=True):
@@ -120,7 +127,7 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
         crontab = await services.offload.run(partial(files.with_meanings, crontab, text))
     default_user = _commands_user(services) if is_here else ""
     user = paste.user or default_user
-    homes = files.home_directories([crontab], user) if is_here else {}
+    homes = await services.offload.run(files.home_directories, [crontab], user) if is_here else {}
     if not paste.user and homes.get("") == str(HOME):  # it has the database and the secrets
         del homes[""]
     cron = cron_environment() if is_here else UNKNOWN
@@ -128,7 +135,8 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
         user=paste.user or None, cwd=paste.cwd or None, homes=homes, login=user, cron=cron
     )
     bound = {"run_on": paste.run_on} if paste.run_on else await _binding(services, actor, here)
-    lines = zip(crontab.entries, job_bodies(crontab, choices), strict=True)
+    plain_bodies = await services.offload.run(job_bodies, crontab, choices)
+    lines = zip(crontab.entries, plain_bodies, strict=True)
     bodies = {entry.line: body | bound for entry, body in lines}
     owner = Owner(host, user, STDIN)
     stored = await _stored(services, await _project_id(services, actor, paste.project))
@@ -160,11 +168,7 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     remarks = list(it.fitted.remarks)
     remarks += await services.offload.run(_advice, it.fitted.bodies)
     for alert in it.fitted.alerts:
-        try:
-            problems = job_problems(services, to_draft(alert)[0].definition)
-        except ValidationError as error:
-            problems = list(error.problems)
-        if problems:
+        if problems := await services.offload.run(_alert_problems, services, alert):
             remarks.append(crontab_jobs.no_alert(alert, problems[0].message, problems[0].hint))
         else:
             bodies.append(alert)
@@ -172,10 +176,18 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     return Preview(it.crontab, bodies, list(it.existing.values()), remarks)
 
 
+def _alert_problems(services: Services, alert: Body) -> list[FieldProblem]:
+    try:
+        return job_problems(services, to_draft(alert)[0].definition)
+    except ValidationError as error:
+        return list(error.problems)
+
+
 def _advice(bodies: Sequence[Body]) -> list[Remark]:
     """Return the warnings that creating these jobs would give."""
     definitions = []
     for body in bodies:
+        check_budget()
         # A preview refuses no job; creating it reports its problems.
         with contextlib.suppress(UserError):
             draft, _ = to_draft(body)
@@ -292,13 +304,18 @@ async def _parsed(services: Services, text: str, timezone: str, *, system: bool)
         raise ValidationError.of(problem)
     now_us = services.clock.now_us()
     text = text.removeprefix("\ufeff").removesuffix("\n") + "\n"
-    [crontab], _ = await services.offload.run(
-        lambda: files.read_crontabs("-", lambda _: text, timezone, None, now_us, system=system)
-    )
-    if len(crontab.entries) > (most := services.settings.api.max_batch):
-        hint = f"at most {most} at once (setting api.max_batch)"
-        problem = FieldProblem("/text", f"has {len(crontab.entries)} jobs", hint=hint)
-        raise ValidationError.of(problem)
+    limits = Limits(jobs=services.settings.api.max_batch, size=MAX_SIZE)
+    read = partial(files.read_crontabs, "-", lambda _: text, timezone, None, now_us)
+    try:
+        [crontab], _ = await services.offload.run(read, system=system, limits=limits)
+    except TooManyJobsError:
+        hint = f"at most {limits.jobs} at once (setting api.max_batch)"
+        problem = FieldProblem("/text", f"has more than {limits.jobs} jobs", hint=hint)
+        raise ValidationError.of(problem) from None
+    except TooLargeError:
+        message = f"yields more than {MAX_SIZE} characters of jobs and findings"
+        hint = "each job repeats the variables above its line; remove some, or send fewer lines"
+        raise ValidationError.of(FieldProblem("/text", message, hint=hint)) from None
     return crontab
 
 

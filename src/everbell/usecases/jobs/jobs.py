@@ -32,10 +32,11 @@ from everbell.domain.jobs.edits import (
     with_stored_parts,
     without_pins,
 )
-from everbell.domain.jobs.job_rules import schedule_field, schedule_problem
+from everbell.domain.jobs.job_rules import at_field, schedule_field, schedule_problem
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.one_time import has_its_run
 from everbell.domain.records import Project
+from everbell.domain.schedule.parse import check_new_text
 from everbell.domain.urls.job_urls import after_versions, replaced_url_notes
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
@@ -437,6 +438,7 @@ def _check(
             created_us = now_us if stored is None else stored.created_us
             after_us = now_us if stored is None else max(now_us, stored.ranged_until_us)
             first, invalid = schedule_problem(draft.definition, uuid, created_us, after_us)
+            invalid = _new_text_error(draft.definition, known) or invalid
             if isinstance(invalid, ScheduleError):
                 schedule_error = invalid
                 problems.append(draft.at(schedule_field(invalid)))
@@ -453,6 +455,18 @@ def _check(
     if problems:
         raise _refusal(problems, schedule_error)
     return firsts
+
+
+def _new_text_error(definition: Definition, stored: Definition | None) -> ScheduleError | None:
+    """Return the error of a schedule that only a stored job may keep."""
+    stored_texts = () if stored is None else (stored.schedule, stored.override)
+    for pointer, text in (("/schedule", definition.schedule), ("/override", definition.override)):
+        if text is not None and text not in stored_texts:
+            try:
+                check_new_text(text)
+            except ScheduleError as error:
+                return at_field(error, pointer)
+    return None
 
 
 def check_together(services: Services, pairs: Sequence[tuple[Draft, Job | None]]) -> None:

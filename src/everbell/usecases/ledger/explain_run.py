@@ -151,7 +151,10 @@ class _Explainer:
         before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
         run = None if slot is None else slot.run
         beside = [it for it in await self._active(at_us) if run is None or it.key != run.key]
-        verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
+        if slot is None:
+            verdict = Summary("", await self._services.offload.run(self._no_slot, at_us, version))
+        else:
+            verdict = slot.summary
         now, wait = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
@@ -182,7 +185,9 @@ class _Explainer:
             for it in beside[:NAMED_MAX]
         ]
         if version is not None:
-            facts += self._version_facts(version, at_us, is_slot=slot_us is not None)
+            facts += await self._services.offload.run(
+                self._version_facts, version, at_us, is_slot=slot_us is not None
+            )
         line = await last_line(self._store, run)
         return Why(
             at_us=at_us,

@@ -11,6 +11,7 @@ from everbell.domain.jobs.job_rules import at_field, zone_problem
 from everbell.domain.run import Run
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.explain import Explanation, Slot, explain, mark_slots
+from everbell.domain.schedule.parse import check_new_text
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Services
 
@@ -59,6 +60,7 @@ def preview(services: Services, request: PreviewRequest) -> Preview:
         raise ValidationError.of(problem)
     now_us = services.clock.now_us()
     try:
+        check_new_text(request.schedule)
         schedule = parse_schedule(
             request.schedule,
             request.timezone,

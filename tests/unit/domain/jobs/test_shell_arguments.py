@@ -31,6 +31,10 @@ def test_one_program_gets_the_arguments_after_its_own(argv):
     assert printed(delivery.argv).endswith("<first one><--second>")
 
 
+def test_a_line_with_an_open_quote_in_a_redirection_reads_no_argument():
+    assert deliver(("sh", "-c", "report >Bob's.log"), ARGUMENTS).unread == ARGUMENTS
+
+
 def test_the_line_keeps_its_name():
     assert deliver(("/bin/sh", "-c", "run"), ["a"]).argv[3] == "/bin/sh"
     assert deliver(("sh", "-c", "run", "nightly"), ["a"]).argv[3:] == ("nightly", "a")

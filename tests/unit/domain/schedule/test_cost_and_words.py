@@ -37,6 +37,7 @@ HOSTILE = [
     ("a," * 490 + "at at at", "UTC"),
     ("on " + "a ," * 300 + " at 1", "UTC"),
     ("on " + "mon , " * 160, "UTC"),
+    ("on " + "mon," * 240 + "mon 10:00", "UTC"),
     ("* " * 490, "UTC"),
     ("TZ=" + "A" * 900 + " * * * * *", "UTC"),
     ("* * * * *", "Europe/Stokholm"),
