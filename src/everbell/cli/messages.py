@@ -162,7 +162,7 @@ def exit_code(error: EverbellError | ApiError | type[EverbellError]) -> int:
     return _BY_STATUS.get(error.status, EXIT_FAILED)
 
 
-_COUNT = re.compile(r"\d+ fields? (?:is|are) invalid: ")
+_COUNT = re.compile(r"(?<!\d)\d+ fields? (?:is|are) invalid: ")
 # Most texts say something about their field (``is empty``); these are sentences or names.
 _SENTENCE = re.compile(r"(?:a|an|[Ee]xpected|invalid|no|one|the|there|two|unknown)\b|[^a-z]")
 

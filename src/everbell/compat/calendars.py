@@ -17,11 +17,11 @@ COMING_DAYS = 365
 MAX_EVENTS = 10_000
 _DAY = timedelta(days=1)
 _TIMING = ("DTSTART", "DTEND", "DURATION", "RRULE", "RDATE", "EXDATE", "RECURRENCE-ID")
-_HOW_TO_HIDE = re.compile(r"\n.*Google.*[>›]")
+_HOW_TO_HIDE = re.compile(r"\n(?>.*?Google).*[>›]")
 """Google's holiday calendars mark working days such as Halloween only with a line that says how to
 hide them in Google Calendar, in the language of the calendar."""
 _ZONE_OF_DATE = re.compile(
-    r'^((?:DTSTART|DTEND|RDATE|EXDATE|RECURRENCE-ID)[^:"\n]*?);TZID=(?:"[^"\n]*"|[^;:\n]*)'
+    r'^(?>((?:DTSTART|DTEND|RDATE|EXDATE|RECURRENCE-ID)[^:"\n]*?);TZID=)(?:"[^"\n]*"|[^;:\n]*+)'
     r"([^:\n]*:[0-9]{8}(?:,[0-9]{8})*)$",
     re.MULTILINE | re.IGNORECASE,
 )

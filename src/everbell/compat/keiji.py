@@ -21,13 +21,14 @@ TASKS = (
     "SELECT task_id, name, description, schedule, executable, is_error, is_disabled"
     " FROM task_models WHERE deleted_at IS NULL ORDER BY id"
 )
-_SETTING = re.compile(r"^\s*(?:export\s+)?(\w+)\s*=\s*[\"']?(.*?)[\"']?\s*$", re.MULTILINE)
+_SETTING = re.compile(r"^[^\S\n]*(?:export\s+)?(\w+)\s*=\s*[\"']?(.*)", re.MULTILINE)
+_CLOSING_QUOTE = re.compile(r"[\"']\Z")
 _TIME = re.compile(r"(\d{1,2}):(\d\d) ?([AP]M)?", re.IGNORECASE)
 
 
 def read_settings(text: str) -> dict[str, str]:
     """Return the settings in keiji's configuration file."""
-    return dict(_SETTING.findall(text))
+    return {name: _CLOSING_QUOTE.sub("", value.rstrip()) for name, value in _SETTING.findall(text)}
 
 
 def files_of_task(program: str, home: Path) -> tuple[Path, ...]:

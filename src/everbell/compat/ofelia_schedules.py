@@ -20,7 +20,7 @@ from everbell.domain.schedule.fields import FieldParser as OwnParser
 from everbell.domain.schedule.intervals import EverySchedule
 
 _KINDS = (SECOND, MINUTE, HOUR, DAY, MONTH, WEEKDAY)
-_ZONE = re.compile(r"(?:CRON_)?TZ=(\S+) \s*(.*?)\s*", re.DOTALL)
+_ZONE = re.compile(r"(?:CRON_)?TZ=(\S+) (.*)", re.DOTALL)
 _VALUE = "[0-9]{1,4}|[a-z]{3}"
 _RANGE = re.compile(rf"(?:[*?]|({_VALUE})(?:-({_VALUE}))?)(?:/([0-9]{{1,4}}))?")
 _BY_MONTH = {
@@ -50,7 +50,7 @@ def translate(text: str, version: OfeliaVersion) -> dict[str, str]:
         raise ValueError(f"`schedule` has more than {MAX_SCHEDULE} characters")
     zone = {}
     if version != "0.3" and (match := _ZONE.fullmatch(text)):
-        zone, text = {"timezone": match[1]}, match[2]
+        zone, text = {"timezone": match[1]}, match[2].strip()
     if text.startswith("@every "):
         return {"schedule": _every(text, version), **zone}
     return {"schedule": text if text in DESCRIPTORS else _cron(text, version), **zone}

@@ -54,7 +54,9 @@ RESERVED_ENV = frozenset(
 __all__ = ["Loaded", "load_settings", "without_password"]
 
 # Kubernetes sets these in every container if a service is named "everbell".
-_SERVICE_LINKS = re.compile(r"^EVERBELL(_\w+)?_(SERVICE_(HOST|PORT\w*)|PORT_\d+_(TCP|UDP)\w*)$")
+_SERVICE_LINKS = re.compile(
+    r"^EVERBELL(_\w{1,255})?_(SERVICE_(HOST|PORT\w*)|PORT_\d+_(TCP|UDP)\w*)$"
+)
 
 
 def _is_service_link(variable: str, value: str) -> bool:

@@ -24,7 +24,7 @@ _DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _WEEKDAY = {name[:length]: n for n, name in enumerate(_WEEKDAYS) for length in (3, None)}
 _DAY = re.compile(rf"({'|'.join([*_DAYS, *_WEEKDAY])})(?:\s+(?:at\s+)?(\S+(?: [ap]m)?))?")
-_FROM_NOW = re.compile(r"now\s*([+-])\s*(.+)")
+_FROM_NOW = re.compile(r"now\s*([+-])\s*+(.+)")
 _CLOCK = re.compile(
     r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?|(0?[1-9]|1[0-2])(?::([0-5]\d))? ?([ap])m"
     r"|noon"

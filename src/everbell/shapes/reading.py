@@ -15,7 +15,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 Key = int | str
 """An id, uuid or name."""
 
-_PATH = re.compile(r" - at `(\$.*)`\Z")
+_PATH = re.compile(r" - at `(\$[^`]*+)`\Z")
 _UNKNOWN = re.compile(r"Object contains unknown field `(.*)`\Z", re.DOTALL)
 _ABSENT = re.compile(r"Object missing required field `(.*)`\Z", re.DOTALL)
 _EXPECTED = re.compile(r"Expected `([^`]*)`")

@@ -11,9 +11,9 @@ from everbell.compat.crontab.model import Entry, Finding, Source
 from everbell.domain.schedule import Schedule
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*+"|`[^`]*`""")
-_SYSTEMD_OFF = re.compile(r"(?:test|\[)\s+-[de]\s+[\"']?/run/systemd/system[\"']?\s*\]?\s*\|\|")
+_SYSTEMD_OFF = re.compile(r"(?:test|\[)\s+-[de]\s+[\"']?/run/systemd/system[\"']?\s*+\]?\s*\|\|")
 _NEGATED = re.compile(r"!\s+-[de]\s+[\"']?/run/systemd/system")
-_HASHED = re.compile(r"(?:^|[\s,])(?:[Hh](?:[(/\s,]|$)|\S*~)")
+_HASHED = re.compile(r"(?:^|[\s,])(?:[Hh](?:[(/\s,]|$)|[^\s,]*~)")
 _LAST = re.compile(r"(?:^|[\s,])(?:L\b|L-\d|\d+[WL]\b|LW\b|\w+#\d)")
 
 

@@ -19,7 +19,7 @@ _FIELDS = re.compile(r"[0-9*][0-9*/,-]*(?: [0-9*][0-9*/,-]*){2}(?: [0-9A-Za-z*][
 _WORDS = frozenset(
     {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually", AT_BOOT}
 )
-_LAST = re.compile(r"\d+[LW]|\bL\b|LW|H\b|\w+L(?:\s|$)")
+_LAST = re.compile(r"\d[LW]|\bL\b|LW|H\b|\wL(?:\s|$)")
 _CONTROL = re.compile(rf"[\x00-\x08\x0a-\x1f{HIDDEN}]")
 _IMPOSSIBLE = {
     "start_at": "it has a start time",

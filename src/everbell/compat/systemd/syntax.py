@@ -12,7 +12,7 @@ _WORD = re.compile(rf"""(?:{_QUOTED}|\\.|[^ \t\n"'\\])++|(?P<open>[^ \t\n])""", 
 _PIECE = re.compile(rf"""{_QUOTED}|(?:\\.|[^"'\\])++""", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-3][0-7]{2}|u[0-9a-fA-F]{4}|U00[01][0-9a-fA-F]{5}|.)")
 _LETTERS = dict(zip(b"abfnrtvs\\\"'", b"\a\b\f\n\r\t\v \\\"'", strict=True))
-_SPAN = re.compile(r"\s*([0-9]{1,15}(?:\.[0-9]+)?|\.[0-9]+)\s*([A-Za-zµμ]*)")
+_SPAN = re.compile(r"(?:(?<!\s)\s+)?([0-9]{1,15}(?:\.[0-9]+)?|\.[0-9]+)\s*([A-Za-zµμ]*)")
 _UNITS = {
     name: seconds
     for names, seconds in {
@@ -33,7 +33,7 @@ _VARIABLE = re.compile(
     r"""((?:(?:'[^']*+'|"(?:[^"\\]|\\[\s\S])*+")[ \t]*+)*+)((?:\\[\s\S]|[^\\\n])*+)""",
     re.MULTILINE | re.ASCII,
 )
-_QUOTED_VALUE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)\"""", re.DOTALL)
+_QUOTED_VALUE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)"?""", re.DOTALL)
 
 
 def settings(text: str) -> Iterator[tuple[str, str, str]]:
@@ -106,5 +106,12 @@ def variables(text: str) -> dict[str, str]:
             single or re.sub(r'\\(?:\n|(["\\`$]))', r"\1", double)
             for single, double in _QUOTED_VALUE.findall(quoted)
         ]
-        found[name] = "".join(parts) + re.sub(r"\\(?:\n|(.))|[ \t]+\Z", r"\1", rest)
+        found[name] = "".join(parts) + re.sub(r"\\(?:\n|(.))|([ \t]+)", _in_plain_value, rest)
     return found
+
+
+def _in_plain_value(match: re.Match[str]) -> str:
+    """Return an escaped character, or spaces unless they end the value."""
+    is_at_end = match.end() == len(match.string)
+    spaces = "" if is_at_end else match[2]
+    return match[1] or spaces or ""

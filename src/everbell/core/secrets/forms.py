@@ -23,7 +23,7 @@ TOKENS_MAX = 16
 """How many tokens of one URL are hidden separately. The last ones are chosen."""
 URL_MAX = 8192
 """Longer values are not taken for URLs, and not searched for in URLs."""
-_URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#\s]*)([^#\s]*)\S*")
+_URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#\s]*+)([^#\s]*+)\S*")
 """Its groups are the scheme, the user and host, and the path with the query."""
 _TOKEN = re.compile(r".{16,}|(?=.*[0-9]).{8,}")
 """A part of a URL that is unlikely to be an ordinary word: long, or fairly long with a digit."""

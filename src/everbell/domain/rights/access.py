@@ -68,7 +68,17 @@ class AccessRule(NamedTuple):
 def _fits(key: str, pattern: str, value: str) -> bool:
     # ASCII only: otherwise, letters of other scripts would match a domain too.
     flags = re.IGNORECASE | re.ASCII if key == "email" else re.NOFLAG
-    return bool(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), value, flags))
+    return bool(re.fullmatch(_as_regex(pattern), value, flags))
+
+
+def _as_regex(pattern: str) -> str:
+    """Return the regular expression for a text in which ``*`` stands for any characters."""
+    first, *others = map(re.escape, pattern.split("*"))
+    if not others:
+        return first
+    # The first place of a part is always the best. Trying the others too would multiply the time.
+    middle = "".join(f"(?>.*?{part})" for part in others[:-1])
+    return f"{first}{middle}.*{others[-1]}"
 
 
 def parse_rule(text: str) -> AccessRule:

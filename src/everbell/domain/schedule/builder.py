@@ -13,7 +13,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.schedule.parse import parse_schedule
 
-_CLOCK = re.compile(r"\s*(\d{1,2})(?::(\d{2})(?::(\d{2}))?)?\s*(am|pm)?\s*", re.IGNORECASE)
+_CLOCK = re.compile(r"\s*(\d{1,2})(?::(\d{2})(?::(\d{2}))?)?\s*+(am|pm)?\s*", re.IGNORECASE)
 _WORKDAYS = WEEKDAYS[1:6]
 _WEEKEND = (WEEKDAYS[6], WEEKDAYS[0])
 

@@ -31,7 +31,8 @@ _EVERY_HINT = "write every 10 seconds, every 5 minutes, every 2 hours, every 3 d
 # The maximum of Go's time.Duration: 292 years.
 _LONGEST_US = ((1 << 63) - 1) // 1000
 _INTERVAL = re.compile(r"([0-9]{1,4}):([0-9]{2})(?::([0-9]{2}))?")
-# Words with commas between them. Each character can match in only one way, so this is linear.
+# Words with commas between them. Each character can match in only one way; a plainer pattern
+# would try every way to divide the list into words.
 _DAY_LIST = r"\S(?:[^\s,]|,[,\s]*+[^\s,]|\s++,\s*+\S)*?(?:,(?:[,\s]*,)?)?"
 _DAYS_AND_TIME = re.compile(rf"({_DAY_LIST})(?:\s++at\s++(.+))?", re.IGNORECASE)
 
@@ -127,7 +128,7 @@ def _times(options: Options, _word: str, rest: str, at: int) -> Schedule:
 
 def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
     """``daily``, ``weekly``, ``monthly``: the start of each, or ``daily at 02:00``."""
-    match = re.fullmatch(r"at\s+(.+)", rest, re.IGNORECASE)
+    match = re.fullmatch(r"at\s++(.+)", rest, re.IGNORECASE)
     if rest and match is None:
         options.fail(at, f"can't read what follows {word!r}", f"write {word}, or {word} at 02:00")
     time = parse_clock(options, match[1], at + match.start(1)) if match else 0

@@ -25,7 +25,7 @@ from everbell.domain.errors import UserError
 from everbell.domain.machines.accounts import expired_accounts
 
 _RUN_PARTS = re.compile(
-    r"run-parts\b.*/etc/cron\.(?:hourly|daily|weekly|monthly|yearly)\b|/run-crons\b"
+    r"run-parts\b.{0,500}/etc/cron\.(?:hourly|daily|weekly|monthly|yearly)\b|/run-crons\b"
 )
 _PERIODIC = re.compile(r"run-parts\s+/etc/periodic/\w+\Z")
 """Alpine has these lines in root's own crontab."""

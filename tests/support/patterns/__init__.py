@@ -1,0 +1,1 @@
+"""Finds our regular expressions, and decides from their structure how long they can backtrack."""
