@@ -146,9 +146,11 @@ cluster-soak: test-setup ## break three real nodes for MINUTES=30, on PostgreSQL
 	$(BIN)/python -m support.proof.soak --minutes $(or $(MINUTES),10) \
 		--seed $(if $(filter command line,$(origin SEED)),$(SEED),0) $(ARGS)
 
-fuzz: setup ## fuzz the API for longer: make fuzz EXAMPLES=500 SEED=7
+fuzz: setup ## fuzz the API, then each group of parsers for MINUTES=5: make fuzz EXAMPLES=500 SEED=7
 	FUZZ_EXAMPLES=$(or $(EXAMPLES),200) FUZZ_SEED=$(SEED) FUZZ_SECONDS=3000 \
 		$(BIN)/python -m pytest $(PYTEST_FLAGS) tests/integration/api/test_fuzz.py
+	$(BIN)/python -m pip install --quiet -c requirements/dev.lock -r requirements/fuzz.lock
+	$(BIN)/python scripts/fuzz_parsers.py --seconds $$((60 * $(or $(MINUTES),5)))
 
 mutants: setup ## plant bugs in the pure rules, and count how many the tests catch (ARGS="'*rights*'")
 	$(BIN)/python -m pip install --quiet -c requirements/dev.lock -r requirements/mutants.lock
@@ -177,6 +179,6 @@ lock: setup ## write requirements/dev.lock from the environment
 	@sh scripts/lock.sh
 
 clean: ## remove caches, the environment and the demo node's data
-	rm -rf dist site .mutants $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
+	rm -rf dist site .mutants .fuzz $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
 	rm -rf tests/*/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

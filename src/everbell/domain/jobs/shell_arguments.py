@@ -29,7 +29,8 @@ _TOKEN = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 _ESCAPED = re.compile(r"\\.", re.DOTALL)
-_POSITION = re.compile(r"\$(?:(\d)|\{#?(\d+))")
+# No command has a billion arguments, and `int` refuses thousands of digits.
+_POSITION = re.compile(r"\$(?:(\d)|\{#?0*(\d{1,9}))")
 _READS_ALL = re.compile(r"\$\{?(?:[@*]|argv|args)|\b(?:shift|getopts)\b|\bfor\s+\w+\s*(?:;|do\b)")
 _RUNS_OTHER_CODE = re.compile(r"(?:^|[;&|\n])[ \t]*(?:\.|source|eval)\s")
 _REDIRECTION = re.compile(r"(?:&|(?<!\S)\d)?(?:>>|>\||>&|<&|>|<)[ \t]*[^\s;&|<>()]+")
