@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from everbell import __version__
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.records import ReleaseChoice, Scope
 from everbell.domain.times import parse_time
@@ -100,9 +101,10 @@ class Call:
         text = self.typed(name)
         if text is None:
             return default
-        if not text.isascii() or not text.isdigit() or not low <= int(text[:19]) <= high:
+        number = whole_number(text)
+        if number is None or not low <= number <= high:
             raise ParameterError(f"{name} is {text[:40]!r}", hint=f"a number, {low} to {high}")
-        return int(text)
+        return number
 
     def instant(self, name: str, zone: str | None = None, *, past: bool = False) -> int | None:
         """Return a time parameter in microseconds. Raises ParameterError.
@@ -337,7 +339,8 @@ def if_match(request: Request) -> int | None:
     tag = tag_of(request)
     if tag is None:
         return None
-    return int(tag) if tag.isdigit() and len(tag) <= 18 else -1
+    version = whole_number(tag)
+    return -1 if version is None else version
 
 
 LIMIT = Param(

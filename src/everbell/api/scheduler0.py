@@ -21,6 +21,7 @@ from starlette.types import Receive, Scope, Send
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
+from everbell.domain.digits import whole_number
 from everbell.usecases import idempotency
 from everbell.usecases.idempotency import KeyedRequest
 from everbell.usecases.runs import runs
@@ -77,11 +78,13 @@ async def _respond(route: requests.Route, call: Call) -> Response:
     client_request = requests.ClientRequest(
         own=partial(_call_own, call),
         list_runs=partial(runs.list_all, call.services, call.actor),
+        compute=call.services.offload.run,
+        max_batch=settings.api.max_batch,
         key=call.request.path_params.get("id", ""),
         query=call.request.query_params,
         page=call.page(),
         body=body,
-        account=int(account) if account.isascii() and account.isdigit() else 0,
+        account=whole_number(account) or 0,
         now_us=plan.slot_us,
         unique=plan.uuids[0],
         server=(settings.node.name or settings.server.url, settings.server.url),

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterable
 from msgspec.structs import replace
 
 from everbell.domain.cluster.formats import Since
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import name_scope
@@ -26,9 +27,9 @@ async def find_job(
         named, _ = await store.list_jobs(where, Page(limit=1))
         if named:
             return named[0]
-    is_id = key.isascii() and key.isdigit()
+    job_id = whole_number(key)
     try:
-        job = await store.get_job(int(key) if is_id else key)
+        job = await store.get_job(key if job_id is None else job_id)
     except NotFoundError:
         return None
     return job if job.project_id == project_id else None

@@ -6,6 +6,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Record
 from everbell.domain.reasons import BY_HAND, Reason, read_reason
@@ -70,13 +71,12 @@ class RunKey(msgspec.Struct, frozen=True, order=True, gc=False):
         """Parse a public id. Raises NotFoundError for a malformed one."""
         job, _, rest = text.partition("-")
         slot, _, trigger = rest.partition("-")
-        if not (job.isascii() and job.isdigit() and slot.isascii() and slot.isdigit()):
-            message = f"no run {text!r}"
-            raise NotFoundError(message, hint="a run id looks like 17-1763712000000000")
-        if len(job) > 18 or len(slot) > 18 or len(trigger) > 64:
+        job_id = whole_number(job)
+        slot_us = whole_number(slot)
+        if job_id is None or slot_us is None or len(trigger) > 64:
             message = f"no run {text[:80]!r}"
             raise NotFoundError(message, hint="a run id looks like 17-1763712000000000")
-        return cls(int(slot), int(job), trigger)
+        return cls(slot_us, job_id, trigger)
 
 
 class Run(Record, frozen=True, gc=False):

@@ -11,6 +11,7 @@ from starlette.requests import Request
 
 from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.budget import check_budget
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import LimitError, ValidationError
 from everbell.serving.json_text import decode_json
 from everbell.serving.limits import LARGE_BYTES
@@ -23,9 +24,8 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 def has_large_body(request: Request) -> bool:
     """Return whether a body is large. A chunked one may be, because its length is unknown."""
-    length = request.headers.get("content-length", "0")
-    is_known = length.isdigit() and "transfer-encoding" not in request.headers
-    return not is_known or int(length) > LARGE_BYTES
+    length = whole_number(request.headers.get("content-length", "0"))
+    return length is None or length > LARGE_BYTES or "transfer-encoding" in request.headers
 
 
 async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
@@ -66,8 +66,8 @@ async def _with_timeout(body: Awaitable[bytes], timeout_s: float) -> bytes:
 
 
 async def _whole(request: Request, limit: int) -> bytes:
-    declared = request.headers.get("content-length", "")
-    if declared.isdigit() and int(declared) > limit:
+    declared = whole_number(request.headers.get("content-length", ""))
+    if declared is not None and declared > limit:
         raise _too_large(limit)
     parts: list[bytes] = []
     size = 0

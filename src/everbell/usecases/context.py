@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from everbell.config.schema import Settings
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import Action, Definition, Job, Record, Rights
@@ -191,9 +192,8 @@ def as_key(text: int | str) -> int | str:
     """Parse the key of a record: an integer is an id; other text is a uuid, name or key."""
     if isinstance(text, int):
         return text
-    if text.isascii() and text.isdigit() and len(text) <= 18:
-        return int(text)
-    return text
+    number = whole_number(text)
+    return text if number is None else number
 
 
 def require_on(actor: Actor, scope: Scope, of: Job | Run) -> None:

@@ -13,6 +13,7 @@ from starlette.datastructures import MultiDict
 from starlette.requests import Request
 from starlette.responses import Response
 
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, ForbiddenError, UserError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.records import Hold, Scope
@@ -124,11 +125,10 @@ class Visit:
     def number(self, name: str, most: int = MAX_NUMBER) -> int | None:
         """Return a whole number that isn't negative; None = empty. Raises ValidationError."""
         text = self.text(name)
-        if text and not (
-            text.isascii() and text.isdigit() and len(text) < 19 and int(text) <= most
-        ):
+        number = whole_number(text)
+        if text and (number is None or number > most):
             raise invalid(name, "is not a whole number")
-        return int(text) if text else None
+        return number
 
     def instant(self, name: str, *, past: bool = False) -> int | None:
         """Return a time in the reader's zone (us); None = empty. Raises ValidationError."""

@@ -48,6 +48,8 @@ MAX_TASK = 100_000
 """Maximum jobs in the id of a request."""
 _NO_TIME = "0001-01-01T00:00:00Z"
 _SHOWN_ONLY = ("id", "accountId", "dateCreated", "dateModified", "lastExecutionDate", "executionId")
+MAX_HEADERS_TEXT = 131_072
+"""More than web servers accept as the headers of a request."""
 _USES = re.compile(rf"{EXECUTOR}=([0-9]{{1,18}})")
 _TASK = re.compile(r"[0-9]{1,18}(-[0-9]{1,18})?(,[0-9]{1,18}(-[0-9]{1,18})?)*")
 
@@ -102,15 +104,25 @@ def _headers(given: Any) -> Record:
     Raises ValidationError. The content type is left out, because it is always JSON.
     """
     if isinstance(given, str):
-        try:
-            given = msgspec.json.decode(given or "{}")
-        except msgspec.DecodeError:
-            lines = [line.partition(":") for line in given.splitlines() if line.strip()]
-            given = {name.strip(): value.strip() for name, _, value in lines}
+        given = _headers_in_text(given)
     if not isinstance(given, dict):
         hint = 'such as {"x-team": "shop"}'
         raise ValidationError.of(FieldProblem("/webhookHeaders", "must be an object", hint=hint))
     return {name: value for name, value in given.items() if name.lower() != "content-type"}
+
+
+def _headers_in_text(text: str) -> Record | None:
+    """Return the headers in a JSON object or in lines; None = it is other or invalid JSON."""
+    if len(text) > MAX_HEADERS_TEXT:
+        hint = f"at most {MAX_HEADERS_TEXT} characters"
+        raise ValidationError.of(FieldProblem("/webhookHeaders", "is too long", hint=hint))
+    if text.lstrip().startswith(("{", "[")):
+        try:
+            return msgspec.json.decode(text, type=dict[str, str | None])
+        except msgspec.DecodeError:
+            return None
+    lines = [line.partition(":") for line in text.splitlines() if line.strip()]
+    return {name.strip(): value.strip() for name, _, value in lines}
 
 
 def _replacing(old: Record, new: Record) -> Record:
@@ -275,15 +287,22 @@ def _using(executor: Record, old: Record | None = None) -> Record:
 async def create_jobs(request: ClientRequest) -> str:
     """Create jobs, all or none. Return the id of the request, which names them."""
     given = request.body if isinstance(request.body, list) else [request.body]
+    if len(given) > request.max_batch:
+        hint = f"at most {request.max_batch} (setting api.max_batch)"
+        raise LimitError(f"{len(given)} jobs in one request", hint=hint)
     ids = {str(one.get("executorId") or "") for one in given if isinstance(one, dict)} - {""}
     if len(ids) > 100:
         raise LimitError(f"{len(ids)} executors in one request", hint="at most 100")
     executors = {key: await _get_executor(request, key) for key in ids}
-    bodies = [_new_job(request, place, one, executors) for place, one in enumerate(given)]
+    bodies = await request.compute(_new_jobs, request, given, executors)
     if not bodies:
         raise ValidationError.of(FieldProblem("", "is an empty list", hint="send at least one job"))
     made = (await request.own("POST /jobs", body=bodies))["data"]
     return _task_id([job["id"] for job in made])
+
+
+def _new_jobs(request: ClientRequest, jobs: Sequence[Any], executors: Record) -> list[Any]:
+    return [_new_job(request, place, job, executors) for place, job in enumerate(jobs)]
 
 
 def _new_job(request: ClientRequest, place: int, given: Any, executors: Record) -> Any:
@@ -357,7 +376,7 @@ async def change_job(request: ClientRequest) -> Record:
     """Change the fields of a job that are given."""
     executor_id = request.field("executorId")
     job = await _get_job(request)
-    patch = _fields(request.body)
+    patch = await request.compute(_fields, request.body)
     if "spec" in patch or "startDate" in patch:
         known = _job(request, job) | patch
         patch |= _timed(known["spec"], known["startDate"], request.now_us)

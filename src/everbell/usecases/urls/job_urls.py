@@ -5,6 +5,7 @@ from __future__ import annotations
 import hmac
 from typing import Literal
 
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.urls.job_urls import ping_token, start_token
@@ -22,9 +23,8 @@ def url_of(services: Services, job: Job, purpose: Purpose) -> str | None:
 
 async def find_job(services: Services, token: str, purpose: Purpose) -> Job:
     """Return the job whose URL has this token. Raises NotFoundError."""
-    number = token.partition("-")[0]
-    known = number.isascii() and number.isdigit() and len(number) <= 18
-    for job in await services.store.get_jobs([int(number)] if known else []):
+    job_id = whole_number(token.partition("-")[0])
+    for job in await services.store.get_jobs([] if job_id is None else [job_id]):
         expected = _TOKENS[purpose](services.secret_key, job)
         if expected and hmac.compare_digest(expected.encode(), token.encode()):
             return job

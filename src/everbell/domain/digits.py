@@ -1,0 +1,17 @@
+"""Reads a whole number from text that anyone may have sent. Pure."""
+
+from __future__ import annotations
+
+MAX_DIGITS = 18
+"""Every number with this many digits fits into the 64 bits of a database's column."""
+
+
+def whole_number(text: str) -> int | None:
+    """Return the number that a text of plain digits is; None for any other text.
+
+    ``str.isdigit`` alone also accepts digits such as ``²``, and thousands of digits. ``int`` raises
+    an error for both.
+    """
+    if text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS:
+        return int(text)
+    return None
