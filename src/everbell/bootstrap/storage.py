@@ -93,7 +93,7 @@ async def open_store(
     return await SqliteStore.open(
         Path(directory) / rest,
         synchronous=settings.database.synchronous,
-        busy_timeout_s=settings.database.busy_timeout,
+        busy_timeout_s=settings.database.lock_wait_s,
         create=create,
         upgrade=upgrade,
     )
@@ -129,7 +129,7 @@ async def _open_postgres(
         database.url,
         tls=postgres_tls(settings, directory),
         connections=database.connections,
-        busy_timeout_s=database.busy_timeout,
+        busy_timeout_s=database.lock_wait_s,
         name=settings.node.name or socket.gethostname(),
         create=create,
         upgrade=upgrade,

@@ -113,6 +113,11 @@ class Database(Record, frozen=True):
     busy_timeout: Seconds = 5.0
     """How long to wait for a lock of another process."""
 
+    @property
+    def lock_wait_s(self) -> float:
+        """``busy_timeout``, up to the 24 days that the databases' 32 bits of milliseconds hold."""
+        return min(self.busy_timeout, (2**31 - 1) // 1000)
+
 
 class ClusterTls(Record, frozen=True):
     """Custom certificates for connections between nodes; set all three files."""

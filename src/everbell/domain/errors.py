@@ -18,6 +18,9 @@
     |   |-- StoreConflict        another request was faster: read again
     |   |-- StoreCorrupt         the data can't be trusted: restore a backup
     |   `-- StoreUnknownOutcome  the reply was lost: read again by key
+    |-- ContentRefused           the database won't store these values; also one of the above
+    |   |-- UnstorableValue      a ValidationError: an invalid character, or too large
+    |   `-- RequestTooLarge      a StoreUnavailable: a smaller batch may work
     |-- RefusedError             an executor must not do this (address, interpreter, limits)
     |   `-- MissingOnNode        this node lacks something that another node may have
     |       `-- MissingInProcess this process lacks a program or the right to change the user
@@ -218,6 +221,21 @@ class StoreUnknownOutcome(StoreError):
     """The response was lost, so the operation may have been done. Read again by key."""
 
     code = "store_unknown_outcome"
+
+
+class ContentRefused(EverbellError):
+    """The database refused a write because of its values or its size, so a repeat won't help.
+
+    An outage, a full disk and missing rights are never this error.
+    """
+
+
+class UnstorableValue(ValidationError, ContentRefused):
+    """A text has a character that the database can't store, or a value is too large for it."""
+
+
+class RequestTooLarge(StoreUnavailable, ContentRefused):
+    """A server refused the size of a request. A caller that can't split its batch has to wait."""
 
 
 class RefusedError(EverbellError):

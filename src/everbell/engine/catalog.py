@@ -6,20 +6,28 @@ an entry with another version is read again.
 An entry also has what follows from the definition. Its *steps* are the job's check, if it has one,
 and its action. Its *lane* is the group of runs with which its runs wait: those of one project that
 call the same destination or function.
+
+The cache has a limit in bytes, and *evicts* the entries that were loaded longest ago. A task can
+rely on the batch of its last ``load`` until its next one, even if that batch exceeds the limit.
+``catalog_cleanup`` drops the jobs that were deleted or have finished.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from weakref import WeakKeyDictionary
 
+import msgspec
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.attempts.settle import wants_check
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
-from everbell.domain.job import Action, Job, Record, compile_schedule
+from everbell.domain.job import Action, CommandAction, Definition, Job, Record, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.run import Run
 from everbell.domain.runs.admission import Step, Steps, steps_of
@@ -32,8 +40,14 @@ from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
 
-ENTRIES_MAX = 200_000
-"""The cache is emptied before it would have more jobs than this."""
+BYTES_MAX = 256 * 2**20
+"""The size of the cache. It has room for well over 100,000 ordinary jobs, so that a burst of that
+many starts without reading their definitions."""
+ENTRY_BYTES = 1500
+"""About what the entry of a job takes that sets no field."""
+VALUE_BYTES = 60
+CONTAINER_BYTES = 150
+"""About what Python needs for each value, and each object or list, besides its text in JSON."""
 
 
 class Entry(Record, frozen=True):
@@ -43,6 +57,7 @@ class Entry(Record, frozen=True):
     schedule: Schedule | None
     steps: Steps
     has_secrets: bool
+    size_bytes: int
     problem: str = ""
 
     @property
@@ -83,7 +98,12 @@ class Catalog:
         ]
         self._store = store
         self._as_it_runs = as_it_runs
-        self._entries: dict[int, Entry] = {}
+        self._entries: OrderedDict[int, Entry] = OrderedDict()
+        """By job id. The entry that was loaded longest ago is the first."""
+        self.size_bytes = 0
+        self._batches: WeakKeyDictionary[asyncio.Task[object], set[int]] = WeakKeyDictionary()
+        """The job ids of each task's last ``load``, which are not evicted."""
+        self._first_project_id: int | None = None
         self._projects: dict[int, Project] = {}
         self.unusable: dict[int, Entry] = {}
         self.foreign: set[int] = set()
@@ -126,15 +146,70 @@ class Catalog:
     def forget(self, job_ids: Iterable[int]) -> None:
         """Drop entries of jobs that have changed."""
         for job_id in job_ids:
-            self._entries.pop(job_id, None)
+            self._drop(job_id)
             self.unusable.pop(job_id, None)
             self.foreign.discard(job_id)
+
+    def job_ids(self) -> list[int]:
+        """Return the ids of all jobs about which anything is cached."""
+        return [*self._entries, *self.foreign.difference(self._entries)]
+
+    async def forget_unneeded(self, job_ids: Sequence[int]) -> None:
+        """Drop those of the jobs that were deleted or have finished. Raises StoreError."""
+        entries_before = {job_id: self._entries.get(job_id) for job_id in job_ids}
+        has_work = await self._store.jobs_with_work(job_ids)
+        for job_id, entry in entries_before.items():
+            if entry is not self._entries.get(job_id):
+                continue  # it was read again meanwhile, so the answer may be outdated
+            is_deleted = job_id not in has_work
+            is_one_time = entry is not None and entry.job.definition.is_one_time
+            if is_deleted or (is_one_time and not has_work[job_id]):
+                self.forget([job_id])
+
+    def forget_unused_projects(self) -> None:
+        """Drop the projects without a cached job, such as those that were deleted."""
+        used_ids = {entry.job.project_id for entry in self._entries.values()}
+        for project_id in self._projects.keys() - used_ids:
+            del self._projects[project_id]
+
+    def _keep(self, entry: Entry) -> None:
+        job_id = entry.job.id
+        self._drop(job_id)
+        self._entries[job_id] = entry
+        self.size_bytes += entry.size_bytes
+        self.unusable.pop(job_id, None)
+        if entry.problem:
+            self.unusable[job_id] = entry
+
+    def _drop(self, job_id: int) -> None:
+        entry = self._entries.pop(job_id, None)
+        if entry is not None:
+            self.size_bytes -= entry.size_bytes
+
+    def _evict(self) -> None:
+        """Drop the oldest entries until the cache fits its limit, or the rest is in use.
+
+        ``foreign`` and ``unusable`` keep their jobs, which would otherwise be claimed or planned
+        again and again. ``Quarantine`` empties both from time to time.
+        """
+        excess_bytes = self.size_bytes - BYTES_MAX
+        if excess_bytes <= 0:
+            return
+        batches = [job_ids for task, job_ids in self._batches.items() if not task.done()]
+        evicted_ids = []
+        for job_id, entry in self._entries.items():
+            if excess_bytes <= 0:
+                break
+            if not entry.problem and not any(job_id in batch for batch in batches):
+                evicted_ids.append(job_id)
+                excess_bytes -= entry.size_bytes
+        for job_id in evicted_ids:
+            self._drop(job_id)
 
     def reject(self, entry: Entry, problem: str) -> Entry:
         """Remember that a job can't be planned; return its new entry."""
         entry = replace(entry, problem=problem)
-        self._entries[entry.job.id] = entry
-        self.unusable[entry.job.id] = entry
+        self._keep(entry)
         return entry
 
     def left_to_others(self) -> list[int]:
@@ -143,23 +218,35 @@ class Catalog:
         return [*self.foreign, *(job.id for job in jobs if not is_readable(job))]
 
     async def load(self, wanted: Sequence[tuple[int, int]]) -> None:
-        """Read those (job, version) pairs that are not cached yet."""
-        missing = [job_id for job_id, version in wanted if self.get(job_id, version) is None]
-        if not missing:
-            return
-        if len(self._entries) + len(missing) > ENTRIES_MAX:
-            self._entries.clear()
-        jobs = await self._store.get_jobs(missing)
+        """Read those (job, version) pairs that are not cached yet. Raises StoreError.
+
+        None of the jobs is evicted until the calling task loads other jobs, or ends.
+        """
+        task = asyncio.current_task()
+        if task is not None and wanted:
+            self._batches[task] = {job_id for job_id, _ in wanted}
+        missing = []
+        for job_id, version in wanted:
+            if self.get(job_id, version) is None:
+                missing.append(job_id)
+            else:
+                self._entries.move_to_end(job_id)
+        if missing:
+            await self._read_entries(missing)
+
+    async def _read_entries(self, job_ids: Sequence[int]) -> list[Entry]:
+        """Read jobs into the cache, and return the entries of those that exist."""
+        jobs = await self._store.get_jobs(job_ids)
         await self._update_foreign(jobs)
-        for job in jobs:
-            entry = _entry(self._as_it_runs(job), self._uses_thread)
-            self._entries[job.id] = entry
-            self.unusable.pop(job.id, None)
-            if entry.problem:
-                self.unusable[job.id] = entry
+        self.forget(set(job_ids).difference(job.id for job in jobs))  # they were deleted
+        entries = [_entry(self._as_it_runs(job), self._uses_thread) for job in jobs]
+        for entry in entries:
+            self._keep(entry)
+        self._evict()
         # Read projects now: otherwise each of thousands of due runs would read its own.
         for project_id in {job.project_id for job in jobs}:
             await self.project(project_id)
+        return entries
 
     async def _update_foreign(self, jobs: Sequence[Job]) -> None:
         """Ask the executors which of these jobs they can't run, as when a function is missing."""
@@ -189,8 +276,8 @@ class Catalog:
         job_id = run.key.job_id
         entry = self.get(job_id, run.version)
         if entry is None:
-            await self.load([(job_id, run.version)])
-            entry = self.latest(job_id)
+            # Not from the cache, which may drop it meanwhile: the job would seem to be deleted.
+            entry = next(iter(await self._read_entries([job_id])), None)
         job = None if entry is None else entry.job
         return job, await self.project(run.project_id)
 
@@ -234,7 +321,9 @@ class Catalog:
                 self._projects[project_id] = await self._store.get_project(project_id)
             except NotFoundError:
                 return None
-            if len(self._projects) > 1:
+            if self._first_project_id is None:
+                self._first_project_id = project_id
+            elif project_id != self._first_project_id:
                 self.has_several_projects = True
         return self._projects[project_id]
 
@@ -252,5 +341,17 @@ def _entry(job: Job, uses_thread: Callable[[Action], bool]) -> Entry:
         schedule=schedule,
         steps=steps_of(job, uses_thread),
         has_secrets=has_references(job.definition),
+        size_bytes=ENTRY_BYTES + max(_estimate_bytes(job.definition) - _DEFAULTS_BYTES, 0),
         problem=problem,
     )
+
+
+def _estimate_bytes(definition: Definition) -> int:
+    """Estimate the memory of a definition from its JSON; measuring it would take too long."""
+    text = msgspec.json.encode(definition)
+    containers = text.count(b"{") + text.count(b"[")
+    return len(text) + text.count(b",") * VALUE_BYTES + containers * CONTAINER_BYTES
+
+
+_DEFAULTS_BYTES = _estimate_bytes(Definition(name="", action=CommandAction(argv=())))
+"""The part of each estimate that takes no memory, because all jobs share the default values."""

@@ -6,7 +6,8 @@ an attempt. Whatever arrives while one write is in progress goes into the next o
 
 The database answers each start and result with ``stored``, ``busy`` or ``stale``. *Busy* means that
 another process has locked the run or its job, so the write is repeated later. *Stale* means that
-the run is no longer this node's, so the write is discarded.
+the run is no longer this node's, so the write is discarded. ``result_writer`` handles content that
+the database refuses.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from msgspec.structs import replace
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.run import Run
 from everbell.engine.loads import Loads
+from everbell.engine.result_writer import ResultWriter, storable_result
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.observer import RunObserver
@@ -82,6 +84,7 @@ class Finisher(Service):
     ) -> None:
         super().__init__(clock)
         self._store = store
+        self._writer = ResultWriter(store)
         self._loads = loads
         self._observer = observer
         # What the next step stores.
@@ -129,7 +132,7 @@ class Finisher(Service):
 
     def finish(self, finish: Finish, on_stored: Callable[[Finished], None]) -> None:
         """Store the result of an attempt soon, then pass the database's reply to ``on_stored``."""
-        self._ends.append(_End(finish, on_stored))
+        self._ends.append(_End(storable_result(finish), on_stored))
         self.wake()
 
     @contextmanager
@@ -215,7 +218,7 @@ class Finisher(Service):
 
     async def _store_output(self) -> None:
         chunks = self._chunks[:]  # a copy: the queue may grow during the write
-        await self._store.append_output(chunks)
+        await self._writer.append_output(chunks)
         del self._chunks[: len(chunks)]
         self._stored_chunks += len(chunks)
 
@@ -242,7 +245,7 @@ class Finisher(Service):
         batch = list(islice(queue, min(count, BATCH_MAX)))
         now_us = self.clock.now_us()
         finishes = [_clamp_times(end.finish, now_us) for end in batch]
-        answers = await self._store.finish(finishes, now_us)
+        answers = await self._writer.finish(finishes, now_us)
         if queue is self._ends:
             self._stored_ends += len(batch)
         answered: list[tuple[_End, Finished]] = []

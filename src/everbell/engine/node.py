@@ -29,6 +29,7 @@ from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.answer_encryption import AnswerEncryption
+from everbell.engine.catalog_cleanup import CatalogCleanup
 from everbell.engine.change_watcher import ChangeWatcher
 from everbell.engine.clock_correction import ClockCorrection
 from everbell.engine.dependencies import NodeDependencies, look_ahead_us
@@ -96,6 +97,7 @@ class NodeEngine:
             labels=identity.labels,
         )
         self.catalog = self.run_loop.catalog
+        self._catalog_cleanup = CatalogCleanup(clock, self.catalog)
         self.finisher = self.run_loop.finisher
         self.watcher = ChangeWatcher(
             clock, store, self.run_loop, has_wakeups=bool(transports.wakeups)
@@ -200,6 +202,7 @@ class NodeEngine:
             self.placement,
             self.dispatcher.hints,
             self._answer_encryption,
+            self._catalog_cleanup,
         ]
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (

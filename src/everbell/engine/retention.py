@@ -3,6 +3,8 @@
 *Work* is a run together with its retries. The database lists *failed work* until it is *settled*:
 until one of its runs has done it, or its runs are gone. Each retry is *linked* to its first run.
 
+``stores.expiry`` has the rule of each table.
+
 Every scheduler and worker runs this service. It doesn't matter which of them deletes a row.
 """
 
@@ -16,10 +18,9 @@ from everbell.domain.records import name_scope
 from everbell.domain.run import RunKey
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.service import Service
+from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import Store
 
-PURGE_MAX = 2000
-"""How many rows one step deletes or checks."""
 BATCH_PAUSE_S = 0.1
 """Pause before the next batch, if there is one."""
 WRONG_CLOCK_S = 5.0
@@ -49,8 +50,8 @@ class Retention(Service):
         self._store = store
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
-        self._is_purging_runs = False
-        """Whether the last step has deleted a full batch of runs, so that more may be left."""
+        self._is_purging = False
+        """Whether the last step has deleted a full batch of a table, so that more may be left."""
         self._last_work: RunKey | None = None
         """Where the next page of failed work begins; None = at the first page."""
 
@@ -62,24 +63,32 @@ class Retention(Service):
 
         # 1. Settled work. First, because work whose successful retry was deleted would count as
         #    expired.
-        if not self._is_purging_runs:
+        if not self._is_purging:
             has_more_work = await self._forget_settled_work()
             if has_more_work:
                 return BATCH_PAUSE_S
 
-        # 2. Runs, in whole days (UTC), because some databases can drop these at once.
-        oldest_kept_us = now_us - self._history_us
-        day_start_us = oldest_kept_us - oldest_kept_us % DAY_US
-        deleted = await self._store.purge(day_start_us, PURGE_MAX)
-        self._is_purging_runs = deleted >= PURGE_MAX
-        if self._is_purging_runs:
+        # 2. Expired rows.
+        self._is_purging = await self._purge(now_us) >= PURGE_MAX
+        if self._is_purging:
             return BATCH_PAUSE_S
 
-        # 3. The rest.
+        # 3. Nodes.
         await self._prune_nodes(now_us)
-        await self._store.purge_audit(now_us - self._audit_us)
-        await self._store.purge_credentials(now_us)
         return self.period_s
+
+    async def _purge(self, now_us: int) -> int:
+        """Delete a batch from each table; return the size of the largest batch."""
+        # The settings allow millions of years, which don't fit into the databases' numbers.
+        history_start_us = max(now_us - self._history_us, 0)
+        audit_start_us = max(now_us - self._audit_us, 0)
+        # In whole days (UTC), because some databases can drop these at once.
+        day_start_us = history_start_us - history_start_us % DAY_US
+        return max(
+            await self._store.purge(day_start_us, PURGE_MAX),
+            await self._store.purge_audit(audit_start_us, PURGE_MAX),
+            await self._store.purge_credentials(now_us, PURGE_MAX),
+        )
 
     async def _forget_settled_work(self) -> bool:
         """Check the next page of failed work, and return whether there is more."""

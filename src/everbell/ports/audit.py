@@ -7,6 +7,9 @@ from typing import Protocol, Self
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
 
+PURGE_MAX = 2000
+"""How many expired rows of a table one call deletes. More would delay the writes of runs."""
+
 
 class AuditStore(Protocol):
     """The audit log.
@@ -18,7 +21,7 @@ class AuditStore(Protocol):
       (with one entry for each), and a missing ``project_id`` by that record's project.
     - Entries are never changed. ``list_audit``: newest first; ``project_ids`` None = all entries,
       else only those of these projects; ``before`` is the last id of the previous page.
-    - ``purge_audit`` removes entries from before ``before_us``, and returns how many.
+    - ``purge_audit`` removes up to ``limit`` entries from before ``before_us``, oldest first.
     """
 
     def audited(self, entry: AuditEntry) -> Self:
@@ -35,6 +38,6 @@ class AuditStore(Protocol):
         """Return entries, newest first."""
         ...
 
-    async def purge_audit(self, before_us: int) -> int:
-        """Delete old entries."""
+    async def purge_audit(self, before_us: int, limit: int = PURGE_MAX) -> int:
+        """Delete old entries, and return how many."""
         ...

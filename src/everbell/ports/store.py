@@ -10,6 +10,7 @@ Common requirements:
 - Lists are limited by ``limit`` and sorted as documented.
 - Errors: StoreUnavailable (nothing was done), StoreConflict (read again), StoreCorrupt (stop),
   StoreUnknownOutcome (read again by key); and NotFoundError and ConflictError where documented.
+- A write that the database refuses because of its values or its size raises ContentRefused.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from everbell.domain.records import (
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
 from everbell.ports.answers import AnswerStore
-from everbell.ports.audit import AuditStore
+from everbell.ports.audit import PURGE_MAX, AuditStore
 from everbell.ports.cluster import NO_END_US, ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
 from everbell.ports.job_filter import JobFilter, Page
@@ -169,7 +170,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         """Return the credentials of a kind sorted by id, and their total number."""
         ...
 
-    async def purge_credentials(self, before_us: int) -> int:
+    async def purge_credentials(self, before_us: int, limit: int = PURGE_MAX) -> int:
         """Delete credentials, except keys, that expired before a time, and return how many."""
         ...
 
@@ -189,6 +190,10 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
 
     async def get_jobs(self, ids: Sequence[int]) -> list[Job]:
         """Return the jobs that exist, sorted by id."""
+        ...
+
+    async def jobs_with_work(self, ids: Sequence[int]) -> dict[int, bool]:
+        """Return for each job that exists whether it has a next slot or an unfinished run."""
         ...
 
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
@@ -358,8 +363,9 @@ class RunStore(Protocol):
       only runs for which ``run_rules.ignores_stop`` holds are claimed. A manual run without input
       of a job that sends messages ignores ``max_running``, if it is the job's first queued run.
     - ``bound_queue`` lists due queued runs whose ``run_on`` is one of the labels, by (due, key), if
-      holds and ``max_running`` would let ``take_queued`` claim them. For each label and project, it
-      lists at most ``BOUND_MAX``; the first run of every job has priority over second ones.
+      holds, ``max_running`` and shared limits would let ``take_queued`` claim them. For each label
+      and project, it lists at most ``BOUND_MAX``; the first run of every job has priority over
+      second ones.
     - ``finish`` is guarded by (key, attempt, token): a superseded attempt is ``stale``. Repeating a
       finish returns ``stored`` again. If the database lost the claim in a failover, its result is
       stored, unless the slot was claimed again. With ``next_due_us``, the attempt is kept as an
@@ -382,9 +388,9 @@ class RunStore(Protocol):
     - ``cancel_flags`` returns the node's active runs with a requested cancellation.
     - ``list_runs``: newest slot first; ``before`` is the last key of the previous page. With
       ``future`` True, the order is the opposite.
-    - ``purge`` removes ended runs (with output and attempts) whose slot is before ``before_us``,
-      oldest first, and returns how many. It also deletes answers from before then, and releases,
-      unless a job that can be planned still has slots for them to decide.
+    - ``purge`` removes ended runs (with output and attempts) whose ``kept_from_us`` is before
+      ``before_us``, oldest slot first. It also deletes answers and remembered values from before
+      then, and releases, unless an enabled job in their scope still has slots for them to decide.
     - ``ahead_jobs`` finds jobs with rows that were ``decided_too_early`` (``ledger.rewind``), and
       jobs that were created or changed after ``now_us``, sorted by id.
     - ``rewind`` deletes those rows, sets the cursor (guarded by version and cursor), and moves
@@ -444,6 +450,14 @@ class RunStore(Protocol):
         """Claim queued runs. ``room`` None = no limit."""
         ...
 
+    @property
+    def is_queue_searched(self) -> bool:
+        """Whether ``take_queued`` has reached the end of the queue; if not, call it again.
+
+        One call may read only a part of a queue in which thousands of runs are blocked.
+        """
+        ...
+
     async def bound_queue(self, labels: Collection[str], now_us: int) -> list[BoundRun]:
         """Return the runs that wait for machines with these labels."""
         ...
@@ -455,7 +469,7 @@ class RunStore(Protocol):
         ...
 
     async def finish(self, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
-        """Store the ends of attempts."""
+        """Store the ends of attempts, whose values the caller has made storable."""
         ...
 
     async def request_cancel(self, key: RunKey, now_us: int) -> Run:
@@ -532,9 +546,10 @@ class RunStore(Protocol):
         ...
 
     async def purge(self, before_us: int, limit: int) -> int:
-        """Delete ended runs with a slot before ``before_us``, and what was remembered before it.
+        """Delete up to ``limit`` expired rows from each table of the history.
 
-        A run that succeeded or failed over a day after its slot stays until its end is that old.
+        Returns the most rows that one table has lost. More may be left unless that is below
+        ``limit``. A store that drops whole days may exceed the limit.
         """
         ...
 

@@ -68,9 +68,3 @@ async def reseal_answers(sql: Sql, answers: Sequence[RequestAnswer]) -> None:
     for answer in sorted(answers, key=astuple):
         await keep_answer(sql, answer)
         await sql.execute(delete_plain, answer.topic, answer.key)
-
-
-async def purge_answers(sql: Sql, before_us: int, limit: int) -> None:
-    """Delete up to ``limit`` answers that were stored before an instant, oldest first."""
-    oldest = f"SELECT {_KEY} FROM request_answers WHERE at_us < $1 ORDER BY at_us LIMIT $2"
-    await sql.execute(f"DELETE FROM request_answers WHERE ({_KEY}) IN ({oldest})", before_us, limit)

@@ -48,8 +48,3 @@ async def list_audit(
     )
     entry_rows = await sql.rows(query, *parameters.values)
     return [AuditEntry(**rows.named(f"id, {_COLUMNS}", row)) for row in entry_rows]
-
-
-async def purge_audit(sql: Sql, before_us: int) -> int:
-    """See AuditStore.purge_audit."""
-    return await sql.change("DELETE FROM audit WHERE at_us < $1", before_us)

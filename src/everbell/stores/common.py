@@ -16,6 +16,7 @@ from everbell.stores import (
     bound,
     cluster,
     credentials,
+    expiry,
     failed_work,
     health,
     history,
@@ -104,7 +105,7 @@ class CommonStore(ABC):
         return same
 
     list_audit = _reads(audit.list_audit)
-    purge_audit = _writes(audit.purge_audit)
+    purge_audit = _writes(expiry.purge_audit)
 
     # --- definitions ---
 
@@ -117,9 +118,10 @@ class CommonStore(ABC):
     find_credential = _reads(credentials.find_credential)
     get_credential = _reads(credentials.get_credential)
     list_credentials = _reads(credentials.list_credentials)
-    purge_credentials = _writes(credentials.purge_credentials)
+    purge_credentials = _writes(expiry.purge_credentials)
     change_credential = _writes(credentials.change_credential)
     get_job = _reads(jobs.get_job)
+    jobs_with_work = _reads(jobs.jobs_with_work)
     job_versions = _reads(jobs.job_versions)
     add_hold = _writes(holds.add_hold, affects_claims=True)
     list_holds = _reads(holds.list_holds)

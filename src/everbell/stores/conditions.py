@@ -86,11 +86,6 @@ FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
 WAITING_FROM = f"(CASE WHEN {IS_LATER} THEN slot_us ELSE 0 END)"
 """From when a queued run counts as waiting, instead of as a future run. It has an index."""
-HAS_LATE_RESULT = (
-    "(state IN ('succeeded', 'failed', 'timed_out', 'lost')"
-    " AND coalesce(finished_us, 0) >= {} AND finished_us - slot_us > 86400000000)"
-)
-"""Whether a run ended since an instant, and over a day after its slot. ``purge`` keeps it."""
 
 
 def last_state(dialect: Dialect) -> str:

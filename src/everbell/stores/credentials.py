@@ -66,12 +66,6 @@ async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[lis
     return [_credential(row) for row in credential_rows], total
 
 
-async def purge_credentials(sql: Sql, before_us: int) -> int:
-    """See DefinitionStore.purge_credentials."""
-    delete = "DELETE FROM credentials WHERE kind <> 'key' AND expires_us < $1"
-    return await sql.change(delete, before_us)
-
-
 async def change_credential(sql: Sql, credential: Credential, was: Credential) -> Credential:
     """See DefinitionStore.change_credential."""
     changed = await sql.returning(

@@ -19,10 +19,6 @@ from everbell.domain.run import Attempt, Run, RunKey, State
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import RunFilter
 from everbell.stores import conditions, rows
-from everbell.stores.answers import purge_answers
-from everbell.stores.holds import forget_releases
-from everbell.stores.links import purge_links
-from everbell.stores.remembered import purge_remembered
 from everbell.stores.sql import Parameters, Sql
 
 _ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
@@ -195,11 +191,3 @@ async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int
         ORDER BY first_us, job LIMIT {parameters.add(limit)}
     """
     return dict(await sql.rows(query, *parameters.values))
-
-
-async def purge_beside_runs(sql: Sql, before_us: int, limit: int) -> None:
-    """Delete what is kept as long as runs are: the part of ``RunStore.purge`` after the runs."""
-    await purge_remembered(sql, before_us, limit)
-    await purge_answers(sql, before_us, limit)
-    await forget_releases(sql, before_us)
-    await purge_links(sql, before_us, limit)

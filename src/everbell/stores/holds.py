@@ -114,19 +114,6 @@ async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int, *, lists_slots: 
         await add_failures(sql, [(rows.key(slot), "yes") for slot in one_time_slots])
 
 
-async def forget_releases(sql: Sql, before_us: int) -> None:
-    """Delete the releases before an instant, unless a job still has slots for them to decide."""
-    earliest_slot = (
-        f"SELECT next_slot_us FROM jobs WHERE {conditions.is_plannable(sql.dialect)}"
-        " ORDER BY next_slot_us LIMIT 1"
-    )
-    await sql.execute(
-        "DELETE FROM releases"
-        f" WHERE until_us < $1 AND until_us <= coalesce(({earliest_slot}), until_us)",
-        before_us,
-    )
-
-
 async def _count_holds(sql: Sql, hold: Hold) -> None:
     """Correct ``jobs.held`` in the scope of a hold that was added or released."""
     parameters = Parameters(sql.dialect)

@@ -7,11 +7,13 @@ that time, so that earlier slots can still be explained.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job, JobVersion
 from everbell.stores import rows
-from everbell.stores.sql import Sql, find_row
+from everbell.stores.sql import Parameters, Sql, find_row
 
 # The first version of a job has the text CURRENT until the job is edited, which saves space.
 _VERSIONS = f"""
@@ -31,6 +33,26 @@ async def get_job(sql: Sql, key: int | str) -> Job:
     if row is None:
         raise no_such("job", key)
     return rows.job(row)
+
+
+async def jobs_with_work(sql: Sql, ids: Sequence[int]) -> dict[int, bool]:
+    """See DefinitionStore.jobs_with_work."""
+    dialect = sql.dialect
+    parameters = Parameters(dialect)
+    query = f"""
+        SELECT id, next_slot_us IS NOT NULL
+            OR EXISTS (
+                SELECT 1 FROM runs {dialect.indexed_by("runs_waiting")}
+                WHERE job_id = jobs.id AND state = 'queued'
+            )
+            OR EXISTS (
+                SELECT 1 FROM runs {dialect.indexed_by("runs_active")}
+                WHERE job_id = jobs.id AND state IN {rows.ACTIVE_STATES}
+            )
+        FROM jobs WHERE id {parameters.one_of(ids)}
+    """
+    job_rows = await sql.rows(query, *parameters.values)
+    return {job_id: bool(has_work) for job_id, has_work in job_rows}
 
 
 async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:

@@ -19,7 +19,6 @@ from everbell.stores.work import (
     KEY_COLUMNS,
     Key,
     has_key,
-    is_gone,
     join_run,
     keys_json,
     links_to,
@@ -100,15 +99,3 @@ async def unlinked_runs(sql: Sql, beside: Sequence[RunKey] | None, limit: int) -
         ORDER BY {Key.of("r")} LIMIT {limit:d}
     """
     return [rows.run(row) for row in await sql.rows(query, *values)]
-
-
-async def purge_links(sql: Sql, before_us: int, limit: int) -> None:
-    """Delete up to ``limit`` links of runs that have left the history."""
-    delete = f"""
-        DELETE FROM run_links WHERE ({rows.KEY}) IN (
-            SELECT {rows.KEY} FROM run_links l
-            WHERE slot_us < $1 AND {is_gone(sql.dialect, Key.of("l"))}
-            ORDER BY {rows.KEY} LIMIT $2
-        )
-    """
-    await sql.execute(delete, before_us, limit)

@@ -58,12 +58,6 @@ async def revise(
     return await sql.change(update, scope, key, old, new, now_us) > 0
 
 
-async def purge_remembered(sql: Sql, before_us: int, limit: int) -> None:
-    """Delete up to ``limit`` values that were stored before an instant, oldest first."""
-    oldest = "SELECT scope, key FROM remembered WHERE at_us < $1 ORDER BY at_us LIMIT $2"
-    await sql.execute(f"DELETE FROM remembered WHERE (scope, key) IN ({oldest})", before_us, limit)
-
-
 async def meta(sql: Sql, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
     """See DefinitionStore.meta."""
     if value is not None:

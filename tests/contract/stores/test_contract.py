@@ -39,6 +39,14 @@ class TestHistory(contracts.HistoryContract):
     """See the contract."""
 
 
+class TestExpiry(contracts.ExpiryContract):
+    """See the contract."""
+
+
+class TestResults(contracts.ResultsContract):
+    """See the contract."""
+
+
 class TestFilters(contracts.FiltersContract):
     """See the contract."""
 

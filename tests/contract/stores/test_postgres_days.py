@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
@@ -15,7 +16,7 @@ from everbell.ports.store import NewRun, OutputChunk, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import AHEAD, DAY_US
 from support.contracts.history import chunk
-from support.contracts.making import NOW, add_job, claim, decision, end, new_run
+from support.contracts.making import NOW, add_job, claim, decision, end, mark, new_run
 from support.postgres_server import PostgresServer
 
 TODAY = "SELECT floor(extract(epoch FROM now()) / 86400)::bigint"
@@ -113,6 +114,21 @@ async def test_the_partition_of_a_day_is_kept_until_its_last_run_ends(
     await store.finish([end(run)], NOW)
     assert await store.purge((today - 8) * DAY_US, 10) == 1
     assert today - 9 not in await days(con)
+
+
+async def test_a_range_keeps_only_its_own_day_until_its_last_slot_expires(
+    store: PostgresStore, con: Any
+) -> None:
+    job = await add_job(store)
+    today = await con.fetchval(TODAY)
+    first = mark((today - 9) * DAY_US, "missed")
+    marks = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
+    await store.decide("n1", [decision(job, marks=marks)], NOW)
+    await ended(store, await add_job(store, "other"), (today - 8) * DAY_US)
+    assert await store.purge((today - 3) * DAY_US, 10) == 1
+    assert [day for day in await days(con) if day < today] == [today - 9]
+    assert await store.purge((today - 2) * DAY_US, 10) == 1
+    assert [day for day in await days(con) if day < today] == []
 
 
 async def test_what_is_far_off_shares_a_partition_until_its_day_is_near(

@@ -346,11 +346,7 @@ async def test_a_primary_that_became_a_standby_is_left(store: PostgresStore) -> 
     assert (await claimed(store, job)).state == "claimed"
 
 
-async def test_texts_that_cannot_be_stored_are_refused_or_replaced(store: Store) -> None:
-    job = await add_job(store)
-    run = await claimed(store, job)
-    [ended] = await store.finish([end(run, error="a\0b\ud800c")], NOW)
-    assert ended.run == await store.get_run(run.key)
+async def test_texts_that_cannot_be_stored_are_refused(store: Store) -> None:
     with pytest.raises(ValidationError):
         await add_job(store, "nul\0")
     with pytest.raises(ValidationError):

@@ -365,3 +365,18 @@ async def test_rqlite_runs_with_the_chosen_election_time(
     async with alone.client() as client, client._call("GET", "/status?key=store") as reply:
         status = await reply.json()
     assert (status["heartbeat_timeout"], status["election_timeout"]) == (shown, shown)
+
+
+@pytest.mark.parametrize("seconds", [1e-9, 1e9])
+async def test_rqlite_accepts_the_limits_of_its_settings(tmp_path: Path, seconds: float) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    place = Place(tmp_path, (address,), address)
+    place.settings = replace(
+        place.settings, apply_timeout=seconds, connect_timeout=seconds, snapshot_interval=seconds
+    )
+    place.server = place.new_server()
+    await place.server.start()
+    try:
+        await place.ready()
+    finally:
+        await place.server.stop()

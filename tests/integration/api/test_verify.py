@@ -3,6 +3,7 @@
 from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.run import RunKey
 from everbell.ports.store import Finish
+from everbell.shapes.times import iso
 from everbell.usecases.ledger import verify as service
 from support.contracts.making import node
 
@@ -141,7 +142,15 @@ async def test_what_is_no_longer_kept_is_not_missed(world):
     )
     await decide(world, job_id, marks=[whole], claims=slots[701:], next_us=slots[-1] + MINUTE)
     world.clock.us = slots[650] + 30 * days
-    assert await world.store.purge(world.clock.us - 30 * days, 1000) == 1
+    assert await world.store.purge(world.clock.us - 30 * days, 1000) == 0, "it has recent slots"
+    got = await verified(world)
+    assert [finding["kind"] for finding in got["findings"]] == ["undecided"]
+    why = await world.local.get(f"/jobs/{job_id}/why?at={iso(slots[690])}")
+    assert "missed" in why.text
+    assert "unaccounted" not in why.text
+
+    # As if `history_days` had been lower for a while.
+    assert await world.store.purge(slots[700] + 1, 1000) == 1
     got = await verified(world)
     assert (got["unexplained"], got["explained"]) == (0, 2)
     forgotten, undecided = got["findings"]

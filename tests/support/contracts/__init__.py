@@ -10,6 +10,7 @@ from support.contracts.changes import ChangesContract
 from support.contracts.claims import ClaimsContract
 from support.contracts.cluster import ClusterContract
 from support.contracts.definitions import DefinitionsContract
+from support.contracts.expiry import ExpiryContract
 from support.contracts.filters import FiltersContract
 from support.contracts.history import HistoryContract
 from support.contracts.jobs import JobsContract
@@ -18,6 +19,7 @@ from support.contracts.needs import NeedsContract
 from support.contracts.placement import PlacementContract
 from support.contracts.queue import QueueContract
 from support.contracts.recovery import RecoveryContract
+from support.contracts.results import ResultsContract
 from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
@@ -31,6 +33,7 @@ __all__ = [
     "ClaimsContract",
     "ClusterContract",
     "DefinitionsContract",
+    "ExpiryContract",
     "FiltersContract",
     "HistoryContract",
     "JobsContract",
@@ -39,6 +42,7 @@ __all__ = [
     "PlacementContract",
     "QueueContract",
     "RecoveryContract",
+    "ResultsContract",
     "RewindContract",
     "RulesContract",
     "SecretsContract",

@@ -172,7 +172,7 @@ class DefinitionsContract:
     async def test_purge_forgets_old_answers(self, store: Store) -> None:
         await store.remember("s", "old", b"1", NOW)
         await store.remember("s", "new", b"1", NOW + 5)
-        assert await store.purge(NOW + 5, 10) == 0
+        assert await store.purge(NOW + 5, 10) == 1
         assert await store.remember("s", "old", b"2", NOW) is None
         assert await store.remember("s", "new", b"2", NOW) == b"1"
 

@@ -92,14 +92,6 @@ class LedgerContract:
         assert answer.run is not None
         assert answer.run.reason == "by hand"
 
-    async def test_an_error_text_that_utf8_cannot_carry_is_stored_nevertheless(
-        self, store: Store
-    ) -> None:
-        run = await claimed(store, await add_job(store))
-        [answer] = await store.finish([end(run, error="a\ud800b")], NOW)
-        assert answer.run == await store.get_run(run.key)
-        assert answer.run.error == "a?b"
-
     @pytest.mark.parametrize("off", ["attempt", "token", "key"])
     async def test_a_superseded_attempt_is_stale(self, store: Store, off: str) -> None:
         run = await claimed(store, await add_job(store))

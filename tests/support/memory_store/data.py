@@ -104,15 +104,20 @@ class Data:
         ]
         return tuple(release for _, _, release in sorted(found, key=lambda one: one[:2]))
 
-    def forget_releases(self, before_us: int) -> None:
-        """Delete old releases, unless a job still has slots for them to decide."""
-        cursors = [job.next_slot_us for job in self.jobs.values() if self.may_plan(job)]
-        first_us = min((at for at in cursors if at is not None), default=before_us)
-        self.releases = [
-            (hold, release)
-            for hold, release in self.releases
-            if release.until_us >= before_us or release.until_us > first_us
+    def forget_releases(self, before_us: int, limit: int) -> int:
+        """Delete old releases, unless a job still has slots for them to decide; return how many."""
+        planned = [
+            job for job in self.jobs.values() if job.enabled and job.next_slot_us is not None
         ]
+        expired = sorted(
+            (release.until_us, hold.id)
+            for hold, release in self.releases
+            if release.until_us < before_us
+            if not any(hold.covers(job) and job.next_slot_us < release.until_us for job in planned)
+        )
+        deleted_ids = {hold_id for _, hold_id in expired[:limit]}
+        self.releases = [pair for pair in self.releases if pair[0].id not in deleted_ids]
+        return len(deleted_ids)
 
     def of_job(self, job_id: int) -> dict[RunKey, Run]:
         """Return the job's runs."""

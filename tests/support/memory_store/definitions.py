@@ -29,6 +29,7 @@ from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
 from everbell.domain.runs.work import never_ran
+from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
@@ -144,11 +145,11 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         found = [record for record in found if record.id > page.after_id]
         return found[page.offset :][: page.limit], len(found)
 
-    async def purge_credentials(self, before_us: int) -> int:
+    async def purge_credentials(self, before_us: int, limit: int = PURGE_MAX) -> int:
         """See DefinitionStore."""
         found = self._data.credentials
         ending = [it for it in found.values() if it.kind != "key" and it.expires_us is not None]
-        old = [it.id for it in ending if it.expires_us < before_us]
+        old = [it.id for it in ending if it.expires_us < before_us][:limit]
         for key in old:
             del found[key]
         return len(old)
@@ -241,6 +242,13 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         """See DefinitionStore."""
         jobs = self._data.jobs
         return [jobs[job_id] for job_id in sorted(set(ids)) if job_id in jobs]
+
+    async def jobs_with_work(self, ids: Sequence[int]) -> dict[int, bool]:
+        """See DefinitionStore."""
+        return {
+            job.id: job.next_slot_us is not None or any(self._data.unfinished_of(job.id))
+            for job in await self.get_jobs(ids)
+        }
 
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
         """See DefinitionStore."""

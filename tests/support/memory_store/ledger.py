@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import NotFoundError, UnstorableValue
 from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
@@ -38,6 +38,10 @@ class MemoryLedger(MemoryWork):
 
     async def finish(self, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
         """See RunStore."""
+        try:
+            "".join(finish.error + finish.reason for finish in finishes).encode()
+        except UnicodeEncodeError as error:
+            raise UnstorableValue("a text is not valid UTF-8") from error
         return [_finish(self._data, it, now_us) for it in finishes]
 
     async def get_run(self, key: RunKey) -> Run:
@@ -134,10 +138,6 @@ def _finish(data: Data, it: Finish, now_us: int) -> Finished:
     return Finished(outcome="stored", run=run)
 
 
-def _clean(text: str) -> str:
-    return text.encode("utf-8", "replace").decode()
-
-
 def _ended(run: Run, it: Finish) -> Run:
     return replace(
         run,
@@ -145,7 +145,7 @@ def _ended(run: Run, it: Finish) -> Run:
         started_us=run.started_us if it.started_us is None else it.started_us,
         finished_us=it.finished_us,
         code=it.code,
-        error=_clean(it.error),
+        error=it.error,
         reason=it.reason or run.reason,
         output_bytes=it.output_bytes,
         truncated=it.truncated,

@@ -122,6 +122,8 @@ class MemorySecrets:
 
     def _purge_answers(self, before_us, limit):
         answers = self._data.answers
-        for at_us, key in sorted((answer.at_us, key) for key, answer in answers.items())[:limit]:
-            if at_us < before_us:
-                del answers[key]
+        oldest = sorted((answer.at_us, key) for key, answer in answers.items())[:limit]
+        expired = [key for at_us, key in oldest if at_us < before_us]
+        for key in expired:
+            del answers[key]
+        return len(expired)

@@ -14,8 +14,10 @@ from everbell.domain.ledger.marks import STATES, RunCount, is_late
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
+from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import may_plan
+from everbell.ports.audit import PURGE_MAX
 from everbell.ports.cluster import NO_END_US
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import OutputChunk, RunFilter
@@ -223,19 +225,17 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         old = sorted(
             run.key
             for run in data.all_runs()
-            if run.state in FINAL and run.key.slot_us < before_us
-            if run.state in {"skipped", "missed", "cancelled"}
-            or (run.finished_us or 0) < max(before_us, run.key.slot_us + 86_400_000_001)
+            if run.state in FINAL and kept_from_us(run) < before_us
         )[:limit]
         for key in old:
             data.forget(key)
-        answers = sorted((at_us, which) for which, (_, at_us) in data.remembered.items())
-        for at_us, which in answers[:limit]:
-            if at_us < before_us:
-                del data.remembered[which]
-        self._purge_answers(before_us, limit)
-        data.forget_releases(before_us)
-        return len(old)
+        remembered = sorted(
+            (at_us, name) for name, (_, at_us) in data.remembered.items() if at_us < before_us
+        )[:limit]
+        for _, name in remembered:
+            del data.remembered[name]
+        answers = self._purge_answers(before_us, limit)
+        return max(len(old), len(remembered), answers, data.forget_releases(before_us, limit))
 
     def audited(self, entry: AuditEntry) -> MemoryStore:
         """See AuditStore."""
@@ -260,12 +260,13 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         ]
         return found[:limit]
 
-    async def purge_audit(self, before_us: int) -> int:
+    async def purge_audit(self, before_us: int, limit: int = PURGE_MAX) -> int:
         """See AuditStore."""
-        kept = [it for it in self._data.audit if it.at_us >= before_us]
-        gone = len(self._data.audit) - len(kept)
-        self._data.audit[:] = kept
-        return gone
+        audit = self._data.audit
+        expired = sorted((entry.at_us, entry.id) for entry in audit if entry.at_us < before_us)
+        deleted_ids = {entry_id for _, entry_id in expired[:limit]}
+        audit[:] = [entry for entry in audit if entry.id not in deleted_ids]
+        return len(deleted_ids)
 
     async def close(self) -> None:
         """See Store."""

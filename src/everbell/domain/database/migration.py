@@ -25,6 +25,7 @@ import msgspec
 from everbell.domain.errors import Bug, ConfigError, ConflictError, StoreCorrupt
 from everbell.domain.job import US, Record
 from everbell.domain.run import FINAL
+from everbell.domain.storable import storable_text
 from everbell.domain.times import time_text
 
 MARK = "migration"
@@ -280,15 +281,8 @@ def fitting(shape: Shape) -> Fit:
     return fit
 
 
-def _clean(text: str) -> str:
-    if text.isascii() and "\0" not in text:
-        return text
-    cleaned = text.replace("\0", "\ufffd").encode("utf-8", "replace").decode()
-    return text if cleaned == text else cleaned
-
-
 _CHANGES: dict[str, Callable[[Any], Any]] = {
-    "text": _clean,
+    "text": storable_text,
     "boolean": lambda value: value == 1,
     "double precision": float,
     "text[]": str.split,

@@ -10,11 +10,9 @@ import re
 from collections.abc import Sequence
 from typing import Literal
 
-from everbell.domain.fields import DAY_S
-from everbell.domain.job import US, Definition, Job, Record
+from everbell.domain.job import Definition, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import FINAL, Listing, Run, RunKey, State
 from everbell.domain.runs.keys import comes_from_later, is_of_slot, is_replacement, replacement_id
 
@@ -119,14 +117,6 @@ def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
         "stopped": not job.enabled or bool(job.parked),
     }
     return [obstacle for obstacle, is_true in applies.items() if is_true]
-
-
-def expiry_us(run: Run, history_days: float) -> int:
-    """Return the earliest time at which a failed run, with its input, leaves the history."""
-    slot_us, end_us = run.key.slot_us, run.finished_us or 0
-    has_late_result = run.state in FAILED and end_us - slot_us > DAY_S * US
-    kept_from_us = end_us if has_late_result else slot_us
-    return min(kept_from_us + int(history_days * DAY_S * US), FOREVER_US)
 
 
 def listing_of(run: Run, definition: Definition | None, state: State) -> Listing:

@@ -20,6 +20,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
 from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.result_writer import ResultWriter, storable_result
 from everbell.engine.run_loop import RunLoop
 from everbell.ports.agents import Report, Result
 from everbell.ports.clock import Clock
@@ -60,6 +61,7 @@ class AgentResults:
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
+        self._writer = ResultWriter(dependencies.store)
         self._observer = dependencies.observer
         self._budget = dependencies.output_budget
         self._catalog = run_loop.catalog
@@ -79,7 +81,7 @@ class AgentResults:
         for run, report in reports:
             chunks += await self._new_output(run, report)
         if chunks:
-            await self._store.append_output(chunks)
+            await self._writer.append_output(chunks)
 
         returned: list[Run] = []
         finishes: list[Finish] = []
@@ -129,7 +131,8 @@ class AgentResults:
 
     async def _store_ends(self, finishes: Sequence[Finish]) -> list[Finished]:
         """Store the ends of attempts, and start what waits for them."""
-        answers = await self._store.finish(finishes, self._clock.now_us()) if finishes else []
+        finishes = [storable_result(finish) for finish in finishes]
+        answers = await self._writer.finish(finishes, self._clock.now_us()) if finishes else []
         if self._observer is not None:
             pairs = zip(finishes, answers, strict=True)
             answered = [(finish, answer) for finish, answer in pairs if answer.outcome != "busy"]
@@ -200,7 +203,7 @@ class AgentResults:
         outcome = Outcome(
             state=result.state,
             code=result.code,
-            error=result.error.replace("\0", ""),
+            error=result.error,
             reason=result.reason,
             retryable=result.retryable,
             output_bytes=result.output_bytes,

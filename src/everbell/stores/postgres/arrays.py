@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from everbell.domain.run import Run, RunKey
+from everbell.domain.storable import storable_text
 from everbell.stores.rows import RUN, key_of, run_values
 
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
@@ -89,10 +90,8 @@ def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str
 
 
 def clean(value: Any) -> Any:
-    """Replace characters that PostgreSQL can't store, because they must never stop a batch."""
-    if not isinstance(value, str) or (value.isascii() and "\0" not in value):
-        return value
-    return value.replace("\0", "\ufffd").encode("utf-8", "replace").decode()
+    """Return a value of any column in a storable form, such as a note that a person has typed."""
+    return storable_text(value) if isinstance(value, str) else value
 
 
 def keys(run_keys: Iterable[RunKey]) -> list[Sequence[Any]]:

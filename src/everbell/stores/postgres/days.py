@@ -107,7 +107,7 @@ class Days:
         return None
 
     async def drop(self, before_us: int) -> int:
-        """Drop old partitions; return how many runs they had."""
+        """Drop old partitions, except those with recent ranges; return how many runs they had."""
         dropped_runs = 0
         while True:
             row = await self._change_partitions(

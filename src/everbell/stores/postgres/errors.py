@@ -12,8 +12,8 @@ from everbell.domain.errors import (
     StoreError,
     StoreUnavailable,
     StoreUnknownOutcome,
+    UnstorableValue,
     UserError,
-    ValidationError,
 )
 
 RETRYABLE = (
@@ -99,6 +99,10 @@ _UNTRUSTED = (
     " authority needs the extension keyUsage"
 )
 _CONNECTION_CLASS = "08"
+_CONTENT_CLASSES = ("22", "54")
+"""Invalid data, such as a character that the encoding lacks, and values beyond a limit."""
+_WRAPAROUND_SOURCES = ("varsup.c", "multixact.c")
+"""Where a server that is out of transaction ids refuses writes. That outage has the class 54."""
 _ADMIN_SHUTDOWN = "57P01"
 _CRASH_SHUTDOWN = "57P02"
 IDLE = "25P03"
@@ -127,6 +131,18 @@ def is_lost(error: BaseException, *, closed: bool) -> bool:
     return isinstance(error, _LOST) or (closed and isinstance(error, asyncpg.InterfaceError))
 
 
+def _is_about_content(error: BaseException) -> bool:
+    if isinstance(error, asyncpg.PostgresError):
+        return (error.sqlstate or "").startswith(_CONTENT_CLASSES)
+    return isinstance(error, UnicodeEncodeError | OverflowError)
+
+
+def unstorable(error: BaseException) -> UnstorableValue:
+    """Return our error for a value that the server or the driver has refused."""
+    hint = "texts are valid UTF-8 without NUL, whole numbers below 2**63"
+    return UnstorableValue(f"a value can't be stored: {_short(error)}", hint=hint)
+
+
 def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError | UserError:
     """Return our error for ``error`` of the store at ``where``.
 
@@ -135,10 +151,11 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
     if unknown and getattr(error, "sqlstate", "") != READ_ONLY:
         message = f"the connection to {where} was lost while it was writing ({_short(error)})"
         return StoreUnknownOutcome(message, hint="read again before trying again")
-    if isinstance(error, asyncpg.DataError | UnicodeEncodeError | OverflowError):
-        message = f"a value can't be stored: {_short(error)}"
-        hint = "texts are valid UTF-8 without NUL, whole numbers below 2**63"
-        return ValidationError(message, hint=hint)
+    if getattr(error, "server_source_filename", "") in _WRAPAROUND_SOURCES:
+        message = f"the server accepts no writes until it is vacuumed: {where} ({_short(error)})"
+        return StoreUnavailable(message, hint="see the server's log, and run VACUUM there")
+    if _is_about_content(error):
+        return unstorable(error)
     if isinstance(error, asyncpg.PostgresError):
         state = error.sqlstate or ""
         explanation = _STATES.get(state) or _STATES.get(state[:2])

@@ -22,6 +22,7 @@ from everbell.ports.store import Finish, Finished
 from everbell.stores import rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.postgres import arrays
+from everbell.stores.postgres.errors import unstorable
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
 
@@ -82,6 +83,13 @@ _RETRY = f"""
 
 async def finish(session: Session, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """See RunStore.finish."""
+    try:
+        return await _finish(session, finishes, now_us)
+    except UnicodeEncodeError as error:  # the texts are encoded here, before the driver sees them
+        raise unstorable(error) from error
+
+
+async def _finish(session: Session, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     ends, retries = _ordinary_results(finishes)
     answers: dict[int, Finished] = {}
     if ends:
@@ -127,9 +135,7 @@ def _ordinary_results(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], di
 async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finished]:
     """End all of these runs. If any of them needs ``_settle``, end none and return nothing."""
     runs = [
-        ended(
-            end, end.started_us, arrays.clean(end.reason or end.run.reason), arrays.clean(end.error)
-        )
+        ended(end, end.started_us, end.reason or end.run.reason, end.error)
         for end in finishes.values()
     ]
     values = (
@@ -140,7 +146,7 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
             run.state,
             run.started_us,
             run.finished_us,
-            None if run.code is None else int(run.code),  # `sys.exit` also takes a bool
+            run.code,
             run.error,
             run.reason,
             run.output_bytes,
@@ -177,7 +183,7 @@ async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> 
             end.started_us,
             end.finished_us,
             end.code,
-            arrays.clean(end.error),
+            end.error,
             end.next_due_us,
         )
         for end in finishes.values()
@@ -208,12 +214,9 @@ async def _settle(
     session: Session, finishes: dict[int, Finish], now_us: int
 ) -> dict[int, Finished]:
     """End attempts of any kind, one after the other; return a result for each."""
-    clean_ends = [
-        replace(end, error=arrays.clean(end.error), reason=arrays.clean(end.reason))
-        for end in finishes.values()
-    ]
-    failures = failures_json(failures_of(clean_ends))
-    ends_json = msgspec.json.encode(clean_ends).decode()
+    ends = list(finishes.values())
+    failures = failures_json(failures_of(ends))
+    ends_json = msgspec.json.encode(ends).decode()
     result_rows = await session.fetch_all(_SETTLE, now_us, ends_json, failures)
     answers = {}
     for position, row in zip(finishes, result_rows, strict=True):

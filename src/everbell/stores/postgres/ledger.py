@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.ports.store import Marked, Verdict
@@ -111,9 +109,8 @@ async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
 
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
     """See RunStore.recover."""
-    clean_verdicts = [replace(verdict, reason=arrays.clean(verdict.reason)) for verdict in verdicts]
-    failures = failures_json(failures_of(clean_verdicts))
-    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(clean_verdicts), failures)
+    failures = failures_json(failures_of(verdicts))
+    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(verdicts), failures)
     return int(count)
 
 

@@ -252,17 +252,27 @@ CREATE FUNCTION drop_day_2(p_before bigint, OUT dropped text, OUT gone bigint) R
     AS $$
 DECLARE
     old partitions;
+    kept text[] := '{}';
 BEGIN
     gone := 0;
-    SELECT * INTO old FROM partitions p WHERE p.to_us <= p_before
-        AND NOT EXISTS (SELECT 1 FROM runs r WHERE r.slot_us >= p.from_us AND r.slot_us < p.to_us)
-    ORDER BY p.to_us, p.parent = 'ended_runs' LIMIT 1 FOR UPDATE SKIP LOCKED;
-    IF NOT FOUND THEN
-        RETURN;
-    END IF;
+    LOOP
+        SELECT * INTO old FROM partitions p WHERE p.to_us <= p_before AND p.name <> ALL (kept)
+            AND NOT EXISTS
+                (SELECT 1 FROM runs r WHERE r.slot_us >= p.from_us AND r.slot_us < p.to_us)
+        ORDER BY p.to_us, p.parent = 'ended_runs' LIMIT 1 FOR UPDATE SKIP LOCKED;
+        IF NOT FOUND THEN
+            RETURN;
+        END IF;
+        EXIT WHEN NOT has_kept_range(old, p_before);
+        kept := kept || old.name;
+    END LOOP;
     EXECUTE format('LOCK TABLE %I IN SHARE MODE', old.name);
     -- Output that was written until now belongs to a run that is visible here.
     IF EXISTS (SELECT 1 FROM runs r WHERE r.slot_us >= old.from_us AND r.slot_us < old.to_us) THEN
+        RETURN;
+    END IF;
+    -- Again, because a range may have been stored before the lock was taken.
+    IF has_kept_range(old, p_before) THEN
         RETURN;
     END IF;
     IF old.parent = 'ended_runs' THEN
@@ -367,6 +377,32 @@ BEGIN
             AND r.state || '' IN ('claimed', 'running'));
 END
 $$;
+
+CREATE TABLE partitions (
+    name text NOT NULL,
+    parent text NOT NULL,
+    from_us bigint NOT NULL,
+    to_us bigint NOT NULL
+);
+
+CREATE FUNCTION has_kept_range(p_day partitions, p_before bigint) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'everbell', 'pg_temp'
+    AS $_$
+DECLARE
+    has_range boolean := false;
+BEGIN
+    IF p_day.parent = 'ended_runs' THEN
+        -- Ranges are missed or skipped, and each of these states has an index.
+        EXECUTE format(
+            'SELECT EXISTS (SELECT 1 FROM %1$I WHERE state = ''missed'' AND until_us >= $1)
+                OR EXISTS (SELECT 1 FROM %1$I WHERE state = ''skipped'' AND until_us >= $1)',
+            p_day.name
+        ) INTO has_range USING p_before;
+    END IF;
+    RETURN has_range;
+END
+$_$;
 
 CREATE FUNCTION instr(text, text) RETURNS integer
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
@@ -1246,13 +1282,6 @@ CREATE TABLE output_rest (
     data bytea NOT NULL
 );
 
-CREATE TABLE partitions (
-    name text NOT NULL,
-    parent text NOT NULL,
-    from_us bigint NOT NULL,
-    to_us bigint NOT NULL
-);
-
 CREATE TABLE pending_reports (
     alert_id bigint NOT NULL,
     job_id bigint NOT NULL,
@@ -1501,6 +1530,10 @@ CREATE INDEX ended_runs_odd ON ONLY ended_runs USING btree (slot_us) WHERE ((sta
 
 CREATE INDEX ended_runs_of_job ON ONLY ended_runs USING btree (job_id, slot_us, trigger_id);
 
+CREATE INDEX runs_ended_early ON ONLY ended_runs USING btree (finished_us) WHERE ((trigger_id <> ''::text) AND (finished_us < slot_us));
+
+CREATE INDEX ended_runs_rest_finished_us_idx ON ended_runs_rest USING btree (finished_us) WHERE ((trigger_id <> ''::text) AND (finished_us < slot_us));
+
 CREATE INDEX ended_runs_rest_job_id_slot_us_trigger_id_idx ON ended_runs_rest USING btree (job_id, slot_us, trigger_id);
 
 CREATE INDEX ended_runs_skipped ON ONLY ended_runs USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
@@ -1574,6 +1607,8 @@ CREATE INDEX runs_waiting ON runs USING btree (job_id) WHERE (state = 'queued'::
 ALTER INDEX attempts_of_job ATTACH PARTITION attempts_rest_job_id_idx;
 
 ALTER INDEX attempts_pkey ATTACH PARTITION attempts_rest_pkey;
+
+ALTER INDEX runs_ended_early ATTACH PARTITION ended_runs_rest_finished_us_idx;
 
 ALTER INDEX ended_runs_of_job ATTACH PARTITION ended_runs_rest_job_id_slot_us_trigger_id_idx;
 

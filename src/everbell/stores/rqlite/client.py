@@ -27,6 +27,7 @@ from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import (
     ConfigError,
     NoQuorum,
+    RequestTooLarge,
     StoreCorrupt,
     StoreUnavailable,
     StoreUnknownOutcome,
@@ -78,6 +79,10 @@ class _NotExecuted(Exception):
 
 class _NotRunning(_NotExecuted):
     """The node refused the connection."""
+
+
+class _TooLarge(_NotExecuted):
+    """The node, or a proxy in front of it, refused the size of the request."""
 
 
 class _UnknownOutcome(Exception):
@@ -301,6 +306,12 @@ class Client:
             node = self._current
             try:
                 results = await self._post_to_leader(node, path, body)
+            except _TooLarge as error:
+                problem = str(error)
+                if not may_be_done:
+                    message = f"rqlite refused a request of {len(body)} bytes ({self.where})"
+                    hint = "raise the limit on requests of the proxy in front of it"
+                    raise RequestTooLarge(message, hint=hint) from error
             except _NotRunning as error:
                 problem = str(error)
                 until_s = min(until_s, begun_s + START_S)
@@ -368,6 +379,8 @@ class Client:
         if status == 401:
             message = f"rqlite refused the login ({self.where})"
             raise ConfigError(message, hint="check user and password in database.url")
+        if status == 413:
+            raise _TooLarge("the request is too large")
         if status == 503:
             raise _NotExecuted(text.decode(errors="replace").strip())
         if status == 500 and text.startswith(b"leader address: leader not found"):

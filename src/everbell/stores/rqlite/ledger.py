@@ -18,7 +18,6 @@ from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKE
 from everbell.stores.rqlite.client import Client
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.failures import listing_statement
-from everbell.stores.sqlite.ledger import clean
 
 
 class _Attempt(Item, frozen=True, kw_only=True):
@@ -271,7 +270,7 @@ def _end_items(finishes: Sequence[Finish]) -> list[_End]:
             state=end.state,
             finished=end.finished_us,
             code=end.code,
-            error=clean(end.error),
+            error=end.error,
             reason=end.reason or end.run.reason,
             output_size=end.output_bytes,
             truncated=end.truncated,
@@ -309,7 +308,7 @@ def _follower_items(finishes: Sequence[Finish]) -> list[_Follower]:
 def _finished(end: Finish, now_us: int, retry_token: int) -> Finished:
     """Return the run as ``_END_RUNS`` or ``_CLAIM_RETRIES`` has stored it, without a read."""
     if end.next_due_us is None:
-        run = rows.ended(end, end.started_us, end.reason or end.run.reason, clean(end.error))
+        run = rows.ended(end, end.started_us, end.reason or end.run.reason, end.error)
         return Finished(outcome="stored", run=run)
     run = replace(
         end.run,

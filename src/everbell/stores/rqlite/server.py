@@ -143,16 +143,16 @@ class Server:
             else (directory / name for name in ("node.pem", "node.key", "ca.pem"))
         )
         # Raft requires leader lease <= heartbeat <= election, so one value sets all three.
-        election = f"{settings.election_timeout:g}s"
+        election = _duration(settings.election_timeout)
         flags: dict[str, object] = {
             "node-id": self._name,
             "http-addr": f"127.0.0.1:{self._port}",
             "raft-addr": settings.address,
             **dict.fromkeys(versions.election_flags(self._version), election),
-            "raft-apply-timeout": f"{settings.apply_timeout:g}s",
+            "raft-apply-timeout": _duration(settings.apply_timeout),
             "raft-snap": settings.snapshot_threshold,
-            "raft-snap-int": f"{settings.snapshot_interval:g}s",
-            "cluster-connect-timeout": f"{settings.connect_timeout:g}s",
+            "raft-snap-int": _duration(settings.snapshot_interval),
+            "cluster-connect-timeout": _duration(settings.connect_timeout),
             "auth": directory / "auth.json",
             "node-cert": cert,
             "node-key": key,
@@ -294,3 +294,8 @@ def _die_with_parent() -> Callable[[], None]:
     if not hasattr(libc, "prctl"):
         return lambda: None
     return lambda: libc.prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
+
+
+def _duration(seconds: float) -> str:
+    """Return a duration for a flag. rqlite reads no exponents, and Raft needs at least 5 ms."""
+    return f"{max(round(seconds, 3), 0.005):.13g}s"

@@ -15,7 +15,7 @@ from everbell.domain.errors import (
     StoreError,
     StoreUnavailable,
     StoreUnknownOutcome,
-    ValidationError,
+    UnstorableValue,
 )
 
 _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
@@ -63,6 +63,11 @@ _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
     ),
 )
 
+_CONTENT_MESSAGES = (
+    "string or blob too big",
+    "cannot store REAL value in INTEGER column",  # JSON makes a REAL of a number beyond 64 bits
+)
+
 MOVED = "the database was moved"
 """The error of the triggers with which `everbell migrate` locks a cluster."""
 RESTORE = "restore the newest backup of the file, or move it away to start with an empty one"
@@ -93,16 +98,24 @@ class translated:  # noqa: N801  (reads as a statement: `with translated(path):`
         """Raise the translated error."""
         if error is None:
             return
+        if isinstance(error, apsw.Error) and _is_about_content(error):
+            message = f"a value can't be stored: {error}"
+            raise UnstorableValue(message, hint="use shorter texts and smaller numbers") from error
         if isinstance(error, apsw.Error):
             raise translate(error, self.path, committing=self.committing) from error
         if isinstance(error, OverflowError):
             message = "a number is larger than 64 bits"
-            raise ValidationError(message, hint="use whole numbers below 2**63") from error
+            raise UnstorableValue(message, hint="use whole numbers below 2**63") from error
         if isinstance(error, UnicodeEncodeError):
             message = (
                 "a string contains a character that is not valid UTF-8 (half a surrogate pair)"
             )
-            raise ValidationError(message, hint="send valid UTF-8 text") from error
+            raise UnstorableValue(message, hint="send valid UTF-8 text") from error
+
+
+def _is_about_content(error: apsw.Error) -> bool:
+    """Return whether a value was refused. rqlite only passes on the message of SQLite's error."""
+    return any(message in str(error) for message in _CONTENT_MESSAGES)
 
 
 def _other_owner(path: str) -> str:

@@ -109,10 +109,7 @@ def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished
     """
     if any(end.next_due_us is not None or end.started_us is None or end.then for end in finishes):
         return None
-    runs = [
-        ended(end, end.started_us, end.reason or end.run.reason, end.error and clean(end.error))
-        for end in finishes
-    ]
+    runs = [ended(end, end.started_us, end.reason or end.run.reason, end.error) for end in finishes]
     changes_before = sql.connection.total_changes()
     sql.execute("SAVEPOINT plain")
     sql.executemany(
@@ -177,7 +174,7 @@ def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
             end.started_us,
             end.finished_us,
             end.code,
-            clean(end.error),
+            end.error,
             end.reason,
             end.output_bytes,
             end.truncated,
@@ -196,12 +193,7 @@ def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
         f"SELECT started_us, reason, cancel_requested FROM runs WHERE {HAS_KEY}", key_of(run)
     ).fetchone()
     started_us, reason, cancel_requested = row
-    return ended(end, started_us, reason, clean(end.error), cancel_requested=cancel_requested == 1)
-
-
-def clean(text: str) -> str:
-    """Replace characters that UTF-8 can't encode: an error text must never stop a batch."""
-    return text.encode("utf-8", "replace").decode()
+    return ended(end, started_us, reason, end.error, cancel_requested=cancel_requested == 1)
 
 
 def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
@@ -220,7 +212,7 @@ def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
         started_us=end.started_us if end.started_us is not None else run.started_us,
         finished_us=end.finished_us,
         code=end.code,
-        error=clean(end.error),
+        error=end.error,
         reason=end.reason or run.reason,
         output_bytes=end.output_bytes,
         truncated=end.truncated,
@@ -251,7 +243,7 @@ def _retry(sql: apsw.Cursor, end: Finish, now_us: int) -> Run | None:
         started_us=started_us,
         finished_us=end.finished_us,
         code=end.code,
-        error=clean(end.error),
+        error=end.error,
     )
     keep_attempt(sql, attempt)
     # Read only here: on rqlite, a claim of any node makes an operation that read it start again.

@@ -9,10 +9,11 @@ import apsw
 import pytest
 
 from everbell.ports.store import RunFilter
-from everbell.stores import holds
+from everbell.stores import expiry, holds
+from everbell.stores.dialect import SQLITE
 from everbell.stores.sqlite import active_runs, history
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.shared import execute, run_shared
 from support.contracts.making import NOW, hold
 
 RUNS = 20_000
@@ -80,6 +81,14 @@ def test_a_release_finds_queued_runs_without_reading_the_ledger(file: Path) -> N
     held = run_shared(db.cursor(), holds.add_hold, hold())
     run_shared(db.cursor(), holds.release, held.id, "skip", NOW + 1)
     db.close()
+    assert sum(steps) < RUNS
+
+
+def test_expired_runs_are_found_without_reading_the_ledger(
+    counted: tuple[apsw.Cursor, list[int]],
+) -> None:
+    sql, steps = counted
+    assert len(execute(sql, expiry.expired_runs(SQLITE), 5, 100).fetchall()) == 4
     assert sum(steps) < RUNS
 
 

@@ -1,0 +1,35 @@
+"""When a run leaves the history. Pure. ``stores.expiry`` has the same rule in SQL."""
+
+from __future__ import annotations
+
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US
+from everbell.domain.remembered import FOREVER_US
+from everbell.domain.run import Run
+
+RESULTS = ("succeeded", "failed", "timed_out", "lost")
+"""The states of runs that were tried, so that a person may want to read how they ended."""
+LATE_RESULT_US = int(DAY_S) * US
+"""A result is *late* if it came more than this after its slot. All others expire with their slot,
+so that a database can drop a whole day of slots at once."""
+
+
+def kept_from_us(run: Run) -> int:
+    """Return the instant from which the age of an ended run is counted."""
+    slot_us = run.key.slot_us
+    if run.until_us is not None:
+        return run.until_us  # a range is the only record of its last slot
+    if run.finished_us is None:
+        return slot_us
+    # A planned slot that was skipped in advance must keep its row, or it would run after all.
+    is_requested = bool(run.key.trigger_id)
+    if is_requested and run.finished_us < slot_us:
+        return run.finished_us
+    if run.state in RESULTS and run.finished_us - slot_us > LATE_RESULT_US:
+        return run.finished_us
+    return slot_us
+
+
+def expiry_us(run: Run, history_days: float) -> int:
+    """Return the earliest time at which an ended run, with its input, leaves the history."""
+    return min(kept_from_us(run) + int(history_days * DAY_S * US), FOREVER_US)

@@ -1,0 +1,160 @@
+"""The rule by which the rows of each table expire, for all databases.
+
+Each table is in ``RUN_TABLES``, ``rules`` or ``WITHOUT_RULE``; a test fails for any other table. In
+the statements, ``$1`` is the instant before which rows expire, and ``$2`` is the size of a batch.
+``engine.retention`` chooses that instant, and repeats each deletion until no batch is full.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from everbell.domain.runs.expiry import LATE_RESULT_US, RESULTS
+from everbell.ports.audit import PURGE_MAX
+from everbell.stores import conditions, rows
+from everbell.stores.dialect import Dialect
+from everbell.stores.sql import Sql
+from everbell.stores.work import Key, is_gone
+
+# --- runs ---
+
+RUN_TABLES = ("output", "attempts", "runs")
+"""The tables whose rows expire with their run. On PostgreSQL, so do those of ``ended_runs``."""
+_ENDED_EARLY = "trigger_id <> '' AND finished_us < slot_us"
+"""Whether a requested run ended before its time. The index ``runs_ended_early`` has this
+condition on both databases, so a change needs a migration."""
+KEPT_FROM = f"""(CASE
+    WHEN until_us IS NOT NULL THEN until_us
+    WHEN {_ENDED_EARLY} THEN finished_us
+    WHEN state IN {RESULTS} AND finished_us - slot_us > {LATE_RESULT_US} THEN finished_us
+    ELSE slot_us
+END)"""
+"""The instant from which the age of an ended run is counted; see ``domain.runs.expiry``."""
+_RUN_HAS_EXPIRED = f"state IN {rows.FINAL_STATES} AND {KEPT_FROM} < $1"
+
+
+def expired_runs(dialect: Dialect) -> str:
+    """Return the query for the keys of a batch of expired runs, those with old slots first."""
+    ended_runs = "runs INDEXED BY runs_ended_early" if dialect.is_sqlite else "ended_runs"
+    # The other conditions of the two parts only say in which index to search.
+    return f"""
+        SELECT * FROM (
+            SELECT {rows.KEY} FROM {dialect.ledger}
+            WHERE slot_us < $1 AND {_RUN_HAS_EXPIRED}
+            ORDER BY {rows.KEY} LIMIT $2
+        ) AS with_old_slot
+        UNION ALL
+        SELECT * FROM (
+            SELECT {rows.KEY} FROM {ended_runs}
+            WHERE slot_us >= $1 AND {_ENDED_EARLY} AND finished_us < $1 AND {_RUN_HAS_EXPIRED}
+            ORDER BY finished_us, {rows.KEY} LIMIT $2
+        ) AS ended_early
+        ORDER BY {rows.KEY} LIMIT $2
+    """
+
+
+# --- other tables ---
+
+
+class Rule(NamedTuple):
+    """Which rows of a table have expired."""
+
+    key: str
+    """The columns of the table's primary key."""
+    age: str
+    """The column with the instant from which the age of a row is counted."""
+    is_unused: str = "true"
+    """A condition that keeps an old row for as long as it is false."""
+
+
+_DECIDES_NO_SLOT = f"""NOT EXISTS (
+    -- Held and parked jobs count too: they decide their slots when they continue.
+    WITH behind AS MATERIALIZED (
+        SELECT id, copy_of, project_id, next_slot_us FROM jobs WHERE enabled AND next_slot_us < $1
+    )
+    SELECT 1 FROM behind jobs WHERE next_slot_us < until_us AND {conditions.IN_SCOPE}
+)"""
+
+
+def rules(dialect: Dialect) -> dict[str, Rule]:
+    """Return the rule of each table, except for ``RUN_TABLES``."""
+    run_is_gone = is_gone(dialect, Key.of("run_links"))
+    return {
+        "remembered": Rule(key="scope, key", age="at_us"),
+        "request_answers": Rule(key="credential_id, route, key", age="at_us"),
+        "releases": Rule(key="id", age="until_us", is_unused=_DECIDES_NO_SLOT),
+        "run_links": Rule(key=rows.KEY, age="slot_us", is_unused=run_is_gone),
+        "audit": Rule(key="id", age="at_us"),
+        # An expired API key stays listed until a person deletes it.
+        "credentials": Rule(key="id", age="expires_us", is_unused="kind <> 'key'"),
+    }
+
+
+WITH_HISTORY = ("remembered", "request_answers", "releases", "run_links")
+"""The tables of ``rules`` that are kept for as long as runs are."""
+
+_WITH_JOB = "deleted with its job"
+_WITH_NODE = "deleted by `cluster.prune_nodes` when its node has ended"
+_BY_USERS = "only users add and delete its rows"
+_FIXED_SIZE = "its number of rows is fixed"
+WITHOUT_RULE = {
+    "assignment": _FIXED_SIZE,
+    "batches": "a trigger keeps only the latest rows",
+    "blocked_lanes": _WITH_NODE,
+    "blocked_lines": _WITH_NODE,
+    "changes": _FIXED_SIZE,
+    "counters": _FIXED_SIZE,
+    "definitions": _WITH_JOB,
+    "drains": _BY_USERS,
+    "earlier_actions": "each job keeps only its latest rows",
+    "expired_work": _WITH_JOB,
+    "failed_work": "`failed_work.forget_work` deletes work that is done, or whose runs are gone",
+    "fence": _FIXED_SIZE,
+    "guard": "always empty",
+    "holds": _BY_USERS,
+    "job_limits": _WITH_JOB,
+    "job_versions": "the history of a job's edits, which is deleted with that job",
+    "jobs": _BY_USERS,
+    "limits": _BY_USERS,
+    "lingering": _WITH_NODE,
+    "lingering_limits": _WITH_NODE,
+    "meta": "lasting facts about the installation",
+    "nodes": "`cluster.prune_nodes` deletes ended nodes, unless they alone show a machine",
+    "partitions": "a row is deleted when its day is dropped",
+    "pending_reports": "deleted when its message has succeeded, or with its job",
+    "projects": _BY_USERS,
+    "schema_version": "one row for each migration",
+    "secrets": _BY_USERS,
+    "shard_loads": _FIXED_SIZE,
+    "signing_salts": "deleted with its project",
+    "spare_leases": _WITH_NODE,
+}
+"""Why each other table needs no rule by age."""
+
+
+async def _delete_expired(sql: Sql, table: str, before_us: int, limit: int) -> int:
+    """Delete up to ``limit`` expired rows of a table, oldest first; return how many."""
+    rule = rules(sql.dialect)[table]
+    delete = f"""
+        DELETE FROM {table} WHERE ({rule.key}) IN (
+            SELECT {rule.key} FROM {table}
+            WHERE {rule.age} < $1 AND {rule.is_unused}
+            ORDER BY {rule.age} LIMIT $2
+        )
+    """
+    return await sql.change(delete, before_us, limit)
+
+
+async def purge_beside_runs(sql: Sql, before_us: int, limit: int) -> int:
+    """Do the part of ``RunStore.purge`` after the runs; return the most rows of one table."""
+    return max([await _delete_expired(sql, table, before_us, limit) for table in WITH_HISTORY])
+
+
+async def purge_audit(sql: Sql, before_us: int, limit: int = PURGE_MAX) -> int:
+    """See AuditStore.purge_audit."""
+    return await _delete_expired(sql, "audit", before_us, limit)
+
+
+async def purge_credentials(sql: Sql, before_us: int, limit: int = PURGE_MAX) -> int:
+    """See DefinitionStore.purge_credentials."""
+    return await _delete_expired(sql, "credentials", before_us, limit)
