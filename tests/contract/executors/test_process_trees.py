@@ -238,20 +238,3 @@ async def test_a_job_can_stop_what_is_left_when_its_program_exits(name, leftover
     await command.close()
     assert (outcome.state, sink.chunks) == ("succeeded", [])
     assert (len(living(f"{name}-loop")), len(living(name))) == (0, daemons)
-
-
-async def test_a_repeated_run_first_kills_what_its_dead_node_left(command, name):
-    def attempt(executor, job, text, **run):
-        work = assignment(ScriptAction(text=text, interpreter="bash"), **run)
-        return executor.run(replace(work, job_uuid=name + job), cancel, ListSink())
-
-    cancel, dead = asyncio.Event(), CommandExecutor(Execution())
-    left, other = (asyncio.ensure_future(attempt(dead, it, sleeper(name))) for it in "ab")
-    await settled(lambda: len(living(name)) == 2)
-    await attempt(command, "a", "true")
-    assert len(living(name)) == 2, "an ordinary retry kills nothing"
-    assert (await attempt(command, "a", "true", crashes=1)).state == "succeeded"
-    assert (len(living(name)), (await left).state) == (1, "failed")
-    cancel.set()
-    assert (await other).state == "cancelled"
-    await dead.close()

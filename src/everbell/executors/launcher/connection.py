@@ -11,46 +11,30 @@ import secrets
 import socket
 import subprocess
 import sys
-from collections.abc import Collection
 from importlib.util import find_spec
 from pathlib import Path
 
 from everbell.executors.launcher import linux, main, messages
-from everbell.executors.launcher.members import Descendants
+from everbell.executors.launcher.leftovers import PYTHON_OPTIONS, kill_leftovers
 from everbell.executors.launcher.messages import Ids, Order, Report, Used
-from everbell.ports.executor import OutputSink
+from everbell.ports.executor import AttemptRequest, OutputSink
 
 log = logging.getLogger(__name__)
 
 READ_SIZE = 256 * 1024
 EXIT_S = 5.0
 """How long the launcher may take to end after its socket was closed."""
-KILL_ROUNDS = 5
-"""Searches for the processes of a dead launcher, which may start others meanwhile."""
 RUN_MARKS = 2**16
 """How many marks belong to one run."""
 PROGRAM = f"import sys; sys.path += sys.argv[1:]; from {main.__name__} import main; main()"
 
 
-def marks_of(run: str) -> range:
-    """Return the marks for the programs of a run, which are the same on every node."""
-    number = int.from_bytes(hashlib.sha256(run.encode()).digest())
+def marks_of(work: AttemptRequest) -> range:
+    """Return the marks for the programs of a run. They are the same on every node and release."""
+    run_name = f"{work.job_uuid} {work.run.id}"
+    number = int.from_bytes(hashlib.sha256(run_name.encode()).digest())
     first = number % (len(messages.MARKS) // RUN_MARKS) * RUN_MARKS
     return messages.MARKS[first : first + RUN_MARKS]
-
-
-def kill_marked(marks: Collection[int], ids: Ids | None = None) -> bool:
-    """Kill processes that have lost their launcher; return whether there were any. Linux only.
-
-    ``ids``: their user, whose processes the system may hide from others.
-    """
-    found = False
-    for _ in range(KILL_ROUNDS if sys.platform == "linux" else 0):
-        with linux.reading_as(*ids[:2]) if ids else contextlib.nullcontext():
-            if not Descendants().kill_marked(marks):
-                break
-        found = True
-    return found
 
 
 class Launch:
@@ -60,8 +44,9 @@ class Launch:
     not started.
     """
 
-    def __init__(self, sink: OutputSink, marks: range) -> None:
+    def __init__(self, sink: OutputSink, marks: range, ids: Ids | None) -> None:
         self.mark = secrets.choice(marks)
+        self.ids = ids
         self.sink = sink
         self.ended = asyncio.Event()
         self.report: Report | None = None
@@ -82,7 +67,7 @@ class _Connection:
         try:
             with theirs, linux.passing_capabilities():
                 self._process = subprocess.Popen(
-                    (python_program(), "-I", "-S", "-c", PROGRAM, *paths),
+                    (python_program(), *PYTHON_OPTIONS, PROGRAM, *paths),
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     cwd="/",
@@ -124,7 +109,7 @@ class _Connection:
             self._process.kill()
         if code := self._process.wait():
             log.error("the launcher of programs ended with code %d", code)
-            kill_marked(self.launches)
+            kill_leftovers(self.launches, {launch.ids for launch in self.launches.values()})
         while self.launches:
             launch = self.launches.popitem()[1]
             launch.is_lost = True
@@ -171,20 +156,21 @@ class Launcher:
     def __init__(self) -> None:
         self._connection: _Connection | None = None
 
-    def start(self, order: Order, sink: OutputSink, marks: range = messages.MARKS) -> Launch:
+    def start(self, order: Order, sink: OutputSink, marks: range) -> Launch:
         """Request the start of a program. Raises OSError if no launcher can be started."""
         if self._connection is None or self._connection.is_closed:
             self._connection = _Connection()
-        launch = Launch(sink, marks)
+        launch = Launch(sink, marks, order.ids)
         while launch.mark in self._connection.launches:
-            launch = Launch(sink, marks)
+            launch = Launch(sink, marks, order.ids)
         self._connection.launches[launch.mark] = launch
         self._connection.send(messages.encode(messages.START, launch.mark, order))
         return launch
 
     def stop(self, launch: Launch, *, kill: bool = False) -> None:
         """Stop all processes of a launch: after their grace period, or at once with ``kill``."""
-        if self._connection is not None and launch.mark in self._connection.launches:
+        # After a launch has ended, the next program of the same run may have its mark.
+        if self._connection is not None and self._connection.launches.get(launch.mark) is launch:
             kind = messages.KILL if kill else messages.STOP
             self._connection.send(messages.encode(kind, launch.mark))
 

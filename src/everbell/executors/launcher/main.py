@@ -133,9 +133,9 @@ class Launcher:
         if now_s() > order.expires_s:
             self._replies.append(encode(messages.LATE, mark))
             return
-        self._processes.prepare(mark)
         try:
-            child = spawning.start(order)
+            with self._processes.marking(mark):
+                child = spawning.start(order)
         except spawning.StartError as error:
             self._replies.append(encode(messages.ENDED, mark, Report(0, *error.args)))
             return
@@ -148,6 +148,9 @@ class Launcher:
 
     def _read(self, pipe: int, run: Run) -> bool:
         """Pass output on, or discard it after the run; return whether there may be more."""
+        if pipe not in run.pipes:
+            # An earlier event of the same poll has closed it, and its number may be in use again.
+            return False
         try:
             data = os.read(pipe, READ_SIZE)
         except BlockingIOError:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import resource
 import signal
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from everbell.executors.launcher import linux
@@ -43,8 +43,10 @@ class Sessions:
         self._sessions: dict[int, int] = {}
         self._own_session = os.getsid(0)
 
-    def prepare(self, mark: int) -> None:
-        """Prepare for the start of a run's program."""
+    @contextlib.contextmanager
+    def marking(self, mark: int) -> Iterator[None]:  # noqa: ARG002
+        """Give a run's mark to the program that is started meanwhile, if the system has marks."""
+        yield
 
     def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:  # noqa: ARG002
         """Note the program of a run, which leads a new session."""
@@ -113,13 +115,23 @@ class Descendants(Sessions):
         super().__init__()
         self._owners: dict[int, int] = {}
         self._users: dict[int, tuple[int, int]] = {}
-        self._hard_limit = resource.getrlimit(_RLIMIT_LOCKS)[1]
+        self._own_limits = resource.getrlimit(_RLIMIT_LOCKS)
 
-    def prepare(self, mark: int) -> None:
-        """Set the mark that the next program inherits. Without it, only sessions count."""
-        if self._hard_limit == resource.RLIM_INFINITY:
+    @contextlib.contextmanager
+    def marking(self, mark: int) -> Iterator[None]:
+        """Have a run's mark while its program starts and inherits it, and no longer."""
+        self._set_soft_limit(mark)
+        try:
+            yield
+        finally:
+            self._set_soft_limit(self._own_limits[0])
+
+    def _set_soft_limit(self, value: int) -> None:
+        """Set the limit that holds the mark. If that is impossible, only sessions count."""
+        _, hard_limit = self._own_limits
+        if hard_limit == resource.RLIM_INFINITY:
             with contextlib.suppress(OSError, OverflowError, ValueError):
-                resource.setrlimit(_RLIMIT_LOCKS, (mark, self._hard_limit))
+                resource.setrlimit(_RLIMIT_LOCKS, (value, hard_limit))
 
     def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:
         """Note the program of a run, and its user."""
@@ -184,16 +196,6 @@ class Descendants(Sessions):
                 os.kill(member.pid, number)
             else:
                 signal.pidfd_send_signal(handle, number)
-
-    def kill_marked(self, marks: Collection[int]) -> bool:
-        """Kill the processes of runs whose launcher has died; return whether there were any."""
-        found = False
-        for pid in [int(name) for name in os.listdir("/proc") if name.isdigit()]:  # noqa: PTH208
-            name, stat = self._stat(pid)
-            if stat and stat[0] != b"Z" and self._mark_of(pid) in marks:
-                self.send(Member(pid, int(stat[19]), name, 0, 0, False), signal.SIGKILL)
-                found = True
-        return found
 
     def _find_orphans(self) -> None:
         own = os.getpid()

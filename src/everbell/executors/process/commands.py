@@ -62,17 +62,8 @@ class CommandExecutor:
                         stdin=environment.standard_input(work),
                         umask=_umask(action, user),
                         keep_background=action.keep_background,
-                        leftovers=work.leftovers,
                     )
-                    return await self._runner.run(
-                        spawn,
-                        output,
-                        cancel,
-                        timeout_s=work.timeout_s,
-                        holds=work.holds,
-                        kill=work.kill,
-                        work=work,
-                    )
+                    return await self._runner.run(spawn, work, cancel, output)
         except (RefusedError, ValidationError) as error:
             return Outcome(state="failed", error=error.message, retryable=False)
         except OSError as error:

@@ -8,16 +8,16 @@ import errno
 import os
 import signal
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Leftovers, Record
+from everbell.domain.job import Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, WatchLater
-from everbell.executors.launcher.connection import Launch, Launcher, kill_marked, marks_of
-from everbell.executors.launcher.messages import MARKS, Order, Report, now_s
+from everbell.executors.launcher.connection import Launch, Launcher, marks_of
+from everbell.executors.launcher.leftovers import kill_leftovers
+from everbell.executors.launcher.messages import Order, Report, now_s
 from everbell.executors.process.programs import NOT_A_PROGRAM
 from everbell.executors.process.users import User
 from everbell.ports.executor import (
@@ -51,7 +51,6 @@ class Spawn(Record, frozen=True):
     stdin: bytes | None
     umask: int = -1
     keep_background: bool = False
-    leftovers: Leftovers = "wait"
 
 
 class ProcessRunner:
@@ -63,34 +62,26 @@ class ProcessRunner:
         self._later = WatchLater()
 
     async def run(
-        self,
-        spawn: Spawn,
-        sink: OutputSink,
-        cancel: asyncio.Event,
-        *,
-        timeout_s: float,
-        holds: Callable[[], bool],
-        kill: asyncio.Event,
-        work: AttemptRequest | None = None,
+        self, spawn: Spawn, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink
     ) -> Outcome:
-        """Run a program until all its processes have ended, and return its outcome.
+        """Run a program of an attempt until all its processes have ended; return its outcome.
 
-        ``cancel`` stops it, and ``kill`` ends its grace period. ``holds`` returns whether the run
-        may still start, see ``ports.executor.AttemptRequest``. If a node died with an earlier
-        attempt of ``work``, what that left running on this machine is killed first.
+        ``cancel`` stops it. If a node died with an earlier attempt of the run, the leftovers of
+        that attempt on this machine are killed first (``launcher.leftovers``).
         """
-        marks = MARKS if work is None else marks_of(f"{work.job_uuid} {work.run.id}")
-        if work is not None and work.run.crashes:
+        timeout_s = work.timeout_s
+        marks = marks_of(work)
+        if work.run.crashes:
             ids = spawn.user.ids if spawn.user else None
-            if await asyncio.to_thread(kill_marked, marks, ids):
+            if await asyncio.to_thread(kill_leftovers, marks, [ids]):
                 sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
         while True:
             if cancel.is_set():
                 return Outcome(state="cancelled", error=NOT_STARTED)
-            if not holds():
+            if not work.holds():
                 raise LeaseInDoubt
             try:
-                launch = self._launcher.start(self._order(spawn), sink, marks)
+                launch = self._launcher.start(self._order(spawn, work), sink, marks)
             except OSError as error:
                 own = f"the node's {error.filename}" if error.filename else ""
                 return _not_started(spawn, "start", error.errno or errno.EINVAL, own)
@@ -101,7 +92,7 @@ class ProcessRunner:
                 await deadline.run(launch.ended.wait())
             finally:  # also after a cancellation of the task: no process may be left
                 if not launch.ended.is_set():
-                    await self._stop(launch, kill)
+                    await self._stop(launch, work.kill)
             if launch.is_lost:
                 await _wait(cancel, LOST_PAUSE_S)
                 return Outcome(state="failed", error="the node's launcher of programs was killed")
@@ -118,7 +109,7 @@ class ProcessRunner:
         """End the launcher. May be called twice."""
         await self._launcher.close()
 
-    def _order(self, spawn: Spawn) -> Order:
+    def _order(self, spawn: Spawn, work: AttemptRequest) -> Order:
         encode = os.fsencode
         return Order(
             program=encode(spawn.program),
@@ -132,7 +123,7 @@ class ProcessRunner:
             keep_background=spawn.keep_background,
             grace_s=self._grace_s,
             expires_s=now_s() + ORDER_VALID_S,
-            leftovers="wait" if spawn.keep_background else spawn.leftovers,
+            leftovers="wait" if spawn.keep_background else work.leftovers,
             measures=True,
         )
 

@@ -81,17 +81,10 @@ class PythonExecutor:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
         if action.mode == "subprocess":
             python_call = python_process.PythonCall(
-                function,
-                action.args,
-                action.kwargs,
-                _context(work),
-                work.holds,
-                work.kill,
-                work.leftovers,
-                self._functions,
+                function, action.args, action.kwargs, _context(work), self._functions
             )
             return await python_process.run(
-                self._runner, self._settings, python_call, work.timeout_s, (cancel, sink)
+                self._runner, self._settings, python_call, work=work, cancel=cancel, sink=sink
             )
         if self._functions.hooks:
             function = hooks.wrapped(function, self._functions.hooks)

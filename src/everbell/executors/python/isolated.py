@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,14 +14,13 @@ from everbell.config.schema import Settings
 from everbell.core.attempts import hooks
 from everbell.core.attempts.error_reports import Raised, substitute
 from everbell.core.attempts.functions import CHILD_MODULE, Context, Function, Functions
-from everbell.domain.job import Leftovers
 from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome
 from everbell.executors.launcher.connection import python_program
 from everbell.executors.process.environment import run_directory
 from everbell.executors.process.running import ProcessRunner, Spawn
 from everbell.executors.python_child import Report
-from everbell.ports.executor import OutputSink
+from everbell.ports.executor import AttemptRequest, OutputSink
 
 
 class PythonCall(NamedTuple):
@@ -32,9 +30,6 @@ class PythonCall(NamedTuple):
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     context: Context
-    holds: Callable[[], bool]
-    kill: asyncio.Event
-    leftovers: Leftovers
     program: Functions
 
 
@@ -42,15 +37,16 @@ async def run(
     runner: ProcessRunner,
     settings: Settings,
     python_call: PythonCall,
-    timeout_s: float,
-    given: tuple[asyncio.Event, OutputSink],
+    *,
+    work: AttemptRequest,
+    cancel: asyncio.Event,
+    sink: OutputSink,
 ) -> Outcome:
     """Call the function in a new interpreter with the node's environment and module path.
 
-    ``given`` holds the event that cancels the run, and the sink for its output. The child reads its
-    request from standard input, and writes its result or exception to a report file.
+    The child reads its request from standard input, and writes its result or exception to a report
+    file.
     """
-    cancel, sink = given
     with run_directory() as directory:
         report_path = directory / "report"
         request = {
@@ -73,16 +69,8 @@ async def run(
             cwd=None,
             user=None,
             stdin=msgspec.json.encode(request),
-            leftovers=python_call.leftovers,
         )
-        outcome = await runner.run(
-            spawn,
-            sink,
-            cancel,
-            timeout_s=timeout_s,
-            holds=python_call.holds,
-            kill=python_call.kill,
-        )
+        outcome = await runner.run(spawn, work, cancel, sink)
         max_report_bytes = 2 * settings.python.result_bytes + 262_144
         return _merge(outcome, report_path, sink, max_report_bytes)
 
