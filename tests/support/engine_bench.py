@@ -72,6 +72,7 @@ class FakeStore:
     """
 
     sees_deaths = False
+    is_queue_searched = True
     unseen_s = 0.0
 
     def __init__(self, *jobs: Job) -> None:

@@ -8,6 +8,7 @@ back to the database. The *room* is a ``Capacity``: how many more runs of each l
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from everbell.config.schema import Settings
@@ -17,6 +18,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import Lane
 from everbell.engine.catalog import Catalog
 from everbell.engine.inflight import InFlight
+from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 
 EARLY_OFFER_US = US // 2
@@ -33,6 +35,36 @@ OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
 """A time that is later than any real time."""
+SWEEP_PAUSE_FACTOR = 4
+"""After a sweep, the next one isn't hurried for this many times as long as that sweep took. So a
+queue that stays blocked takes about a fifth of the node's time at most, besides the usual polls."""
+SWEEP_PAUSE_MAX_S = 5.0
+"""The limit of that pause: a sweep may also have taken long because the database was slow."""
+
+
+class _SweepPace:
+    """Decides whether a search that hasn't reached the end of the queue continues at once.
+
+    A *sweep* is the searches that it takes to read the whole queue (``Store.is_queue_searched``).
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._hurried_since_s: float | None = None
+        self._paused_until_s = -math.inf
+
+    def must_hurry(self, *, is_complete: bool) -> bool:
+        """Note the end of a search; return whether the next one follows without a pause."""
+        now_s = self._clock.monotonic()
+        if is_complete and self._hurried_since_s is not None:
+            pause_s = SWEEP_PAUSE_FACTOR * (now_s - self._hurried_since_s)
+            self._paused_until_s = now_s + min(pause_s, SWEEP_PAUSE_MAX_S)
+            self._hurried_since_s = None
+        if is_complete or now_s < self._paused_until_s:
+            return False
+        if self._hurried_since_s is None:
+            self._hurried_since_s = now_s
+        return True
 
 
 class QueuedRuns:
@@ -40,12 +72,15 @@ class QueuedRuns:
 
     ``is_requested`` makes the next search include all due runs, even those that no other node has
     offered. ``expected_us`` is when the next queued run that this node knows of is due; no other
-    node offers that run. ``has_more`` says that the last search filled a batch, or left lanes out.
+    node offers that run. ``has_more`` says that the next search should follow at once: the last one
+    filled a batch, left lanes out, or didn't reach the end of a long queue.
     """
 
     def __init__(
         self,
+        clock: Clock,
         store: Store,
+        *,
         settings: Settings,
         catalog: Catalog,
         inflight: InFlight,
@@ -64,6 +99,7 @@ class QueuedRuns:
         self._left_out: set[Lane] = set()
         """Lanes that have filled whole batches, and get no runs in the next one."""
         self._left_out_at_us = 0
+        self._pace = _SweepPace(clock)
 
     def space(self) -> int:
         """Return how many more runs may wait on this node. Retries that aren't due don't count."""
@@ -106,7 +142,7 @@ class QueuedRuns:
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
         # Read the lanes that this search left out before ``_take_turns`` chooses the next ones.
-        self.has_more = is_whole_batch or bool(self._left_out)
+        self.has_more = self._must_continue_sweep() or is_whole_batch or bool(self._left_out)
         self._take_turns(lanes, now_us, is_whole_batch=is_whole_batch)
         if takes_all and self.has_more:
             # The remaining runs may never be offered, so the next search must include them too.
@@ -116,6 +152,9 @@ class QueuedRuns:
             # database, and is no longer crowded.
             self._inflight.ready.clear_crowded(room, lanes)
         return taken
+
+    def _must_continue_sweep(self) -> bool:
+        return self._pace.must_hurry(is_complete=self._store.is_queue_searched)
 
     def _take_turns(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
         """Choose the lanes that the next batch leaves out, so that no backlog hides other lanes.
@@ -138,7 +177,9 @@ class QueuedRuns:
         # run needs one of the two, so it doesn't fit into this room.
         room.free_workers = 0
         room.free_connections = 0
-        return await self._claim(node_id, now_us, room)
+        alerts = await self._claim(node_id, now_us, room)
+        self.has_more = self._must_continue_sweep()
+        return alerts
 
     async def take_offered(self, node_id: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:
         """Claim runs that are due by the clock of the node that offered them.

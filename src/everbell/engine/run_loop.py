@@ -170,7 +170,14 @@ class RunLoop(Service):
             labels=self._labels,
         )
         self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
-        self._queued = QueuedRuns(store, settings, self.catalog, self.inflight, self._labels)
+        self._queued = QueuedRuns(
+            clock,
+            store,
+            settings=settings,
+            catalog=self.catalog,
+            inflight=self.inflight,
+            labels=self._labels,
+        )
         self.attempts = AttemptRunner(
             clock,
             dependencies=dependencies,
@@ -258,7 +265,7 @@ class RunLoop(Service):
         async with self.deciding:
             alerts = await self._queued.take_alerts(node_id, self.clock.now_us())
             self._accept(node_id, alerts)
-        return self._poll_s
+        return 0.0 if self._queued.has_more else self._poll_s
 
     async def _scheduler_pass(self, node_id: str) -> float:
         """Queue the due slots for other nodes, because this node isn't a worker."""
@@ -482,7 +489,7 @@ class RunLoop(Service):
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
             elif is_paused or is_foreign or not is_readable(job):
-                self.inflight.give_up([run.key])  # for after the hold, or another node
+                self.inflight.give_up([run])  # for after the hold, or another node
                 self._events.on_unverified()
                 return
             else:

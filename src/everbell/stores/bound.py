@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun
-from everbell.stores import conditions, rows
+from everbell.stores import conditions, limits, rows, waiting
 from everbell.stores.sql import Parameters, Sql
 
 _ORDER = "due_us, slot_us, job_id, trigger_id"
@@ -20,13 +20,21 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
     now = parameters.add(now_us)
     query = f"""
         WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
+        full_limits AS MATERIALIZED ({limits.FULL}),
         -- The jobs with one of the labels, and how many more of their runs may be active.
         bound AS MATERIALIZED (
             SELECT id AS job, coalesce(max_active - (
                 SELECT count(*) FROM runs a WHERE a.job_id = id AND a.state IN {rows.ACTIVE_STATES}
-            ), {BOUND_MAX}) AS room
+            ) - {waiting.OF_JOB.format("id")}, {BOUND_MAX}) AS room
             FROM with_queued_runs CROSS JOIN jobs
             WHERE id = job AND run_on {parameters.one_of(labels, "text")}
+            -- Jobs that wait for a shared limit would take the turns of the others.
+            AND NOT (limited AND EXISTS (
+                SELECT 1 FROM job_limits u WHERE u.job_id = id
+                AND EXISTS (
+                    SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
+                )
+            ))
         ),
         -- Their runs that can start, numbered for each job.
         of_job AS (

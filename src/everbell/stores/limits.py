@@ -28,6 +28,16 @@ _ACTIVE_RUNS = f"""(
 )"""
 IN_USE = f"({_ACTIVE_RUNS} + {waiting.OF_LIMIT})"
 """How many active runs, and how much lingering work (``stores.waiting``), count for the limit."""
+FULL = f"""
+    SELECT project_id, name FROM (
+        SELECT u.project_id, u.name FROM runs r CROSS JOIN job_limits u
+        WHERE r.state IN {rows.ACTIVE_STATES} AND u.job_id = r.job_id
+        UNION ALL
+        {waiting.USED_LIMITS}
+    ) l
+    GROUP BY project_id, name HAVING count(*) >= {MAXIMUM}
+"""
+"""All limits that allow no further run. It starts from the active runs, not from waiting jobs."""
 _JOBS = "(SELECT count(*) FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name)"
 
 

@@ -29,6 +29,8 @@ from support.memory_store.waiting import MemoryWaiting
 class MemoryClaims(MemoryDefinitions, MemoryWaiting):
     """Implements the deciding half of RunStore."""
 
+    is_queue_searched = True
+
     async def due(
         self,
         until_us: int,
@@ -93,8 +95,9 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         lines: dict[tuple[str, int], list[tuple[int, int, BoundRun]]] = {}
         for run, job in sorted(self._takeable(labels), key=lambda it: (it[0].due_us, it[0].key)):
             run_on, most = job.definition.run_on, job.definition.active_limit
-            room = BOUND_MAX if most is None else most - self._data.active(job.id)
-            if run_on and run.due_us <= now_us and places[job.id] < room:
+            room = BOUND_MAX if most is None else most - self._data.busy(job.id)
+            is_due = run.due_us <= now_us
+            if run_on and is_due and places[job.id] < room and has_room(self._data, job):
                 places[job.id] += 1
                 found = BoundRun(
                     key=run.key, project_id=job.project_id, version=job.version, run_on=run_on

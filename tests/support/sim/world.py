@@ -166,6 +166,11 @@ class FaultyStore:
         return self._shared.sees_deaths
 
     @property
+    def is_queue_searched(self) -> bool:
+        """Return the value of the real store."""
+        return bool(self._shared.store.is_queue_searched)
+
+    @property
     def unseen_s(self) -> float:
         """Return the value of the real store."""
         return float(self._shared.store.unseen_s)

@@ -14,8 +14,8 @@ from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD
+from everbell.stores.selection import Key
 from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
-from everbell.stores.sqlite.queue import Key
 
 
 class _Chosen(Item, frozen=True, kw_only=True):

@@ -32,6 +32,7 @@ from everbell.stores.rqlite.client import CHANGES, Client
 from everbell.stores.rqlite.decisions import decide
 from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare
+from everbell.stores.selection import Key
 from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.shared import run_shared
@@ -66,7 +67,7 @@ class RqliteStore(SqlStore):
         self._has_members = has_members
         self._uncounted = Replay(client)
         self._strong = Replay(client, level="strong")
-        self._queue_positions: dict[int, queue.Position] = {}
+        self._sweep = queue.Sweep(positions={})
 
     @classmethod
     async def open(
@@ -120,22 +121,27 @@ class RqliteStore(SqlStore):
     ) -> list[Run]:
         """See RunStore."""
 
-        def choose(sql: apsw.Cursor) -> tuple[list[queue.Key], dict[int, queue.Position]]:
-            positions = dict(self._queue_positions)  # a copy, because `choose` is replayed
-            selector = queue.RunSelector(sql, now_us, room, positions, labels)
-            return selector.startable(limit, keys), positions
+        def choose(sql: apsw.Cursor) -> tuple[list[Key], queue.Sweep]:
+            selector = queue.RunSelector(sql, now_us, room, self._sweep, labels)
+            chosen = selector.startable(limit, keys)
+            return chosen, selector.sweep
 
         for _ in range(TRIES):
-            chosen, positions = await self._reader.call(choose)
+            chosen, sweep = await self._reader.call(choose)
             try:
                 with translated(self._client.where):
                     runs = await queued.take_queued(self._client, node, now_us, chosen, labels)
             except Changed:
                 continue  # other nodes were faster
-            self._queue_positions = positions
+            self._sweep = sweep
             return runs
         message = f"other nodes kept claiming the same runs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
+
+    @property
+    def is_queue_searched(self) -> bool:
+        """See RunStore."""
+        return not self._sweep.unfinished
 
     async def mark_running(
         self,

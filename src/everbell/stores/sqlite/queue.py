@@ -1,112 +1,96 @@
-"""Selects queued runs that can start: projects take turns, and jobs and limits must not be full.
+"""Reads the queued runs that a node may claim; ``stores.selection`` selects among them.
 
-A project's *queue* is its queued runs that are due, oldest first. It is read in *pages*, and a
-*part* is the pages of about ``SCAN_MAX`` runs. One call reads at most two parts of a queue: the
-first one, and the one after the *position* where the previous call stopped. So runs that can't
-start never hide the rest of a long queue.
-
-``stores.waiting`` defines lanes and lingering work.
+A project's *queue* is its queued runs that are due, oldest first. After its first page, it is read
+in *parts* of about ``SCAN_MAX`` runs, because other writes wait meanwhile. One call reads at most
+two parts of a queue: the first one, and the one after the position where the previous call stopped.
+A *sweep* is the calls that it takes to reach the end of every queue in this way.
 """
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from itertools import islice, starmap
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import apsw
-import msgspec
 
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
-from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
-from everbell.stores import conditions, rows, waiting
+from everbell.domain.runs.lanes import ALERTS
+from everbell.stores import conditions, rows, selection, waiting
+from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, Selection
 from everbell.stores.sql import named
-from everbell.stores.sqlite import limits
-from everbell.stores.sqlite.shared import execute
-
-Key = tuple[int, int, str]
-"""The key of a run: slot, job, trigger."""
-Position = tuple[int, int, int, str]
-"""The position of a queued run in its project's queue: due, slot, job, trigger."""
+from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.sqlite.shared import execute, run_shared
 
 PAGE = 256
 SCAN_MAX = 5000
 """The number of runs in a part. A call can't read all, because there may be a million."""
-SKIPS_MAX = 16
-"""After this many runs of a job were passed over, later pages leave the job out."""
 
-_BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 _NO_LANE = -1
-_ORDER = "due_us, slot_us, job_id, trigger_id"
+_IS_TAKEABLE = f"{conditions.TAKEABLE} AND {MATCHES_LABELS}"
+_BLOCKED_JOBS = selection.blocked_jobs(
+    left_out="SELECT value FROM json_each(:left_out)",
+    filled_limits="SELECT value FROM json_each(:filled_limits)",
+)
 
 
-class _Queued(msgspec.Struct, frozen=True):
-    """A queued run, with what decides whether it can start. Booleans are 0 or 1."""
+class Sweep(NamedTuple):
+    """How far the long queues have been read. A store keeps this between calls."""
 
-    due_us: int
-    slot_us: int
-    job_id: int
-    trigger_id: str
-    project_id: int
-    needs_worker: int
-    max_active: int | None
-    has_shared_limits: int
-    may_take: int
-    """No hold or quarantine stops the run."""
-    run_on: str
-    job_serves: int
-    """The job is neither disabled nor parked, or the run ignores that."""
-    lane_number: int
+    positions: dict[int, Position]
+    """Where the previous call stopped, for each project with a long queue."""
+    unfinished: frozenset[int] = frozenset()
+    """The projects whose queues this sweep hasn't read to their end. Others start again."""
 
 
-def _details_query(keys: str) -> str:
-    """Return the query for ``_Queued``; the query ``keys`` returns slot, job and trigger_name."""
+def _candidates_query(keys: str, condition: str = "true") -> str:
+    """Return the query for ``Candidate``; the query ``keys`` returns slot, job and trigger_name."""
     return f"""
-        SELECT {_ORDER}, runs.project_id, needs_worker,
-            {conditions.MAX_ACTIVE},
-            limited,
-            {conditions.MAY_TAKE} AND quarantined = '',
-            run_on,
-            {conditions.IGNORES_STOP} OR (enabled = 1 AND parked = ''),
-            {waiting.LANE.format("jobs")}
+        SELECT {selection.COLUMNS}, {_IS_TAKEABLE}
         FROM ({keys})
         CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = trigger_name
         CROSS JOIN jobs ON id = job_id
-        WHERE state = 'queued' AND due_us <= :now
-        ORDER BY {_ORDER}
+        WHERE state = 'queued' AND due_us <= :now AND {condition}
+        ORDER BY {ORDER}
     """
 
 
 class _QueueQueries(NamedTuple):
-    """The queries that look at the next ``:scanned`` runs of a project's queue."""
+    """The queries that look at the runs of a project's queue, after a position."""
 
-    page: str
-    """The first ``PAGE`` of these runs that don't belong to the jobs ``:left_out``."""
+    first_page: str
+    """The next ``PAGE`` runs, whether they can start or not."""
+    later_page: str
+    """The first ``PAGE`` of the next ``SCAN_MAX`` runs that aren't known to be blocked."""
     last_scanned: str
-    """The position of the last of these runs; no row = the queue ends earlier."""
+    """The position of the last of these ``SCAN_MAX`` runs; no row = the queue ends earlier."""
+
+
+_QueryName = Literal["first_page", "later_page", "last_scanned"]
 
 
 def _queue_queries(index: str, condition: str) -> _QueueQueries:
     """Return the queries for the runs of a queue that meet a condition."""
-    # This query only reads an index, so the runs of jobs that are left out cost little.
+    # This query only reads an index, so the runs of blocked jobs cost little.
     positions = f"""
-        SELECT {_ORDER} FROM runs INDEXED BY {index}
+        SELECT {ORDER} FROM runs INDEXED BY {index}
         WHERE state = 'queued' AND project_id = :project
         AND {condition}
         AND due_us <= :now
-        AND ({_ORDER}) > (:after_due, :after_slot, :after_job, :after_trigger)
-        ORDER BY {_ORDER}
+        AND {selection.IS_AFTER}
+        ORDER BY {ORDER}
     """
-    keys = f"""
-        SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name
-        FROM ({positions} LIMIT :scanned)
-        WHERE job_id NOT IN (SELECT value FROM json_each(:left_out))
-        ORDER BY {_ORDER} LIMIT :page
+    keys = "SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name"
+    of_unblocked_jobs = f"""
+        {keys} FROM ({positions} LIMIT {SCAN_MAX}) WHERE job_id NOT IN ({_BLOCKED_JOBS})
     """
-    return _QueueQueries(_details_query(keys), f"{positions} LIMIT 1 OFFSET :scanned - 1")
+    may_start = f"{_IS_TAKEABLE} AND {selection.HAS_ROOM}"
+    return _QueueQueries(
+        first_page=_candidates_query(f"{keys} FROM ({positions} LIMIT {PAGE})"),
+        later_page=f"{_candidates_query(of_unblocked_jobs, may_start)} LIMIT {PAGE}",
+        last_scanned=f"{positions} LIMIT 1 OFFSET {SCAN_MAX - 1}",
+    )
 
 
 _LANE = waiting.LANE.format("runs")
@@ -117,7 +101,7 @@ _ONLY_LANES = _queue_queries("runs_in_lane", f"{_LANE} IN ({_LANES})")
 _OTHER_LANES = _queue_queries(
     "runs_in_lane", f"{_LANE} IN ({waiting.lanes_of(':project')} AND number NOT IN ({_LANES}))"
 )
-_BY_KEYS = _details_query("""
+_BY_KEYS = _candidates_query("""
     SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS trigger_name
     FROM json_each(:keys)
 """)
@@ -131,20 +115,13 @@ _NEXT_PROJECT = """
     WHERE state = 'queued' AND project_id > ?
     ORDER BY project_id, due_us LIMIT 1
 """
-_COUNT_ACTIVE = f"""
-    SELECT value,
-        -- Lingering work counts too.
-        (SELECT count(*) FROM runs WHERE job_id = value AND state IN {rows.ACTIVE_STATES})
-            + {waiting.OF_JOB.format("value")}
-    FROM json_each(?)
-"""
 
 
 class RunSelector:
     """Selects runs within the capacity of jobs, shared limits and the node; use one per call.
 
-    ``positions``: where the previous call stopped, for each project with a long queue. The selector
-    updates it. ``labels``: those of the node; None = it may run any job.
+    ``sweep``: that of the previous call; ``startable`` replaces it with the one for the next call.
+    ``labels``: those of the node; None = it may run any job.
     """
 
     def __init__(
@@ -152,29 +129,31 @@ class RunSelector:
         sql: apsw.Cursor,
         now_us: int,
         room: Capacity | None,
-        positions: dict[int, Position],
+        sweep: Sweep,
         labels: Collection[str] | None,
     ) -> None:
         self._sql = sql.connection.cursor()
         self._now_us = now_us
-        self._room = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
-        self._positions = positions
-        self._labels = labels
-        self._free_by_job: dict[int, int] = {}  # how many more runs may start
-        self._without_jobs = frozenset(self._room.without_jobs)
-        self._limits = limits.SharedLimits(sql)
-        self._skips: Counter[int] = Counter()  # runs that were passed over, by job
-        self._full_lanes: set[Lane] = set()
+        self._selection = Selection(room)
+        self.sweep = sweep
+        self._positions: dict[int, Position] = {}
+        self._labels_json = optional_json(labels)
 
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[Key]:
         """Return the keys of queued runs that can start, in the order of their turns."""
         queues = self._all() if keys is None else self._by_keys(keys)
-        return list(islice(take_turns(queues, self._room), limit))
+        chosen = list(islice(take_turns(queues, self._selection.room), limit))
+        if keys is None:
+            with_more = frozenset(self._positions)
+            unfinished = self.sweep.unfinished or with_more  # an empty set begins a new sweep
+            self.sweep = Sweep(self._positions, unfinished & with_more)
+        return chosen
 
     def _all(self) -> Iterator[ProjectQueue[Key]]:
         for project_id, due_us in sorted(self._first_due_us().items()):
-            runs = self._reserve(project_id, self._queue(project_id))
-            yield ProjectQueue(project_id, due_us, runs)
+            if project_id in self.sweep.positions:  # it stays if this call doesn't get that far
+                self._positions[project_id] = self.sweep.positions[project_id]
+            yield ProjectQueue(project_id, due_us, self._select(self._queue(project_id)))
 
     def _first_due_us(self) -> dict[int, int]:
         """Return when the first run was due, for each project that has due runs."""
@@ -192,15 +171,23 @@ class RunSelector:
 
     def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[ProjectQueue[Key]]:
         keys_json = rows.json_list((key.slot_us, key.job_id, key.trigger_id) for key in keys)
-        of_project: dict[int, list[_Queued]] = {}
-        for run in self._read_runs(*named(_BY_KEYS, now=self._now_us, keys=keys_json)):
-            of_project.setdefault(run.project_id, []).append(run)
-        for project_id, runs in of_project.items():
-            yield ProjectQueue(project_id, runs[0].due_us, self._reserve(project_id, runs))
+        query = named(_BY_KEYS, now=self._now_us, keys=keys_json, labels=self._labels_json)
+        of_project: dict[int, list[Candidate]] = {}
+        for candidate in self._read_candidates(query):
+            of_project.setdefault(candidate.project_id, []).append(candidate)
+        for project_id, candidates in of_project.items():
+            yield ProjectQueue(project_id, candidates[0].due_us, self._select(candidates))
 
-    def _queue(self, project_id: int) -> Iterator[_Queued]:
-        """Yield the first part of a project's queue, and then the part whose turn it is."""
-        end = yield from self._part(project_id, _BEGIN)
+    def _select(self, candidates: Iterable[Candidate]) -> Iterator[Key]:
+        return (candidate.key for candidate in candidates if self._selection.take(candidate))
+
+    def _queue(self, project_id: int) -> Iterator[Candidate]:
+        """Yield a queue's first page and first part, and then the part whose turn it is."""
+        page = self._read_candidates(self._query("first_page", project_id, BEGIN))
+        yield from page
+        end = None
+        if len(page) == PAGE:
+            end = yield from self._part(project_id, page[-1].position)
         if end is not None:
             previous_end = self._positions.get(project_id, end)
             end = yield from self._part(project_id, max(end, previous_end))
@@ -209,100 +196,40 @@ class RunSelector:
         else:
             self._positions.pop(project_id, None)
 
-    def _part(self, project_id: int, after: Position) -> Generator[_Queued, None, Position | None]:
+    def _part(
+        self, project_id: int, after: Position
+    ) -> Generator[Candidate, None, Position | None]:
         """Yield runs page by page. Return where the part ended; None = there are no more."""
-        left_out: list[int] = []
         for _ in range(0, SCAN_MAX, PAGE):
-            queries, lanes = self._open_lanes(project_id)
-            after_due, after_slot, after_job, after_trigger = after
-            parameters = {
-                "now": self._now_us,
-                "project": project_id,
-                "after_due": after_due,
-                "after_slot": after_slot,
-                "after_job": after_job,
-                "after_trigger": after_trigger,
-                # Without some jobs, it takes more runs to fill a page.
-                "scanned": SCAN_MAX if left_out else PAGE,
-                "left_out": rows.json_list(left_out),
-                "page": PAGE,
-            }
-            page = self._read_runs(*_query(queries.page, lanes, parameters))
+            # Built before the page is selected from, which may change the lanes that are scanned.
+            last_scanned = self._query("last_scanned", project_id, after)
+            page = self._read_candidates(self._query("later_page", project_id, after))
             yield from page
             if len(page) < PAGE:
-                if not left_out:
-                    return None
                 # The page is short because the queue has ended, or because the scan has.
-                query = _query(queries.last_scanned, lanes, parameters)
-                end: Position | None = execute(self._sql, *query).fetchone()
+                end: Position | None = execute(self._sql, *last_scanned).fetchone()
                 return end
-            last = page[-1]
-            after = (last.due_us, last.slot_us, last.job_id, last.trigger_id)
-            left_out = [job_id for job_id, times in self._skips.items() if times >= SKIPS_MAX]
+            after = page[-1].position
         return after
 
-    def _open_lanes(self, project_id: int) -> tuple[_QueueQueries, Collection[int]]:
-        """Return the queries that leave out the lanes known to be full, and their ``_LANES``."""
-        full = {lane.number for lane in self._full_lanes if lane.project_id == project_id}
-        if self._room.is_full(project_id):
-            # Alerts have their own capacity.
-            return _ONLY_LANES, [_NO_LANE if ALERTS in full else ALERTS]
-        if not full:
-            return _ALL_LANES, []
-        # One full lane was in the way. Add the others now, or each of them would cost a page.
-        full |= {lane.number for lane in self._room.full_lanes(project_id)} - {ANY_LANE}
-        return _OTHER_LANES, sorted(full)
+    def _query(self, name: _QueryName, project_id: int, after: Position) -> tuple[Any, ...]:
+        """Return the arguments for ``execute``, for a query that leaves out the full lanes."""
+        lanes = self._selection.full_lanes(project_id)
+        if self._selection.room.is_full(project_id):
+            queries = _ONLY_LANES
+            lanes = [_NO_LANE if ALERTS in lanes else ALERTS]  # alerts have their own capacity
+        else:
+            queries = _OTHER_LANES if lanes else _ALL_LANES
+        parameters = self._selection.page_parameters(project_id, after)
+        for list_name in ("left_out", "filled_limits"):
+            parameters[list_name] = rows.json_list(parameters[list_name])
+        statement = getattr(queries, name)
+        query, *values = named(statement, now=self._now_us, labels=self._labels_json, **parameters)
+        # The lanes go in last, because `named` remembers each statement that it is given.
+        return query.replace(_LANES, rows.id_list(lanes)), *values
 
-    def _reserve(self, project_id: int, runs: Iterable[_Queued]) -> Iterator[Key]:
-        """Yield the runs that can start, and reserve capacity for them."""
-        for run in runs:
-            job_id = run.job_id
-            lane = Lane(project_id, bool(run.needs_worker), run.lane_number)
-            # A full lane stays full, because the room only shrinks during a call.
-            if lane in self._full_lanes or self._room.waits_for(lane):
-                if run.lane_number != ANY_LANE:
-                    self._full_lanes.add(lane)
-                continue
-            if self._is_blocked(run):
-                self._skips[job_id] += 1
-                continue
-            if not run.job_serves:
-                continue  # this doesn't count as a skip: other runs of the job may ignore the stop
-            if run.has_shared_limits and not self._limits.take(job_id):
-                self._skips[job_id] += 1
-                continue
-            self._room.take(lane)
-            if job_id in self._free_by_job:
-                self._free_by_job[job_id] -= 1
-            yield run.slot_us, job_id, run.trigger_id
-
-    def _is_blocked(self, run: _Queued) -> bool:
-        """Return whether the run's job is held, quarantined or full, or can't run on this node."""
-        if not run.may_take or run.job_id in self._without_jobs:
-            return True
-        if run.run_on and self._labels is not None and run.run_on not in self._labels:
-            return True
-        return run.max_active is not None and self._free_by_job[run.job_id] <= 0
-
-    def _read_runs(self, query: str, *values: Any) -> list[_Queued]:
+    def _read_candidates(self, query: tuple[Any, ...]) -> list[Candidate]:
         """Return the runs of a query, and read the free capacity of their jobs and limits."""
-        runs = list(starmap(_Queued, execute(self._sql, query, *values).fetchall()))
-        self._limits.load({run.job_id for run in runs if run.has_shared_limits})
-        max_active = {
-            run.job_id: run.max_active
-            for run in runs
-            if run.max_active is not None and run.job_id not in self._free_by_job
-        }
-        if max_active:
-            job_ids = rows.json_list(max_active)
-            counts: list[Any] = self._sql.execute(_COUNT_ACTIVE, (job_ids,)).fetchall()
-            for job_id, active in counts:
-                self._free_by_job[job_id] = max_active[job_id] - active
-        return runs
-
-
-def _query(statement: str, lanes: Collection[int], parameters: dict[str, Any]) -> tuple[Any, ...]:
-    """Return the arguments for ``execute``."""
-    query, *values = named(statement, **parameters)
-    # The lanes go in last, because `named` remembers each statement that it is given.
-    return query.replace(_LANES, rows.id_list(lanes)), *values
+        candidates = list(starmap(Candidate, execute(self._sql, *query).fetchall()))
+        run_shared(self._sql, self._selection.load, candidates)
+        return candidates

@@ -73,8 +73,7 @@ class SqliteStore(SqlStore):
         super().__init__(writer, reader)
         self._readers = [reader]
         self._new_reader = new_reader
-        # For each project whose queue is too long for one `take_queued`: where to continue reading.
-        self._queue_positions: dict[int, queue.Position] = {}
+        self._sweep = queue.Sweep(positions={})
         self._presence = presence
         self._watch: WriteWatch | None = None
         # The rows that this node's heartbeats have changed. `watch_writes` ignores them.
@@ -216,10 +215,17 @@ class SqliteStore(SqlStore):
         """See RunStore."""
 
         def take(sql: apsw.Cursor) -> list[Run]:
-            selector = queue.RunSelector(sql, now_us, room, self._queue_positions, labels)
-            return claims.take_queued(sql, node, now_us, selector.startable(limit, keys))
+            selector = queue.RunSelector(sql, now_us, room, self._sweep, labels)
+            chosen = selector.startable(limit, keys)
+            self._sweep = selector.sweep
+            return claims.take_queued(sql, node, now_us, chosen)
 
         return await self._writer.call(take)
+
+    @property
+    def is_queue_searched(self) -> bool:
+        """See RunStore."""
+        return not self._sweep.unfinished
 
     # --- cluster ---
 

@@ -1,0 +1,240 @@
+"""Blocked runs hide no free run and no alert, whatever they wait for, on any database."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from everbell.domain.job import Action, CommandAction, HttpAction, NotifyAction
+from everbell.domain.projects.sharing import ALERT_PLACES, Capacity
+from everbell.domain.runs.lanes import Lane, lane_of
+from everbell.domain.runs.waiting import Wait
+from everbell.ports.store import Store
+from everbell.stores.postgres import PostgresStore, turns
+from everbell.stores.selection import Selection
+from everbell.stores.sqlite import queue
+from support.contracts.making import NOW, SEC, add_jobs, hold, new_job, new_run, node, project
+from support.effort import EFFORT
+
+COMMAND = CommandAction(argv=("true",))
+CALLBACK = HttpAction(url="http://blocked/")
+MESSAGE = NotifyAction(to=("a@example.com",))
+LONG = 11_000
+"""More runs than one call reads on SQLite and rqlite."""
+SHORT = turns.PAGE * (turns.PAGES_MAX + 2)
+"""More runs than one call reads on PostgreSQL, unless its queries leave them out."""
+FIRST_COPY = 1000
+"""The id of the first copy of the blocked job."""
+
+
+def roomy(lane: Lane) -> Capacity:
+    return Capacity(100, 100)
+
+
+def rationed(lane: Lane) -> Capacity:
+    room = Capacity(100, 100)
+    room.ration(lane, 0)
+    return room
+
+
+def used_by_the_lane(count: int, **limits: Any) -> Callable[[Lane], Capacity]:
+    def create(lane: Lane) -> Capacity:
+        room = Capacity(100, 100, **limits)
+        room.take(lane, count)
+        return room
+
+    return create
+
+
+class Cause(msgspec.Struct, frozen=True, kw_only=True):
+    """How to block runs. ``room`` gets their lane; ``sql`` changes all their jobs or runs."""
+
+    action: Action = COMMAND
+    fields: dict[str, Any] = msgspec.field(default_factory=lambda: {"overlap": "allow"})
+    room: Callable[[Lane], Capacity] = roomy
+    sql: tuple[str, ...] = ()
+    has_many_lanes: bool = False
+    is_foreign: bool = False
+    is_held: bool = False
+    free_action: Action | None = HttpAction(url="http://free/")
+    free_project: int = 1
+    startable_count: int = 0
+    """How many of the runs start before the others are blocked."""
+
+
+OF_JOBS = f"WHERE id >= {FIRST_COPY}"
+OF_RUNS = f"WHERE job_id >= {FIRST_COPY}"
+ACTIVE_RUN_OF_EACH = f"""
+    INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, due_us, node)
+    SELECT 1, id, '', 1, 1, 'running', 'schedule', 1, 'other' FROM jobs {OF_JOBS}
+"""
+THREAD_OF_EACH = f"""
+    INSERT INTO lingering
+        (slot_us, job_id, trigger_id, attempt, node, project_id, job_name, started_us, cause)
+    SELECT 1, id, '', 1, 'other', 1, 'blocked', 1, 'thread' FROM jobs {OF_JOBS}
+"""
+OF_FIRST = f" AND id = {FIRST_COPY}"
+LIMIT_OF_THREAD = f"INSERT INTO lingering_limits VALUES (1, {FIRST_COPY}, '', 1, 'db')"
+LIMITED = {"overlap": "allow", "limits": ("db",)}
+FULL_LANE = Cause(action=CALLBACK, room=rationed)
+OVERLOADED = Cause(room=lambda _: Capacity(0, 0), free_action=None)
+FULL_JOB = Cause(fields={"overlap": "queue"}, sql=(ACTIVE_RUN_OF_EACH,))
+NOT_DUE = Cause(sql=(f"UPDATE runs SET due_us = {NOW + SEC} {OF_RUNS}",))
+ORPHANED = Cause(sql=(f"UPDATE runs SET state = 'running', node = 'gone' {OF_RUNS}",))
+
+OF_WAIT = {
+    Wait.WORKERS: Cause(room=used_by_the_lane(100), has_many_lanes=True),
+    Wait.WORKER_SHARE: Cause(
+        room=used_by_the_lane(90, is_contested=lambda: True), has_many_lanes=True
+    ),
+    Wait.PROJECT_RUNS: Cause(room=used_by_the_lane(5, project_most=5), free_project=2),
+    Wait.THREADS: Cause(room=rationed),
+    Wait.CONNECTIONS: Cause(
+        action=CALLBACK, room=used_by_the_lane(100), has_many_lanes=True, free_action=COMMAND
+    ),
+    Wait.RESERVE: Cause(action=CALLBACK, room=used_by_the_lane(95)),
+    Wait.RATE: FULL_LANE,
+    Wait.BREAKER: FULL_LANE,
+    Wait.ALERT_PLACES: Cause(
+        action=MESSAGE, room=used_by_the_lane(ALERT_PLACES * 9 // 10), free_project=2
+    ),
+    Wait.MEMORY: OVERLOADED,
+    Wait.CPU: OVERLOADED,
+    Wait.NODE_QUEUE: FULL_LANE,
+    Wait.MACHINE: Cause(fields={"overlap": "allow", "run_on": "host=elsewhere"}),
+    Wait.FUNCTION: Cause(is_foreign=True),
+    Wait.NODE: FULL_LANE,
+    Wait.OVERLAP: FULL_JOB,
+    Wait.QUEUE: FULL_JOB,
+    Wait.SHARED_LIMIT: Cause(fields=LIMITED, sql=(ACTIVE_RUN_OF_EACH + OF_FIRST,)),
+    Wait.NEEDED_JOBS: NOT_DUE,
+    Wait.RETRY_AFTER: NOT_DUE,
+    Wait.NODE_DIED: ORPHANED,
+    Wait.AGENT_SILENT: ORPHANED,
+}
+CAUSES = {wait.code: OF_WAIT[wait] for wait in Wait} | {
+    "hold": Cause(is_held=True),
+    "disabled": Cause(sql=(f"UPDATE jobs SET enabled = false {OF_JOBS}",)),
+    "quarantine": Cause(sql=(f"UPDATE jobs SET quarantined = 'broken' {OF_JOBS}",)),
+    "thread": Cause(fields={"overlap": "queue"}, sql=(THREAD_OF_EACH,)),
+    "limit_of_thread": Cause(fields=LIMITED, sql=(THREAD_OF_EACH + OF_FIRST, LIMIT_OF_THREAD)),
+    "limit_that_fills": Cause(fields=LIMITED, startable_count=1),
+    "full_alerts": Cause(action=MESSAGE, fields={"overlap": "queue"}, sql=(ACTIVE_RUN_OF_EACH,)),
+}
+# Causes that look the same to a database are tested once, under the first name.
+DISTINCT = [
+    name
+    for place, (name, cause) in enumerate(CAUSES.items())
+    if cause not in list(CAUSES.values())[:place]
+]
+ALWAYS_LONG = {"shared_limit", "hold"}
+
+
+def on_each_database(names: list[str]) -> Any:
+    """Parametrize ``store`` and ``name``. rqlite runs SQLite's code, so it usually gets fewer."""
+    on_rqlite = names if EFFORT > 1 else sorted(ALWAYS_LONG)
+    cases = [("sqlite-inline", name) for name in names]
+    cases += [pytest.param("postgres", name, marks=pytest.mark.server) for name in names]
+    cases += [pytest.param("rqlite", name, marks=pytest.mark.server) for name in on_rqlite]
+    return pytest.mark.parametrize(("store", "name"), cases, indirect=["store"])
+
+
+async def execute(store: Any, *statements: str) -> None:
+    if isinstance(store, PostgresStore):
+        connection = await store._pool.take()
+        await connection.execute(";".join(statements))
+        store._pool.release(connection)
+    else:
+        await store._writer.call(lambda sql: [sql.execute(text) and None for text in statements])
+
+
+def numbers(count: int) -> str:
+    return f"""(
+        WITH RECURSIVE series (n) AS (
+            SELECT 0 UNION ALL SELECT n + 1 FROM series WHERE n + 1 < {count}
+        )
+        SELECT n FROM series
+    ) numbers"""
+
+
+async def add_blocked(store: Store, cause: Cause, job_count: int, run_count: int) -> Lane:
+    """Add copies of a job, and queued runs that are due before all others; return their lane."""
+    [job] = await add_jobs(store, new_job("blocked", action=cause.action, **cause.fields))
+    if cause.is_held:
+        await store.add_hold(hold("job", job.id))
+    same = "project_id version enabled held limited max_active needs_worker run_on line"
+    columns = {name: name for name in (*same.split(), "created_us", "updated_us")}
+    columns["id"] = f"{FIRST_COPY} + n"
+    columns["lane_hash"] = "lane_hash + n" if cause.has_many_lanes else "lane_hash"
+    if not isinstance(store, PostgresStore):  # which has these in another table
+        columns |= dict.fromkeys(("uuid", "name", "folded_name"), "'copy' || n")
+    await execute(
+        store,
+        f"INSERT INTO jobs ({', '.join(columns)}) SELECT {', '.join(columns.values())}"
+        f" FROM {numbers(job_count)} CROSS JOIN jobs WHERE id = {job.id}",
+        f"INSERT INTO job_limits (project_id, name, job_id)"
+        f" SELECT 1, 'db', id FROM jobs {OF_JOBS} AND limited",
+        f"""INSERT INTO runs (
+            slot_us, job_id, trigger_id, project_id, version, state, cause, due_us, line, lane_hash
+        )
+        SELECT {NOW - SEC} + n, id, '', 1, 1, 'queued', 'schedule', {NOW - SEC} + n, line, lane_hash
+        FROM {numbers(run_count)} CROSS JOIN jobs WHERE id = {FIRST_COPY} + n % {job_count}""",
+        *cause.sql,
+    )
+    return lane_of(1, job.definition)
+
+
+@pytest.fixture
+async def two_projects(store: Store) -> None:
+    for name in ("p", "q"):
+        await store.add_project(project(name))
+    await store.heartbeat(node("other"))
+
+
+@pytest.mark.usefixtures("two_projects")
+@pytest.mark.parametrize("shape", ["many_jobs", "one_job"])
+@on_each_database(DISTINCT)
+async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
+    store: Store, monkeypatch: pytest.MonkeyPatch, name: str, shape: str
+) -> None:
+    cause = CAUSES[name]
+    run_count = LONG if EFFORT > 1 or name in ALWAYS_LONG else SHORT
+    job_count = run_count if shape == "many_jobs" else 1
+    lane = await add_blocked(store, cause, job_count, run_count)
+    room = cause.room(lane)
+    if cause.is_foreign:
+        room.without_jobs = frozenset(range(FIRST_COPY, FIRST_COPY + job_count))
+    expected = [FIRST_COPY] * cause.startable_count
+    for job_name, action in {"free": cause.free_action, "alert": MESSAGE}.items():
+        if action is not None:
+            [job] = await add_jobs(store, new_job(job_name, cause.free_project, action=action))
+            await store.enqueue(new_run(job, trigger="chain"), NOW)
+            expected.append(job.id)
+
+    examined = set()
+    take = Selection.take
+    monkeypatch.setattr(Selection, "take", lambda *both: examined.add(both[1]) or take(*both))
+    taken = []
+    for _ in range(math.ceil(run_count / queue.SCAN_MAX)):
+        taken += await store.take_queued("n1", NOW, 50, room=room, labels=("host=here",))
+        if store.is_queue_searched:
+            break
+    assert store.is_queue_searched
+    assert sorted(run.key.job_id for run in taken) == sorted(expected)
+    # The database has passed over all blocked runs but those of the first page.
+    assert len(examined) <= queue.PAGE + len(expected)
+
+
+@pytest.mark.usefixtures("two_projects")
+@on_each_database(["shared_limit", "limit_of_thread", "thread", "overlap", "hold"])
+async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, name: str) -> None:
+    cause = CAUSES[name]
+    bound = msgspec.structs.replace(cause, fields=cause.fields | {"run_on": "host=a"})
+    await add_blocked(store, bound, SHORT, SHORT)
+    [free] = await add_jobs(store, new_job("free", run_on="host=a"))
+    await store.enqueue(new_run(free), NOW)
+    assert [run.key.job_id for run in await store.bound_queue(["host=a"], NOW)] == [free.id]
