@@ -123,7 +123,7 @@ class _Keeper:
         if not heartbeat.needs_new_heartbeat() or (sent := heartbeat.last_sent) is None:
             return False
         runs = [*inflight.select("waiting", "ready"), *inflight.preparing()]
-        self._loop.call_soon_threadsafe(inflight.give_up, [run.key for run in runs])
+        self._loop.call_soon_threadsafe(inflight.give_up, runs)
         # Nothing starts before the reply to a new heartbeat, and the loop gives them up before it.
         if not (self._is_blocked() and heartbeat.needs_new_heartbeat()):
             return False

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from functools import partial
 
 from msgspec.structs import replace
@@ -94,7 +94,7 @@ class Claims:
         if unstarted:
             claims = [(run.key, run.token) for run in unstarted]
             valid_keys = set(await self._store.still_claimed(claims))
-            self._drop([run for run in unstarted if run.key not in valid_keys])
+            self._inflight.drop([run for run in unstarted if run.key not in valid_keys])
         await self._check_jobs_of_due_runs()
         if self._inflight.running or unstarted:
             cancelled = await self._store.cancel_flags(self._events.node_id)
@@ -112,28 +112,22 @@ class Claims:
         holds = await self._store.list_holds()
         job_ids = sorted({run.key.job_id for run in due})
         jobs = {job.id: job for job in await self._store.get_jobs(job_ids)}
-        self._drop([run for run in due if run.key.job_id not in jobs])
+        inflight.drop([run for run in due if run.key.job_id not in jobs])
         with_job = [run for run in due if run.key.job_id in jobs]
-        stopped = [run.key for run in with_job if not may_start(run, jobs[run.key.job_id], holds)]
+        stopped = [run for run in with_job if not may_start(run, jobs[run.key.job_id], holds)]
         inflight.give_up(stopped)
         await self.return_given_up()
 
     def _unstarted(self) -> list[Run]:
         return [*self._inflight.select("waiting", "ready"), *self._inflight.preparing()]
 
-    def _drop(self, claims: Sequence[Run]) -> None:
-        """Drop claims, unless this node has claimed the runs again since."""
-        keys = []
-        for run in claims:
-            local = self._inflight.get(run.key)
-            if local is not None and local.run.token <= run.token:
-                keys.append(run.key)
-        self._inflight.drop(keys)
-
     def cancel(self, keys: Collection[RunKey], reason: str = "cancelled") -> None:
-        """Stop running attempts. Runs that haven't started end without an attempt.
+        """End whole runs, whichever attempt they have reached, as a user's request does.
 
-        If the end of an attempt is being stored, the next attempt ends instead of starting.
+        Running attempts stop, and runs that haven't started end without an attempt. If the end of
+        an attempt is being stored, the next attempt ends instead of starting.
+
+        For an answer that is about one attempt, call ``Attempt.stop`` instead.
         """
         unstarted: list[LocalRun] = []
         for key in keys:
@@ -144,7 +138,7 @@ class Claims:
                 local.run = replace(local.run, cancel_requested=True)
             elif local.phase in {"waiting", "ready"}:
                 unstarted.append(local)
-        self._inflight.end_unstarted([local.run.key for local in unstarted])
+        self._inflight.end_unstarted([local.run for local in unstarted])
         for local in unstarted:
             finish = Finish(
                 run=local.run,
@@ -156,9 +150,8 @@ class Claims:
             self._finisher.finish(finish, partial(self._on_stored, local))
         for key in keys:
             attempt = self._inflight.running.get(key)
-            if attempt is not None and not attempt.cancel.is_set():
-                attempt.stop_reason = reason
-                attempt.cancel.set()
+            if attempt is not None:
+                attempt.stop(reason)
 
     async def _kill(self, cancelled: Collection[RunKey]) -> None:
         """Kill the running attempts that get no time to clean up."""
@@ -243,7 +236,7 @@ class Claims:
         if is_cancelled:
             self.cancel([retry.key])
         elif waits_in_database:
-            inflight.give_up([retry.key])
+            inflight.give_up([retry])
 
     def _protects_nothing(self, retry: Run) -> bool:
         """Return whether it is certain that a retry's claim keeps no other run from starting."""
@@ -272,7 +265,7 @@ class Claims:
 
     def give_up_unstarted(self) -> None:
         """Don't start any of the runs that this node has now; they are returned later."""
-        self._inflight.give_up([run.key for run in self._unstarted()])
+        self._inflight.give_up(self._unstarted())
 
     async def return_all(self) -> None:
         """Return all runs that haven't started. Raises StoreError."""
@@ -291,7 +284,7 @@ class Claims:
             wait = ready.why_crowded(local.lane) or Wait.NODE
             reason = local.run.reason or wait.reason
             local.run = replace(local.run, reason=reason, waited_for=wait.code)
-        returning = self._inflight.give_up([local.run.key for local in late])
+        returning = self._inflight.give_up([local.run for local in late])
         await self._store.set_waited_for(returning)
         await self.return_given_up()
 
@@ -302,7 +295,7 @@ class Claims:
         """
         latest_us = now_us + AHEAD_US
         early = [run for run in self._unstarted() if run.due_us > latest_us]
-        self._inflight.give_up([run.key for run in early if run.attempt == 1])
+        self._inflight.give_up([run for run in early if run.attempt == 1])
         self._correct_early_retries(now_us, latest_us)
         await self.return_given_up()
 
@@ -311,10 +304,10 @@ class Claims:
         inflight = self._inflight
         early = [run for run in inflight.select("waiting") if run.due_us > latest_us]
         # A retry may rightly be due much later. Only a claim in the future shows the wrong clock.
-        wrong_keys = [run.key for run in early if (run.claimed_us or 0) > now_us]
+        wrong_claims = [run for run in early if (run.claimed_us or 0) > now_us]
         # ``InFlight`` files a run under its due time, so a new time means to drop and add the run.
         corrected = []
-        for retry in inflight.drop(wrong_keys):
+        for retry in inflight.drop(wrong_claims):
             delay_us = retry.due_us - (retry.claimed_us or 0)
             corrected.append(replace(retry, claimed_us=now_us, due_us=now_us + delay_us))
         inflight.add(corrected)

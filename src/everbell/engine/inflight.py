@@ -80,8 +80,7 @@ class Attempt:
         self.deadline_s = math.inf
         self.is_overrun = False
         if local.run.cancel_requested:
-            self.stop_reason = "cancelled"
-            self.cancel.set()
+            self.stop("cancelled")
 
     @property
     def only_waits(self) -> bool:
@@ -92,6 +91,12 @@ class Attempt:
     def is_dropped(self) -> bool:
         """Whether its run was dropped, returned or claimed again since this attempt began."""
         return self.local.phase != "running"
+
+    def stop(self, reason: str) -> None:
+        """Ask this attempt to stop. The first reason counts."""
+        if not self.cancel.is_set():
+            self.stop_reason = reason
+            self.cancel.set()
 
     def end_trace(self, state: str, error: str, clock: Clock) -> None:
         """End the trace, if there is one that hasn't ended."""
@@ -108,6 +113,9 @@ class InFlight:
     database, it is kept back and ``on_unverified`` is called; ``on_polled`` releases it.
     A newer claim of a run replaces the older one. An attempt of the older claim that still runs
     stays in ``running`` until it ends.
+
+    The methods that drop, return or end runs take *claims*, not keys, and ignore a claim that has
+    been replaced. A caller that has waited for the database can't affect a later attempt that way.
     """
 
     def __init__(
@@ -138,8 +146,13 @@ class InFlight:
         self._timer: asyncio.TimerHandle | None = None
 
     def get(self, key: RunKey) -> LocalRun | None:
-        """Return a run."""
+        """Return the latest claim of a run, whichever attempt that is."""
         return self._runs.get(key)
+
+    def local_of(self, claim: Run) -> LocalRun | None:
+        """Return exactly this claim; None = it has left this node, or a later one replaced it."""
+        local = self._runs.get(claim.key)
+        return local if local is not None and local.run.token == claim.token else None
 
     def count(self, phase: Phase) -> int:
         """Return how many runs are in a phase."""
@@ -191,7 +204,9 @@ class InFlight:
             key = run.key
             previous = self._runs.get(key)
             if previous is not None:
-                if previous.phase in {"ready", "running"} and run.token <= previous.run.token:
+                if run.token < previous.run.token:
+                    continue  # a late answer, about an earlier claim
+                if previous.phase in {"ready", "running"} and run.token == previous.run.token:
                     continue
                 self.move(previous, "gone")
             local = LocalRun(run, added_us)
@@ -310,22 +325,22 @@ class InFlight:
                 self.move(local, "gone")
         self.ready.clear()
 
-    def drop(self, keys: Iterable[RunKey]) -> list[Run]:
-        """Remove these runs from memory, if they haven't started; return the removed ones."""
-        return self._move_unstarted(keys, "gone")
+    def drop(self, claims: Iterable[Run]) -> list[Run]:
+        """Remove these claims from memory, if they haven't started; return the removed ones."""
+        return self._move_unstarted(claims, "gone")
 
-    def give_up(self, keys: Iterable[RunKey]) -> list[Run]:
-        """Move these runs to ``returning``, if they haven't started; return the moved ones."""
-        return self._move_unstarted(keys, "returning")
+    def give_up(self, claims: Iterable[Run]) -> list[Run]:
+        """Move these claims to ``returning``, if they haven't started; return the moved ones."""
+        return self._move_unstarted(claims, "returning")
 
-    def end_unstarted(self, keys: Iterable[RunKey]) -> None:
-        """Move these runs to ``ending``, if they haven't started. The caller stores their end."""
-        self._move_unstarted(keys, "ending")
+    def end_unstarted(self, claims: Iterable[Run]) -> None:
+        """Move these claims to ``ending``, if they haven't started. The caller stores their end."""
+        self._move_unstarted(claims, "ending")
 
-    def _move_unstarted(self, keys: Iterable[RunKey], phase: Phase) -> list[Run]:
+    def _move_unstarted(self, claims: Iterable[Run], phase: Phase) -> list[Run]:
         unstarted = []
-        for key in keys:
-            local = self._runs.get(key)
+        for claim in claims:
+            local = self.local_of(claim)
             if local is None:
                 continue
             if local.phase in {"waiting", "ready"} or self._is_preparing(local):

@@ -78,10 +78,11 @@ class Reporter(Service):
             # "busy": another process has locked the run, so the next step tries again.
             attempt.is_marked = answer != "busy"
             key = attempt.run.key
-            if answer == "stale" and key in self._inflight.running:
+            # An attempt that has ended meanwhile is stale too, and its retry may be running.
+            if answer == "stale" and self._inflight.running.get(key) is attempt:
                 text = "stopping run %s: another node has taken it over, or its job was deleted"
                 log.warning(text, key.id, extra={"run_id": key.id, "job_id": key.job_id})
-                self._claims.cancel([key], "superseded")
+                attempt.stop("superseded")
 
     def on_active(self) -> None:
         """Wake up: runs have started, or have to wait."""

@@ -246,7 +246,7 @@ def test_claims_that_are_being_handed_back_are_not_adopted():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())
         bench.store.claims = [make_run(slot_us=BASE_US + US)]
         bench.start([make_run(slot_us=BASE_US + US)])
-        bench.inflight.give_up([RunKey(BASE_US + US, 1)])
+        bench.inflight.give_up(bench.store.claims)
         await bench.claims.lost.find()
         await passes(10)
         return bench.executor.started

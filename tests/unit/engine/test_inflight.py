@@ -188,7 +188,7 @@ def test_runs_that_are_due_together_start_oldest_first_and_without_dropped_ones(
         runs = [replace(make_run(slot_us=BASE_US - ago), due_us=due_us) for ago in range(5)]
         moved = replace(runs[1], token=runs[1].token + 1, due_us=due_us + 1_000_000)
         inflight.add(runs)
-        inflight.drop([runs[4].key])
+        inflight.drop([runs[4]])
         inflight.add([moved])
         await passes(3)
         assert started == [[runs[3], runs[2], runs[0]], [moved]]
@@ -207,7 +207,7 @@ def test_a_claim_that_may_have_been_cancelled_waits_for_a_poll():
         await passes(1.5)
         assert [run.key for run in started] == [late.key]
         assert requests
-        inflight.drop([gone.key])
+        inflight.drop([gone])
         inflight.on_polled(Moment(clock.now_us(), int(clock.monotonic() * US)))
         assert [run.key for run in started] == [late.key, early.key]
 

@@ -1,0 +1,107 @@
+"""Whole nodes on virtual time: an answer about one attempt never acts on a later one."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.job import US, Retry
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from support.engine_bench import (
+    BASE_US,
+    Bench,
+    FakeExecutor,
+    FakeStore,
+    make_job,
+    make_run,
+    passes,
+    virtually,
+)
+from support.small_cluster import DONE, FAILED, story
+
+FIRST_ATTEMPT_S = 1.5
+"""Long enough to be marked as running."""
+DELAY_S = 2.5
+"""A delayed call ends during the second attempt, and before the node's lease does."""
+
+
+def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
+    """Retry a run, and delay one point of the first attempt's calls to the database.
+
+    A *point* is the moment before or after a method of the store. Returns those that were reached.
+    """
+    reached = set()
+
+    async def tell(small):
+        life = small.cluster.lives[0]
+
+        async def at_point(point):
+            is_first_time = point not in reached
+            if len(small.calls) == 1:
+                reached.add(point)
+                if point == slow_point and is_first_time:
+                    await passes(DELAY_S)
+
+        life.store._point = at_point
+        small.script["a", "work"] = [(FIRST_ATTEMPT_S, FAILED), (10, DONE)]
+        job = await small.job("a", retry=Retry(max=3, delay_s=0.3), **fields)
+        await small.start(job)
+        for _ in range(30):  # as if other processes kept changing something
+            life.engine.watcher.verify_soon()
+            life.engine.run_loop.lingering.wake()
+            life.engine.run_loop.claims.lost.expect()
+            await passes(0.1)
+        [run] = await small.ended(job)
+        assert (run.state, run.attempt) == ("succeeded", 2), slow_point
+        assert small.calls == [("a", "work", 1), ("a", "work", 2)], slow_point
+
+    story(tell)
+    return reached
+
+
+def test_no_delayed_call_disturbs_a_retry():
+    points = retry_with_delay(None)
+    assert {"before:mark_running", "after:still_claimed", "after:finish"} <= points
+    for point in sorted(points):
+        retry_with_delay(point)
+
+
+def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_that_it_stops():
+    async def tell(small):
+        life = small.cluster.lives[0]
+        points = []
+
+        async def at_point(point):
+            points.append(point)
+            if point == "after:list_holds" and points.count(point) == 1:
+                await passes(DELAY_S)
+
+        small.script["blocker", "work"] = [(0.6, DONE)]
+        small.script["a", "work"] = [(0, FAILED), (0, DONE)]
+        job = await small.job("a", retry=Retry(max=1, delay_s=5))
+        blocker = await small.job("blocker", overlap="allow")
+        for waiting_job in (*[blocker] * 4, job):
+            await small.start(waiting_job)
+            await passes(0.01)
+        await passes(0.2)
+        assert life.engine.run_loop.inflight.count("ready") == 1
+        life.store._point = at_point
+        await holds.add(small.services, LOCAL, "job", "a")
+        [run] = await small.ended(job)
+        assert (run.state, run.attempt) == ("succeeded", 2)
+        assert "before:hand_back" not in points
+
+    story(tell, workers=4)
+
+
+def test_an_earlier_claim_neither_replaces_nor_moves_a_later_one():
+    async def tell():
+        inflight = Bench(FakeStore(make_job()), FakeExecutor()).inflight
+        earlier = make_run(slot_us=BASE_US + 60 * US)
+        later = replace(earlier, attempt=2, token=earlier.token + 1)
+        inflight.add([later])
+        for act in (inflight.add, inflight.drop, inflight.give_up, inflight.end_unstarted):
+            act([earlier])
+            assert inflight.select("waiting") == [later], act.__name__
+
+    virtually(tell())
