@@ -183,6 +183,19 @@ async def test_a_crontab_with_too_many_jobs_or_too_large_an_answer_is_refused(wo
         assert (too_large.status, "characters of jobs" in too_large.text) == (422, True)
 
 
+@pytest.mark.parametrize(("directories", "searches"), [(100, 20), (101, 0)])
+async def test_the_search_for_a_crontabs_programs_is_bounded(
+    world, monkeypatch, directories, searches
+):
+    searched = []
+    monkeypatch.setattr("shutil.which", lambda name, **_: searched.append(name))
+    path = ":".join(f"/nowhere/{number}" for number in range(directories))
+    command = ";".join(f"tool{number}" for number in range(500))
+    answer = await world.local.post("/crontabs/preview", {"text": f"PATH={path}\n@daily {command}"})
+    assert len(answer.data["jobs"]) == 1
+    assert sum(name.startswith("tool") for name in searched) == searches
+
+
 async def test_users_of_secrets_alerts_of_jobs_and_settings(world):
     await world.job(name="plain")
     await world.local.put("/secrets/token", {"value": "marlin"})

@@ -28,6 +28,9 @@ from everbell.usecases.files.exports import without_defaults
 Body = dict[str, Any]
 LONG_NAME = 32
 """With a name of more characters, lists of jobs no longer fit a terminal."""
+MAX_PROGRAMS = 20
+MAX_PATH_DIRECTORIES = 100
+"""Limits of the search for a line's programs, which looks for each of them in each directory."""
 _FULL_PATH = re.compile(r"/[\w./+-]+")
 
 
@@ -220,7 +223,9 @@ def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:
         path, words = body["action"]["env"].get("PATH"), command_of(body).split()
         if _FULL_PATH.fullmatch(words[0]) and _is_missing(words[0]):
             yield Remark("warning", f"`{body['name']}` will fail: there is no {words[0]:.200}")
-        for program in programs(command_of(body)) if path else ():
+        if not path or path.count(":") >= MAX_PATH_DIRECTORIES:
+            continue
+        for program in programs(command_of(body))[:MAX_PROGRAMS]:
             check_budget()
             if not shutil.which(program, path=path):
                 said = f"`{body['name']}` won't find `{program}` on its PATH, which is {path:.500}"
