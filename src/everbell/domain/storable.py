@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-
 NUMBER_MAX = 2**63 - 1
 """The largest number in a column of 64 bits."""
 
@@ -26,7 +24,7 @@ def storable_number(
     number: float | None, lowest: int = -NUMBER_MAX, highest: int = NUMBER_MAX
 ) -> int | None:
     """Return the nearest whole number within the limits; None for None and NaN."""
-    if number is None or (isinstance(number, float) and math.isnan(number)):
+    if number is None or number != number:  # noqa: PLR0124  (NaN; `isnan` refuses huge ints)
         return None
     # Limit it first, because `int` refuses infinity. `int` also turns a bool into a plain number.
     return int(min(max(number, lowest), highest))

@@ -46,7 +46,9 @@ def expired_runs(dialect: Dialect) -> str:
         UNION ALL
         SELECT * FROM (
             SELECT {rows.KEY} FROM {ended_runs}
-            WHERE slot_us >= $1 AND {_ENDED_EARLY} AND finished_us < $1 AND {_RUN_HAS_EXPIRED}
+            WHERE {_ENDED_EARLY} AND finished_us < $1 AND {_RUN_HAS_EXPIRED}
+            -- Not those of the first part. `+ 0` rules out a search of all later slots by key.
+            AND slot_us + 0 >= $1
             ORDER BY finished_us, {rows.KEY} LIMIT $2
         ) AS ended_early
         ORDER BY {rows.KEY} LIMIT $2
