@@ -133,7 +133,7 @@ bench-web: test-setup ## memory and connections of nodes in gunicorn's workers (
 bench-outage: test-setup ## callbacks beside services that are down or hang, and on a slow node (ARGS=--postgres, or --one-time)
 	$(BIN)/python bench/outage.py $(ARGS)
 
-bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)
+bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: six minutes)
 	$(BIN)/python bench/attacks.py $(ARGS)
 
 sim: setup ## replay one simulated cluster: make sim SEED=42; ARGS=--life for the life of jobs

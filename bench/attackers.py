@@ -23,6 +23,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any
+from urllib.parse import urlencode
 
 COSTLY = {"schedule": "5 4 * * *", "exclude": ["00:00-23:59"]}
 """A schedule that never runs. The node has to search through years to find that out."""
@@ -82,6 +83,33 @@ class Attacker:
         body = {"name": "attack", "project": "attacker", "action": action, **more}
         made = self.send("admin", "POST", "/jobs", {"overlap": "allow", **body})
         return f"/jobs/{made['id']}/runs"
+
+
+class Browser:
+    """Sends forms of the dashboard, with its cookies and its token."""
+
+    def __init__(self, attacker: Attacker) -> None:
+        self._attacker = attacker
+        self._address = f"http://127.0.0.1:{attacker.port}/ui/"
+        self._opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor()
+        )
+        self.read_token("sign-in")
+
+    def read_token(self, page: str) -> None:
+        """Open a page with a form. The token changes with signing in."""
+        html = self._opener.open(self._address + page).read().decode()
+        self._token = re.findall(r'name="csrf" value="(\w+)"', html)[0]
+
+    def post(self, page: str, form: str) -> None:
+        """Send encoded fields, and count the answer."""
+        body = f"csrf={self._token}&{form}".encode()
+        try:
+            with self._opener.open(self._address + page, body, self._attacker.left()) as answer:
+                status = answer.status
+        except OSError as error:
+            status = getattr(error, "code", "none")
+        self._attacker.answers[str(status)] += 1
 
 
 def busy(attacker: Attacker) -> Iterator[None]:
@@ -191,20 +219,76 @@ def keys(attacker: Attacker) -> Iterator[None]:
     attacker.again(1, lambda: attacker.send("write", "POST", "/jobs", body))
 
 
-def passwords(attacker: Attacker) -> Iterator[None]:
-    """Guess passwords at the dashboard's sign-in, each for another name."""
-    url = f"http://127.0.0.1:{attacker.port}/ui/sign-in"
-    browser = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor()
-    )
-    [token, *_] = re.findall(r'name="csrf" value="(\w+)"', browser.open(url).read().decode())
+def patterns(attacker: Attacker) -> Iterator[None]:
+    """Preview a schedule and a command on which a pattern would backtrack, as a reader."""
+    schedule = {"schedule": "on " + "mon," * 45 + "mon 10:00"}
+    crontab = {"text": "@daily -" + "c" * 99_000 + "1"}
+    yield
 
     def act() -> None:
-        form = f"csrf={token}&name={os.urandom(4).hex()}&password=a-wrong-password"
-        try:
-            browser.open(url, form.encode(), attacker.left()).close()
-        except OSError as error:
-            attacker.answers[str(getattr(error, "code", "none"))] += 1
+        attacker.send("read", "POST", "/schedules/preview", schedule)
+        attacker.send("read", "POST", "/crontabs/preview", crontab)
+
+    attacker.again(2, act)
+
+
+def crontabs(attacker: Attacker) -> Iterator[None]:
+    """Preview crontabs with thousands of variables, and of equal lines, as a reader."""
+    variables = "".join(f"v{number:x}=\n" for number in range(13_000))
+    texts = (variables + "@daily a\n" * 1000, "@daily a\n" * 1000, "@daily a\n" * 11_000)
+    yield
+
+    def act() -> None:
+        for text in texts:
+            attacker.send("read", "POST", "/crontabs/preview", {"text": text})
+
+    attacker.again(2, act)
+
+
+def holidays(attacker: Attacker) -> Iterator[None]:
+    """Ask why a job of each second didn't run on a Saturday, whose slots move to Friday."""
+    action = {"kind": "http", "url": "http://127.0.0.1:9/"}
+    schedule = "0-59 0-59 0-23 1-31 * *"
+    attacker.job(action, schedule=schedule, on_day_off="previous", start_at="2095-01-01T00:00:00Z")
+    path = "/jobs/attack/why?at=2095-01-08T12:00:00Z"
+    yield
+    attacker.again(2, lambda: attacker.send("read", "GET", path))
+
+
+def numbers(attacker: Attacker) -> Iterator[None]:
+    """Send a body with 249,000 of the numbers that are slowest to read, as a reader."""
+    body = b'{"schedule": [' + b"1.7e308," * 249_000 + b"0]}"
+    yield
+    attacker.again(2, lambda: attacker.send("read", "POST", "/schedules/preview", body))
+
+
+def forms(attacker: Attacker) -> Iterator[None]:
+    """Send the dashboard's forms with a field of megabytes."""
+    attacker.job({"kind": "http", "url": "http://127.0.0.1:9/"})
+    browser = Browser(attacker)
+    key = attacker.keys["write"]
+    browser.post("sign-in", urlencode({"key": key["x-api-key"], "secret": key["x-secret-key"]}))
+    browser.read_token("jobs/new")
+    long_forms = {
+        "jobs/attack/run": "args=" + "a" * 600_000,
+        "jobs/preview": "when=times&exclude=" + "%3A" * (BODY // 3),
+        "jobs/new": "when=none&kind=http&description=" + "1%3A00+" * (BODY // 7),
+    }
+    yield
+
+    def act() -> None:
+        for page, form in long_forms.items():
+            browser.post(page, form)
+
+    attacker.again(2, act)
+
+
+def passwords(attacker: Attacker) -> Iterator[None]:
+    """Guess passwords at the dashboard's sign-in, each for another name."""
+    browser = Browser(attacker)
+
+    def act() -> None:
+        browser.post("sign-in", f"name={os.urandom(4).hex()}&password=a-wrong-password")
 
     yield
     attacker.again(20, act)
@@ -238,7 +322,7 @@ ATTACKS = {
     attack.__name__: attack
     for attack in (
         busy, header, schedules, previews, interim, lists, definitions, commands, callbacks, output,
-        keys, passwords,
+        keys, patterns, crontabs, holidays, numbers, forms, passwords,
     )
 }  # fmt: skip
 

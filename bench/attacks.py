@@ -1,6 +1,6 @@
 """Measures how late a quiet project's jobs start while another project or a stranger attacks.
 
-``make bench-attacks`` (``ARGS=--quick``: five minutes; ``ARGS="--only header,lists"``: some). Each
+``make bench-attacks`` (``ARGS=--quick``: six minutes; ``ARGS="--only header,lists"``: some). Each
 round has a real node with default settings on a new SQLite file, and 20 jobs of a quiet project,
 each of which calls a target every second. The target records the times. Lateness is the difference
 to the slot. A slot without a callback 3 s after the round counts as missed, and as late as that.
@@ -237,7 +237,7 @@ def _line(found: dict[str, Any]) -> str:
 def main() -> None:
     """Run the attacks, and print a line for each."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="one round of 6 s: five minutes")
+    parser.add_argument("--quick", action="store_true", help="one round of 6 s: six minutes")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=10, help="length of a turn")
     parser.add_argument("--only", default=",".join(ATTACKS), help=f"some of {','.join(ATTACKS)}")

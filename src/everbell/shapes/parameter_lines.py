@@ -9,6 +9,8 @@ from typing import Any
 
 MAX_DEPTH = 4
 """Deeper values stay JSON, because their paths would be harder to read than that."""
+MAX_PATH = 200
+"""A value with a longer path stays JSON too, because each of its lines would repeat the path."""
 
 
 def parameter_lines(parameters: Mapping[str, Any]) -> list[str]:
@@ -47,7 +49,7 @@ def _is_task_call(argument: Any) -> bool:
 
 def _lines(path: str, value: Any, depth: int = 0) -> Iterator[str]:
     """Yield a line for each plain value, and one for each list of plain values."""
-    if not _is_nested(value) or depth == MAX_DEPTH:
+    if not _is_nested(value) or depth == MAX_DEPTH or len(path) > MAX_PATH:
         yield f"{path}: {_literal(value)}"
     elif isinstance(value, dict):
         for key, member in value.items():

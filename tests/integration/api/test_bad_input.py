@@ -400,3 +400,10 @@ async def test_a_number_that_json_does_not_have_is_named(memory_world, number):
     response = await memory_world.local.post("/jobs", {"name": "a", "timeout": float(number)})
     assert response.status == 400
     assert "JSON has no NaN or Infinity" in response.text
+
+
+@pytest.mark.parametrize("name", ["action", "check", "data"])
+async def test_a_variable_with_the_name_of_a_field_cannot_become_an_object(world, name):
+    job = await world.job(action={"kind": "command", "argv": ["true"], "env": {name: "x"}})
+    refused = await world.local.patch(f"/jobs/{job['id']}", {"action": {"env": {name: {}}}})
+    assert refused.status == 422, refused.text

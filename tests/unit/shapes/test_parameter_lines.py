@@ -30,3 +30,8 @@ CALL = {
 )
 def test_lines(parameters, lines):
     assert parameter_lines(parameters) == lines
+
+
+def test_a_long_name_is_not_repeated_for_each_of_its_members():
+    data = {"x" * 10_000: {str(number): 0 for number in range(1000)}}
+    assert len("".join(parameter_lines({"data": data}))) < 30_000

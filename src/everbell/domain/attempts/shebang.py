@@ -10,6 +10,8 @@ BYTE_ORDER_MARK = "\ufeff"
 
 _LINE = re.compile(r"#![ \t]*(\S+)[ \t]*(.*)")
 _NAMES = {"python3": "python", "nodejs": "node", "dash": "sh"}
+_MAX_WORDS = 256
+"""How many words after ``env`` are read. Linux reads only this many characters of the line."""
 
 
 class Shebang(NamedTuple):
@@ -31,7 +33,11 @@ def read_shebang(script: str) -> Shebang | None:
     program, argument = found.groups()
     words = [program]
     if program.rpartition("/")[2] == "env":
-        words = [one for one in argument.split() if not one.startswith("-") and "=" not in one]
+        words = [
+            one
+            for one in argument.split(None, _MAX_WORDS)
+            if not one.startswith("-") and "=" not in one
+        ]
     name = words[0].rpartition("/")[2] if words else "env"
     name = _NAMES.get(name, "python" if re.fullmatch(r"python3\.\d+", name) else name)
     return Shebang(program, argument, name)

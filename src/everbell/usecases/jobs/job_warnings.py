@@ -49,8 +49,9 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
         own = [job.definition for job in jobs if job.project_id == project_id]
         waiting = await without_machine(store, own, now_us, project_id)
         found += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
-    for job in jobs:
-        found += [*job_warnings(services, job.definition), *_executed_secrets(job.definition)]
+    of_definitions = await services.offload.run(_of_definitions, services, jobs)
+    for job, warnings in zip(jobs, of_definitions, strict=True):
+        found += warnings
         if job.enabled and is_retired(job):
             found.append(
                 f"job `{job.name:.80}` is enabled, but no longer in the code of its program, so its"
@@ -69,6 +70,14 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
     found += await needs_warnings(services, jobs)
     found += await stopped_links(store, jobs)
     return found + await missing_followers(store, _with_outside_followers(jobs))
+
+
+def _of_definitions(services: Services, jobs: Sequence[Job]) -> list[list[str]]:
+    """Return each job's warnings that come from reading its texts, which can have megabytes."""
+    return [
+        [*job_warnings(services, job.definition), *_executed_secrets(job.definition)]
+        for job in jobs
+    ]
 
 
 def of_new(definitions: Iterable[Definition]) -> list[str]:

@@ -1,0 +1,101 @@
+"""Decides whether a text of a request costs more than it may."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from support.cpu import loop_s
+from support.long_texts.site import MAX_BODY, Cost, Hangs, Request, Site
+from support.long_texts.syntax import Filling
+
+NOTICEABLE_S = 0.05
+"""Below this CPU time, the growth doesn't matter, and can't be measured."""
+MAX_GROWTH = 20
+"""How many times the CPU time ten times the input may cost."""
+MAX_EVENT_LOOP = 50
+"""How long a request may occupy the event loop, in loops of ``support.cpu``: about 150 ms."""
+MEASUREMENTS = 3
+"""Only the cheapest of these counts, because a garbage collection can hit any request."""
+SMALLEST = 50
+
+
+class Input(NamedTuple):
+    """A text in a request. ``field`` is its name, and ``place`` says where it is.
+
+    ``limit`` is its maximum length, or that of the request if the product's tables give none.
+    ``requests`` returns a request with the text, and then any that show what it has stored.
+    """
+
+    place: str
+    field: str
+    limit: int
+    requests: Callable[[Filling, int], Sequence[Request]]
+
+
+def sizes(limit: int, largest: int) -> list[int]:
+    """Return sizes up to a limit, each ten times the one before.
+
+    Smaller sizes matter too: a longer text may be refused by a limit that no table has.
+    """
+    descending = [limit]
+    while descending[-1] // 10 >= SMALLEST:
+        descending.append(descending[-1] // 10)
+    return [size for size in reversed(descending) if size <= largest]
+
+
+async def problem_of(site: Site, text: Input, filling: Filling, largest: int) -> str:
+    """Return the first problem with ever longer texts; "" = there is none."""
+    for size in sizes(text.limit, largest):
+        try:
+            problem = await _problem_at(site, text, filling, size)
+        except Hangs:
+            await site.reset()
+            problem = "hangs"
+        if problem:
+            return f"{text.place}, {size:,} characters of {filling}: {problem}"
+    return ""
+
+
+async def _problem_at(site: Site, text: Input, filling: Filling, size: int) -> str:
+    requests = _fitting(text, filling, size)
+    problem = ""
+    for _ in range(MEASUREMENTS):
+        cost = await site.measure(requests)
+        if cost.status == 500:
+            return "status 500"
+        problem = _blocking(cost, len(requests))
+        if not problem and cost.cpu_s > NOTICEABLE_S:
+            tenth = await site.measure(_fitting(text, filling, size // 10))
+            problem = _growth(cost, tenth)
+        if not problem:
+            break
+    return problem
+
+
+def _fitting(text: Input, filling: Filling, size: int) -> Sequence[Request]:
+    """Return the requests for a size; with a shorter text if escapes make the body too large."""
+    requests = text.requests(filling, size)
+    body_bytes = len(requests[0].body)
+    if body_bytes <= MAX_BODY:
+        return requests
+    return text.requests(filling, int(0.99 * size * MAX_BODY / body_bytes))
+
+
+@cache
+def max_event_loop_s() -> float:
+    """Return ``MAX_EVENT_LOOP`` in seconds of this machine."""
+    return MAX_EVENT_LOOP * loop_s()
+
+
+def _blocking(cost: Cost, request_count: int) -> str:
+    if cost.event_loop_s <= request_count * max_event_loop_s():
+        return ""
+    return f"occupies the event loop for {cost.event_loop_s:.2f} s"
+
+
+def _growth(cost: Cost, tenth: Cost) -> str:
+    if cost.cpu_s <= MAX_GROWTH * tenth.cpu_s:
+        return ""
+    return f"takes {cost.cpu_s:.2f} s, but a tenth of it only {tenth.cpu_s:.3f} s"
