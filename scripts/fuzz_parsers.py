@@ -159,7 +159,7 @@ TARGETS = {
     "schedules": Target(
         read_schedule,
         (
-            "*/15 9-17 1,15,L * MON-FRI\nAmerica/New_York\nnext\n--12-24..--01-06\nsat 22:00-06:00",
+            "5 9-17/2 1,15,L * MON-FRI\nAmerica/New_York\nnext\n--12-24..--01-06\nsat 22:00-06:00",
             "0 H(0-29) 2~4 LW JAN-JUN ? 2027-2030\n\n\n2027-04-20T18:00..2027-04-22T06:00+02:00",
             "CRON_TZ=Asia/Tokyo 30 2 * * 5#2,0L\n\nprevious\n2027-01-08\nmon-wed",
             "the 1st and last working day of the month at 09:00 and 5:30pm",
@@ -192,8 +192,8 @@ TARGETS = {
                 "ExecStartPre=-/bin/true\nExecStart=/bin/sh -c 'dump ${A}' $D \\\n --all\n"
             ),
             (
-                "[Timer]\nOnCalendar=2027-02~03\nOnCalendar=weekly\nOnUnitActiveSec=15min\nOnBootSec=1\n"
-                "\f[Service]\nUser=root\nWorkingDirectory=~\nUMask=0027\nNice=5\nTimeoutStartSec=2h\n"
+                "[Timer]\nOnCalendar=*-02~03\nOnCalendar=weekly\nOnUnitActiveSec=5m\nOnBootSec=1\n"
+                "\f[Service]\nUser=root\nWorkingDirectory=~\nUMask=0027\nNice=5\nTimeoutSec=2h\n"
                 "SuccessExitStatus=1 TEMPFAIL\nExecStart=@/bin/a b ; /bin/c\n"
             ),
         ),
@@ -240,7 +240,7 @@ TARGETS = {
                 "      kind: script\n      text: |\n        echo no\n"
             ),
             (
-                '{"format_version": 1, "jobs": [{"name": "a", "then": ["b"], "data": [1e3, null],'
+                '{"format_version": 1, "jobs": [{"name": "a", "then": [{"job": "b"}], "data": [1e3],'
                 ' "action": {"kind": "http", "url": "https://example.com", "headers": {"A": 1}}}]}'
             ),
         ),
