@@ -240,7 +240,7 @@ TARGETS = {
                 "      kind: script\n      text: |\n        echo no\n"
             ),
             (
-                '{"format_version": 1, "jobs": [{"name": "a", "then": [{"job": "b"}], "data": [1e3],'
+                '{"format_version": 1, "jobs": [{"name": "a", "then": [{"job": "b"}], "data": 1e3,'
                 ' "action": {"kind": "http", "url": "https://example.com", "headers": {"A": 1}}}]}'
             ),
         ),
