@@ -13,7 +13,7 @@ from everbell.domain.job import Action, CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import ALERT_PLACES, Capacity
 from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait
-from everbell.ports.store import Store
+from everbell.ports.store import BOUND_MAX, Store
 from everbell.stores.postgres import PostgresStore, turns
 from everbell.stores.selection import Selection
 from everbell.stores.sqlite import queue
@@ -234,7 +234,36 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
 async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, name: str) -> None:
     cause = CAUSES[name]
     bound = msgspec.structs.replace(cause, fields=cause.fields | {"run_on": "host=a"})
-    await add_blocked(store, bound, SHORT, SHORT)
+    await add_blocked(store, bound, 2 * BOUND_MAX, 2 * BOUND_MAX)
     [free] = await add_jobs(store, new_job("free", run_on="host=a"))
     await store.enqueue(new_run(free), NOW)
     assert [run.key.job_id for run in await store.bound_queue(["host=a"], NOW)] == [free.id]
+
+
+@pytest.mark.server
+async def test_each_job_is_read_once_although_the_statistics_say_that_there_are_none(
+    url: str, con: Any
+) -> None:
+    job_count = 500
+    store = await PostgresStore.open(url, connections=1)
+
+    async def job_rows_read() -> int:
+        await execute(store, "SELECT pg_stat_force_next_flush()")
+        query = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = $1"
+        return await con.fetchval(query, "jobs")
+
+    try:
+        await add_blocked(store, CAUSES["quarantine"], job_count, job_count)
+        await execute(
+            store,
+            "SET LOCAL session_replication_role = replica",  # so that no reference is checked
+            *(f"CREATE TEMP TABLE old_{name} AS TABLE {name}" for name in ("jobs", "runs")),
+            *(f"DELETE FROM {name}" for name in ("jobs", "runs")),
+            "ANALYZE jobs, runs",
+            *(f"INSERT INTO {name} TABLE old_{name}" for name in ("jobs", "runs")),
+        )
+        before = await job_rows_read()
+        assert await store.take_queued("n1", NOW, 50) == []
+        assert job_count <= await job_rows_read() - before <= 2 * job_count
+    finally:
+        await store.close()

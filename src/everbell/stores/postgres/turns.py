@@ -28,8 +28,12 @@ from everbell.stores.sql import named
 # Each `NOT IN` has a subquery of `unnest`. PostgreSQL expects few rows from that, so it always puts
 # them in a hash table. With `<> ALL`, or with many expected rows, it would search a list each time.
 _LEFT_OUT = "SELECT unnest(:left_out::bigint[])"
+_FULL_LANES = "SELECT unnest(:full_lanes::bigint[])"
 _BLOCKED_JOBS = selection.blocked_jobs(_LEFT_OUT, "SELECT unnest(:filled_limits::text[])")
 _IS_TAKEABLE = f"due_us <= :now AND {conditions.TAKEABLE} AND {MATCHES_LABELS.format(':labels')}"
+# The LIMIT makes PostgreSQL look up each run's job. If its statistics are from a time when the
+# tables were empty, it would otherwise compare each run with all jobs.
+_WITH_JOB = "CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs"
 _LANE_OF_RUN = waiting.LANE.format("r")
 
 _FIRST_PAGES = f"""
@@ -49,7 +53,7 @@ _FIRST_PAGES = f"""
     SELECT w.*
     FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) p
     CROSS JOIN LATERAL (
-        SELECT {COLUMNS} FROM runs r JOIN jobs ON id = job_id
+        SELECT {COLUMNS} FROM runs r {_WITH_JOB}
         WHERE state = 'queued'
         AND r.project_id = p.project
         AND job_id NOT IN ({_LEFT_OUT})
@@ -62,7 +66,7 @@ _WITH_KEYS = f"""
     SELECT {COLUMNS}
     FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS a (slot, job, trigger)
     JOIN runs r ON slot_us = a.slot AND job_id = a.job AND trigger_id = a.trigger
-    JOIN jobs ON id = job_id
+    {_WITH_JOB}
     -- `|| ''` makes PostgreSQL find each run by its key, instead of by an index of queued runs.
     WHERE state || '' = 'queued'
     AND {_IS_TAKEABLE}
@@ -70,7 +74,7 @@ _WITH_KEYS = f"""
 """
 """The candidates among the runs with certain keys."""
 _UNBLOCKED = f"""
-    SELECT {COLUMNS} FROM runs r JOIN jobs ON id = job_id
+    SELECT {COLUMNS} FROM runs r {_WITH_JOB}
     WHERE state = 'queued'
     AND r.project_id = :project
     AND {selection.IS_AFTER}
@@ -88,7 +92,7 @@ def _page_of_lanes(lanes: str) -> str:
     """
     return f"""
         SELECT r.*
-        FROM ({lanes} AND number NOT IN (SELECT unnest(:full_lanes::bigint[]))) l
+        FROM ({lanes} AND number NOT IN ({_FULL_LANES})) l
         CROSS JOIN LATERAL (
             {_UNBLOCKED}
             -- With a range and this order, only the index of lanes can serve the query. With an
@@ -100,7 +104,9 @@ def _page_of_lanes(lanes: str) -> str:
     """
 
 
-_PAGE_OF_ALL_LANES = f"{_UNBLOCKED} ORDER BY {ORDER} LIMIT :page"
+_PAGE_OF_QUEUE = f"""
+    {_UNBLOCKED} AND {_LANE_OF_RUN} NOT IN ({_FULL_LANES}) ORDER BY {ORDER} LIMIT :page
+"""
 _PAGE_OF_OPEN_LANES = _page_of_lanes(waiting.lanes_of(":project"))
 _PAGE_OF_ALERTS = _page_of_lanes(
     f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true"
@@ -217,8 +223,10 @@ class QueueClaimer:
             full_lanes = trial.full_lanes(project_id)
             if trial.room.is_full(project_id):
                 query = _PAGE_OF_ALERTS  # they can start even if nothing else of the project can
+            elif full_lanes and _has_long_lanes(page):
+                query = _PAGE_OF_OPEN_LANES
             else:
-                query = _PAGE_OF_OPEN_LANES if full_lanes else _PAGE_OF_ALL_LANES
+                query = _PAGE_OF_QUEUE
             parameters = trial.page_parameters(project_id, page[-1].position)
             page = await self._read(sql, query, page=page_size, full_lanes=full_lanes, **parameters)
             await trial.load(sql, page)
@@ -232,3 +240,9 @@ class QueueClaimer:
 
 def _page_size(limit: int) -> int:
     return max(limit, PAGE)
+
+
+def _has_long_lanes(page: Sequence[Candidate]) -> bool:
+    """Return whether looking up each lane promises to be cheaper than passing over each run."""
+    lanes = {candidate.lane_number for candidate in page}
+    return len(lanes) <= len(page) // 2
