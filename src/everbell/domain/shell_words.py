@@ -15,10 +15,12 @@ _PIECE = re.compile(
     | (?P<plain>[^ \t\r\n'"\\]+)
     | \\(?P<escaped>.)
     | '(?P<single_quoted>[^']*+)'
-    | "(?P<double_quoted>(?>[^"\\]*+(?:\\.[^"\\]*+)*))"
+    | (?P<double_quote>")
     """,
     re.DOTALL | re.VERBOSE,
 )
+# With a limit, because one call of a pattern blocks all other threads until it returns.
+_IN_DOUBLE_QUOTES = re.compile(r'(?:[^"\\]++|\\.){1,1000}', re.DOTALL)
 _ESCAPE_IN_DOUBLE_QUOTES = re.compile(r'\\(["\\])')
 # About a millisecond of work. A check for each piece would double the time.
 _PIECES_PER_CHECK = 1000
@@ -38,8 +40,10 @@ def split_words(text: str) -> list[str]:
         if piece is None:
             raise ValueError(_problem(text[position:]))
         position = piece.end()
-        if piece.lastgroup != "space":
-            word_parts.append(_unquoted(piece))
+        if piece.lastgroup == "double_quote":
+            position = _read_double_quoted(text, position, word_parts)
+        elif piece.lastgroup != "space":
+            word_parts.append(piece[piece.lastgroup or 0])
         elif word_parts:
             words.append("".join(word_parts))
             word_parts.clear()
@@ -51,11 +55,18 @@ def split_words(text: str) -> list[str]:
     return words
 
 
-def _unquoted(piece: re.Match[str]) -> str:
-    if piece.lastgroup == "double_quoted":
+def _read_double_quoted(text: str, start: int, word_parts: list[str]) -> int:
+    """Add the text after a double quote to a word; return the position after the closing quote."""
+    word_parts.append("")  # empty quotes are a word too
+    position = start
+    while part := _IN_DOUBLE_QUOTES.match(text, position):
+        check_budget()
         # `split` returns the escaped characters between the other parts, without their backslashes.
-        return "".join(_ESCAPE_IN_DOUBLE_QUOTES.split(piece["double_quoted"]))
-    return piece[piece.lastgroup or 0]
+        word_parts.append("".join(_ESCAPE_IN_DOUBLE_QUOTES.split(part[0])))
+        position = part.end()
+    if not text.startswith('"', position):
+        raise ValueError(_problem(text[start - 1 :]))
+    return position + 1
 
 
 def _problem(rest: str) -> str:

@@ -32,7 +32,7 @@ _TOKENS_PER_CHECK = 1000
 
 _BYTE = re.compile(r"\(byte (\d+)\)")
 # For a body without escapes. The group is missing after a long stretch of spaces or digits.
-_TOKEN = re.compile(rb'[^"\[\]{},]{0,65536}+("[^"]*+(?:"[ \t\r\n]*+:?+)?+|[\[\]{},])?+')
+_TOKEN = re.compile(rb'[^"\[\]{},]{0,65536}+("[^"]*+(?:"[ \t\r\n]*+:?)?|[\[\]{},])?')
 _ONE_LEVEL: msgspec.json.Decoder[Any] = msgspec.json.Decoder(
     list[msgspec.Raw] | dict[str, msgspec.Raw] | str | int | float | bool | None
 )
