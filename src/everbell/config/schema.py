@@ -172,7 +172,7 @@ class NodeSettings(Record, frozen=True):
     max_cpu: NotNegative = 0
     """CPU use of the machine, in percent, above which the node takes no new runs; 0 = none."""
     roles: Annotated[tuple[Role, ...], Meta(min_length=1)] = ("scheduler", "worker", "api")
-    """What this node does: plan runs, execute them, serve the API."""
+    """What this node does: plan runs, execute them, or with only `api`, just answer requests."""
     host: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_.:-]{0,190}$")] = ""
     """Name of this machine for the `run_on` of jobs; empty = its host name. Set it in
     containers, whose host names change."""

@@ -7,7 +7,7 @@ MAX_DIGITS = 18
 
 
 def whole_number(text: str) -> int | None:
-    """Return the number that a text of plain digits is; None for any other text.
+    """Parse a text of up to ``MAX_DIGITS`` plain digits; return None for any other text.
 
     ``str.isdigit`` alone also accepts digits such as ``²``, and thousands of digits. ``int`` raises
     an error for both.

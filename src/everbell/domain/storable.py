@@ -23,7 +23,7 @@ def storable_text(text: str, max_chars: int | None = None) -> str:
 def storable_number(
     number: float | None, lowest: int = -NUMBER_MAX, highest: int = NUMBER_MAX
 ) -> int | None:
-    """Return the nearest whole number within the limits; None for None and NaN."""
+    """Return a number without its fraction, moved within the limits; None for None and NaN."""
     if number is None or number != number:  # noqa: PLR0124  (NaN; `isnan` refuses huge ints)
         return None
     # Limit it first, because `int` refuses infinity. `int` also turns a bool into a plain number.

@@ -20,14 +20,13 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from weakref import WeakKeyDictionary
 
-import msgspec
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.attempts.settle import wants_check
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
-from everbell.domain.job import Action, CommandAction, Definition, Job, Record, compile_schedule
+from everbell.domain.job import Action, Job, Record, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.run import Run
 from everbell.domain.runs.admission import Step, Steps, steps_of
@@ -35,19 +34,15 @@ from everbell.domain.runs.lanes import ANY_LANE, Lane, lane_of
 from everbell.domain.schedule import Schedule
 from everbell.domain.secrets.references import has_references
 from everbell.domain.secrets.signing import SigningSalt
+from everbell.engine.entry_size import entry_bytes
 from everbell.ports.executor import Executor, Selective, UsesThreads
 from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
 
-BYTES_MAX = 256 * 2**20
+BYTES_MAX = 384 * 2**20
 """The size of the cache. It has room for well over 100,000 ordinary jobs, so that a burst of that
 many starts without reading their definitions."""
-ENTRY_BYTES = 1500
-"""About what the entry of a job takes that sets no field."""
-VALUE_BYTES = 60
-CONTAINER_BYTES = 150
-"""About what Python needs for each value, and each object or list, besides its text in JSON."""
 
 
 class Entry(Record, frozen=True):
@@ -341,17 +336,6 @@ def _entry(job: Job, uses_thread: Callable[[Action], bool]) -> Entry:
         schedule=schedule,
         steps=steps_of(job, uses_thread),
         has_secrets=has_references(job.definition),
-        size_bytes=ENTRY_BYTES + max(_estimate_bytes(job.definition) - _DEFAULTS_BYTES, 0),
+        size_bytes=entry_bytes(job.definition),
         problem=problem,
     )
-
-
-def _estimate_bytes(definition: Definition) -> int:
-    """Estimate the memory of a definition from its JSON; measuring it would take too long."""
-    text = msgspec.json.encode(definition)
-    containers = text.count(b"{") + text.count(b"[")
-    return len(text) + text.count(b",") * VALUE_BYTES + containers * CONTAINER_BYTES
-
-
-_DEFAULTS_BYTES = _estimate_bytes(Definition(name="", action=CommandAction(argv=())))
-"""The part of each estimate that takes no memory, because all jobs share the default values."""

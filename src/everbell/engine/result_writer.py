@@ -84,20 +84,24 @@ def _storable_follower(run: NewRun) -> NewRun:
 
 
 class ResultWriter:
-    """Stores batches of results and of output, also if the database refuses some of their items."""
+    """Stores batches of results and of output, even if the database refuses some of their items."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._last_stuck: RunKey | None = None
-        """The last run whose note was refused too, so that its repeats don't fill the log."""
+        self._stuck: set[RunKey] = set()
+        """The runs whose notes were refused too, so that their repeats don't fill the log."""
 
     async def finish(self, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
         """Store results from ``storable_result``, and answer each. Raises StoreError."""
         try:
-            return await self._store.finish(finishes, now_us)
+            answers = await self._store.finish(finishes, now_us)
         except ContentRefused as error:
             if len(finishes) == 1:
                 return [await self._finish_with_note(finishes[0], now_us, error)]
+        else:
+            if self._stuck:
+                self._stuck.difference_update(finish.run.key for finish in finishes)
+            return answers
         middle = len(finishes) // 2
         first_answers = await self.finish(finishes[:middle], now_us)
         return first_answers + await self.finish(finishes[middle:], now_us)
@@ -113,10 +117,11 @@ class ResultWriter:
             [answer] = await self._store.finish([with_note], now_us)
         except ContentRefused as error:
             # So the texts weren't the cause. The result waits, like that of a locked run.
-            if run.key != self._last_stuck:
+            if run.key not in self._stuck:
                 log.warning("run %s: the database refuses its result, retrying: %s", run.id, error)
-            self._last_stuck = run.key
+            self._stuck.add(run.key)
             return Finished(outcome="busy")
+        self._stuck.discard(run.key)
         log.warning("run %s: stored its result without its texts: %s", run.id, refusal)
         return answer
 

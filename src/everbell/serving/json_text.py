@@ -26,7 +26,7 @@ EXTREME = 1e280
 """A number is extreme if it is larger than this, or closer to zero than the reciprocal."""
 PIECE_BYTES = 16_384
 """How much one call decodes. If that is all extreme numbers, the call takes 30 ms."""
-MAX_LARGE_DEPTH = 32
+MAX_LARGE_DEPTH = 100
 """How deep a value longer than ``PIECE_BYTES`` may be nested. Each level reads it once more."""
 _TOKENS_PER_CHECK = 1000
 
@@ -65,7 +65,7 @@ def _decode_in_pieces(text: bytes | msgspec.Raw, depth: int) -> Any:
     check_budget()
     if len(text) <= PIECE_BYTES:
         return msgspec.json.decode(text)
-    if depth == MAX_LARGE_DEPTH:
+    if depth > MAX_LARGE_DEPTH:
         raise RecursionError
     # This only checks the syntax of the members, which is fast whatever they contain.
     value = _ONE_LEVEL.decode(text)
@@ -148,13 +148,17 @@ def _refuse_extreme_numbers(value: Any, subject: str) -> None:
             pending.extend(member.values())
         elif isinstance(member, list):
             pending.extend(member)
-        elif isinstance(member, int | float) and member and not 1 / EXTREME < abs(member) < EXTREME:
+        elif isinstance(member, int | float) and _is_extreme(member):
             count += 1
     if count > MAX_EXTREME_NUMBERS:
         raise LimitError(
             f"{subject} has {count} numbers above {EXTREME:g} or below {1 / EXTREME:g}",
             hint=f"at most {MAX_EXTREME_NUMBERS}; send such numbers as texts",
         )
+
+
+def _is_extreme(number: float) -> bool:
+    return abs(number) > EXTREME or 0 < abs(number) < 1 / EXTREME
 
 
 def _bad_json(body: bytes, subject: str, message: str) -> JsonError:

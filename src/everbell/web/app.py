@@ -147,6 +147,7 @@ class _Resource:
             limits: RateLimiter = request.app.state.limits
             limits.take(str(actor.credential_id), services.clock.monotonic())
             visit.share = limits.share(actor.caller)
+            visit.page_work = self.offload(f"pages of {actor.caller}")
             visit.services = dataclasses.replace(
                 services, offload=self.offload(actor.caller), warn=visit.warnings.append
             )

@@ -28,7 +28,7 @@ async def read_form(visit: Visit, route: Route) -> MultiDict:
         raise _not_our_form()
     api = visit.services.settings.api
     body = await read_body(visit.request, _max_bytes(route, api.max_body), api.body_timeout)
-    form = await visit.services.offload.run(_decode, body, route.long_fields)
+    form = await visit.page_work.run(_decode, body, route.long_fields)
     has_token = hmac.compare_digest(form.get("csrf", "").encode(), visit.csrf.encode())
     if not (visit.csrf and has_token):
         raise _not_our_form()

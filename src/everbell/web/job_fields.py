@@ -261,7 +261,7 @@ _MAX_CHARS = {
     **dict.fromkeys(("argv", "script_args", "env", "check"), MAX_COMMAND_CHARS),
     # The rules of jobs allow less than this in each of these lists.
     **dict.fromkeys(("headers", "exclude"), MAX_COMMAND_CHARS),
-    # These are taken as they are, or as JSON, for which ``api.max_body`` is limit enough.
+    # These are plain text or JSON, which are safe to read up to ``api.max_body``.
     **dict.fromkeys(("text", "body", "data", "args", "kwargs", "message"), sys.maxsize),
 }
 """The limits of the fields that can be longer than ``MAX_FIELD_CHARS``."""

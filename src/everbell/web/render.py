@@ -113,7 +113,7 @@ async def page(visit: Visit, template: str, status: int = 200, **values: Any) ->
     }
     # A page can show megabytes of a job, or of what was typed into its form.
     render = partial(bare, visit, template, status, frame=frame, **values)
-    return await services.offload.run(render)
+    return await visit.page_work.run(render)
 
 
 async def _banners(visit: Visit, _: Pause) -> list[overview.Passed]:

@@ -23,6 +23,7 @@ from everbell.shapes.times import zone_of
 from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
+from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.rights import control
 from everbell.web import cookies
 from everbell.web.words import Times, sentence
@@ -41,6 +42,8 @@ class Visit:
     ``is_pending``: a part of the page is still being computed, so it should do that soon.
     ``has_dates``: the page writes every time with its date.
     ``can_switch``: the access rules give the person several projects to choose from.
+    ``page_work`` decodes the form and renders the page, off the event loop. Unlike
+    ``services.offload``, it doesn't wait for the expensive requests of the same caller.
     ``warnings``: what ``services.warn`` has received; ``done`` shows them.
     """
 
@@ -51,6 +54,7 @@ class Visit:
     held: AsyncExitStack
     base: str
     path: str
+    page_work: Offload = field(default_factory=InPlace)
     csrf: str = ""
     is_refresh: bool = False
     is_pending: bool = False

@@ -27,6 +27,7 @@ QUICK_SHARE = 12
 READERS = {
     "POST /schedules/preview /schedule": "@daily",
     "POST /crontabs/preview /text": "@daily true",
+    "POST /ui/jobs/new cwd": "/",
     "POST /ui/jobs/{id}/run args": "-v",
     "POST /ui/jobs/preview times": "1:00",
 }

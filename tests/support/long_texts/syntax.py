@@ -89,6 +89,7 @@ _ADDRESS = (
     Filling("a{}@example.com\n"),
 )
 _LINES = (Filling("a{}=b\n"), Filling("a{}: b\n"), Filling("a on success after "), Filling("\n"))
+_PATH = (Filling("a", "/"), Filling("/a"))
 _JSON = (Filling("[],", "[", "0]"), Filling("5e-324,", "[", "0]"), Filling("["))
 
 _FIELDS_BY_SYNTAX = (
@@ -97,6 +98,7 @@ _FIELDS_BY_SYNTAX = (
     (_TIME, "at until after from to start end start_at end_at times every once timeout quiet"),
     (_SHELL, "argv args script_args text check"),
     (_CRONTAB, "text"),
+    (_PATH, "cwd argv interpreter"),
     (_ADDRESS, "url to mail hosts callback_url callbackUrl webhookUrl"),
     (_LINES, "env headers webhookHeaders then needs jobs"),
     (_JSON, "data args kwargs message check webhookHeaders body"),

@@ -55,7 +55,7 @@ def test_no_call_decodes_many_numbers(monkeypatch):
     [
         (b"[" + b"0,\n" * PIECE_BYTES + b"x]", f"at line {PIECE_BYTES + 1}, column 1"),
         (b'["' + b"a" * PIECE_BYTES + b'", "\xff"]', "not UTF-8"),
-        (b"[" * 40 + b" " * PIECE_BYTES + b"]" * 40, "nested too deeply"),
+        (b"[" * 102 + b" " * PIECE_BYTES + b"]" * 102, "nested too deeply"),
     ],
     ids=["syntax", "encoding", "depth"],
 )

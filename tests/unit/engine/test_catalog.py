@@ -1,6 +1,8 @@
 """The cache of jobs keeps its limit, loses no job, and forgets those that are gone."""
 
 import asyncio
+import json
+import tracemalloc
 
 import pytest
 
@@ -9,6 +11,7 @@ from everbell.engine import catalog as catalog_module
 from everbell.engine import catalog_cleanup
 from everbell.engine.catalog import Catalog
 from everbell.engine.catalog_cleanup import CatalogCleanup
+from everbell.engine.entry_size import entry_bytes
 from support.contracts.making import add_job, add_jobs, new_job, project
 from support.engine_bench import BASE_US, SimClock, passes
 from support.memory_store import MemoryStore
@@ -19,7 +22,7 @@ DATA = "x" * 50_000
 
 @pytest.fixture
 def room_for_three(monkeypatch):
-    monkeypatch.setattr(catalog_module, "BYTES_MAX", int(3.5 * len(DATA)))
+    monkeypatch.setattr(catalog_module, "BYTES_MAX", int(3.9 * len(DATA)))
 
 
 async def catalog_of(count):
@@ -112,3 +115,19 @@ async def test_a_second_project_is_noticed_after_the_first_has_left_the_cache():
     catalog.forget_unused_projects()
     await catalog.project(second.id)
     assert catalog.has_several_projects
+
+
+@pytest.mark.parametrize(
+    "data",
+    ["1,2,3\n" * 10_000, "a" * 60_000 + "\U0001f514", [[]] * 20_000, [{"id": "abc"}] * 5000],
+    ids=["commas", "wide", "lists", "objects"],
+)
+def test_the_estimate_of_a_large_job_is_near_its_memory(data):
+    text = json.dumps(data)
+    tracemalloc.start()
+    try:
+        decoded = json.loads(text)
+        real_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 0.5 < entry_bytes(new_job("large", data=decoded).definition) / real_bytes < 2

@@ -6,6 +6,7 @@ from everbell.domain.errors import DiskFull, RequestTooLarge, StoreUnavailable, 
 from everbell.domain.job import Retry
 from everbell.domain.run import Outcome
 from everbell.engine.result_writer import REFUSED_OUTPUT, REFUSED_TEXT, ResultWriter
+from everbell.ports.store import Finish
 from support.contracts.history import chunk
 from support.contracts.results import claimed_runs
 from support.engine_bench import passes
@@ -115,3 +116,18 @@ async def test_only_the_refused_chunk_of_output_is_replaced():
     await ResultWriter(store).append_output(chunks)
     stored = await store.read_output(run.key, 1, 0, 999)
     assert [chunk.data for chunk in stored] == [b"a", REFUSED_OUTPUT, b"z"]
+
+
+async def test_each_result_that_keeps_being_refused_is_logged_once(caplog):
+    store = MemoryStore()
+    runs = await claimed_runs(store, 2)
+    finishes = [Finish(run=run, state="failed", started_us=1, finished_us=2) for run in runs]
+
+    async def refuse(*_):
+        raise RequestTooLarge("too large")
+
+    store.finish = refuse
+    writer = ResultWriter(store)
+    for _ in range(3):
+        assert [answer.outcome for answer in await writer.finish(finishes, 3)] == ["busy", "busy"]
+    assert caplog.text.count("refuses its result") == 2

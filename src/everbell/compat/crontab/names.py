@@ -63,7 +63,7 @@ def slug(command: str) -> str:
 
 
 def _without_leading(text: str, *patterns: re.Pattern[str]) -> str:
-    """Return a text without all that the patterns match at its start, one after the other."""
+    """Remove matches of the patterns from the start of a text, until none of them matches."""
     start = 0
     while leading := next(filter(None, (pattern.match(text, start) for pattern in patterns)), None):
         start = leading.end()

@@ -112,7 +112,7 @@ def _headers(given: Any) -> Record:
 
 
 def _headers_in_text(text: str) -> Record | None:
-    """Return the headers in a JSON object or in lines; None = it is other or invalid JSON."""
+    """Return the headers in a JSON object or in lines; None = the text is neither."""
     if len(text) > MAX_HEADERS_TEXT:
         hint = f"at most {MAX_HEADERS_TEXT} characters"
         raise ValidationError.of(FieldProblem("/webhookHeaders", "is too long", hint=hint))
@@ -121,6 +121,8 @@ def _headers_in_text(text: str) -> Record | None:
             return msgspec.json.decode(text, type=dict[str, str | None])
         except msgspec.DecodeError:
             return None
+    if text.strip() and ":" not in text:
+        return None
     lines = [line.partition(":") for line in text.splitlines() if line.strip()]
     return {name.strip(): value.strip() for name, _, value in lines}
 

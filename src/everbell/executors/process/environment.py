@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
@@ -142,7 +143,13 @@ def remove_leftovers() -> None:
 
 def check_directory(cwd: str | None) -> None:
     """Raise MissingOnNode if the working directory does not exist."""
-    if cwd is not None and not Path(cwd).is_dir():
+    try:
+        exists = cwd is None or Path(cwd).is_dir()
+    except OSError as error:
+        if error.errno != errno.ENAMETOOLONG:
+            raise
+        exists = False
+    if not exists:
         raise MissingOnNode(f"no directory {cwd} on this node", hint="create it, or correct `cwd`")
 
 
