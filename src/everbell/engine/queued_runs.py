@@ -35,35 +35,35 @@ OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
 """A time that is later than any real time."""
-SWEEP_PAUSE_FACTOR = 4
-"""After a sweep, the next one isn't hurried for this many times as long as that sweep took. So a
-queue that stays blocked takes about a fifth of the node's time at most, besides the usual polls."""
-SWEEP_PAUSE_MAX_S = 5.0
-"""The limit of that pause: a sweep may also have taken long because the database was slow."""
+TRAVERSAL_PAUSE_FACTOR = 4
+"""After a traversal, the node only polls for this many times as long as that took. So a queue
+that stays blocked takes about a fifth of the node's time at most, besides the usual polls."""
+TRAVERSAL_PAUSE_MAX_S = 5.0
+"""The limit of that pause: a traversal may also have taken long because the database was slow."""
 
 
-class _SweepPace:
+class _TraversalPace:
     """Decides whether a search that hasn't reached the end of the queue continues at once.
 
-    A *sweep* is the searches that it takes to read the whole queue (``Store.is_queue_searched``).
+    A *traversal* is the searches that read the whole queue once (``Store.is_queue_searched``).
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._hurried_since_s: float | None = None
+        self._continued_since_s: float | None = None
         self._paused_until_s = -math.inf
 
-    def must_hurry(self, *, is_complete: bool) -> bool:
+    def must_continue(self, *, is_complete: bool) -> bool:
         """Note the end of a search; return whether the next one follows without a pause."""
         now_s = self._clock.monotonic()
-        if is_complete and self._hurried_since_s is not None:
-            pause_s = SWEEP_PAUSE_FACTOR * (now_s - self._hurried_since_s)
-            self._paused_until_s = now_s + min(pause_s, SWEEP_PAUSE_MAX_S)
-            self._hurried_since_s = None
+        if is_complete and self._continued_since_s is not None:
+            pause_s = TRAVERSAL_PAUSE_FACTOR * (now_s - self._continued_since_s)
+            self._paused_until_s = now_s + min(pause_s, TRAVERSAL_PAUSE_MAX_S)
+            self._continued_since_s = None
         if is_complete or now_s < self._paused_until_s:
             return False
-        if self._hurried_since_s is None:
-            self._hurried_since_s = now_s
+        if self._continued_since_s is None:
+            self._continued_since_s = now_s
         return True
 
 
@@ -99,7 +99,7 @@ class QueuedRuns:
         self._left_out: set[Lane] = set()
         """Lanes that have filled whole batches, and get no runs in the next one."""
         self._left_out_at_us = 0
-        self._pace = _SweepPace(clock)
+        self._pace = _TraversalPace(clock)
 
     def space(self) -> int:
         """Return how many more runs may wait on this node. Retries that aren't due don't count."""
@@ -142,9 +142,9 @@ class QueuedRuns:
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
         # Read the lanes that this search left out before ``_take_turns`` chooses the next ones.
-        self.has_more = self._must_continue_sweep() or is_whole_batch or bool(self._left_out)
+        self.has_more = self._must_continue_traversal() or is_whole_batch or bool(self._left_out)
         self._take_turns(lanes, now_us, is_whole_batch=is_whole_batch)
-        if takes_all and self.has_more:
+        if takes_all and (self.has_more or not self._store.is_queue_searched):
             # The remaining runs may never be offered, so the next search must include them too.
             self.is_requested = True
         elif takes_all and self._inflight.ready.crowded:
@@ -153,8 +153,8 @@ class QueuedRuns:
             self._inflight.ready.clear_crowded(room, lanes)
         return taken
 
-    def _must_continue_sweep(self) -> bool:
-        return self._pace.must_hurry(is_complete=self._store.is_queue_searched)
+    def _must_continue_traversal(self) -> bool:
+        return self._pace.must_continue(is_complete=self._store.is_queue_searched)
 
     def _take_turns(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
         """Choose the lanes that the next batch leaves out, so that no backlog hides other lanes.
@@ -178,7 +178,7 @@ class QueuedRuns:
         room.free_workers = 0
         room.free_connections = 0
         alerts = await self._claim(node_id, now_us, room)
-        self.has_more = self._must_continue_sweep()
+        self.has_more = self._must_continue_traversal()
         return alerts
 
     async def take_offered(self, node_id: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:

@@ -6,7 +6,7 @@ which each selected run takes its share. ``stores.waiting`` defines lanes and li
 
 Each database reads a project's candidates in *pages*. The first page is usually the only one, so
 it is read in the cheapest way, and ``Selection`` passes over its blocked runs. The query of a later
-page leaves these runs out, with ``blocked_jobs`` and ``HAS_ROOM``. So the runs behind them are
+page leaves these runs out, with ``blocked_jobs`` and ``HAS_ROOM``. So the runs after them are
 found, and blocked runs are never sent to the node in large numbers.
 """
 
@@ -50,7 +50,7 @@ HAS_ROOM = f"""(
 """Whether the node has room for any runs of a job's kind, whatever their lane."""
 
 _FULL_JOBS = f"""
-    SELECT job FROM (
+    SELECT (SELECT project_id FROM jobs WHERE id = job), job FROM (
         SELECT job_id AS job FROM runs WHERE state IN {rows.ACTIVE_STATES}
         UNION ALL
         SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
@@ -65,24 +65,19 @@ _FULL_JOBS = f"""
         ))
     )
 """
-"""The ids of all full jobs. It starts from the active runs, so a long queue costs nothing."""
+"""The project and id of each full job. It starts from the active runs, not from the queue."""
 
 
 def blocked_jobs(left_out: str, filled_limits: str) -> str:
     """Return the query for the ids of the jobs whose runs a later page of ``:project`` leaves out.
 
-    The arguments are queries that return the items of the parameters with the same names.
+    The arguments are queries that return the items of the parameters with the same names, the
+    second one in the column ``name``.
     """
     return f"""
         {left_out}
         UNION ALL
-        {_FULL_JOBS}
-        UNION ALL
-        SELECT job_id FROM (
-            SELECT name FROM ({limits.FULL}) full_limits WHERE project_id = :project
-            UNION
-            {filled_limits}
-        ) names
+        SELECT job_id FROM ({filled_limits}) names
         CROSS JOIN job_limits u WHERE u.project_id = :project AND u.name = names.name
     """
 
@@ -123,6 +118,14 @@ class _LimitName(NamedTuple):
     name: str
 
 
+class _Full(msgspec.Struct):
+    """The jobs and limits that were full before a selection began, by project."""
+
+    is_loaded: bool = False
+    job_ids: dict[int, list[int]] = {}
+    limit_names: dict[int, list[str]] = {}
+
+
 class Selection:
     """Selects candidates one by one, and counts what they take; use one object per transaction.
 
@@ -135,6 +138,7 @@ class Selection:
         self._busy_of_job: dict[int, int] = {}
         self._limits_of_job: dict[int, list[_LimitName]] = {}
         self._free_of_limit: dict[_LimitName, int] = {}
+        self._already_full = _Full()
         # What this object has selected, and what it has found to be in the way.
         self._taken_of_job: dict[int, int] = {}
         self._taken_of_limit: dict[_LimitName, int] = {}
@@ -158,6 +162,20 @@ class Selection:
         limited = {run.job_id for run in takeable if run.has_shared_limits}
         if unknown := limited.difference(self._limits_of_job):
             await self._load_limits(sql, sorted(unknown))
+
+    async def load_full(self, sql: Sql) -> None:
+        """Read all full jobs and limits, which ``page_parameters`` needs for a later page.
+
+        That reads every active run, so it is done once, however many projects have later pages.
+        """
+        full = self._already_full
+        if full.is_loaded:
+            return
+        for project_id, job_id in await sql.rows(_FULL_JOBS):
+            full.job_ids.setdefault(project_id, []).append(job_id)
+        for project_id, name in await sql.rows(limits.FULL):
+            full.limit_names.setdefault(project_id, []).append(name)
+        full.is_loaded = True
 
     async def _load_jobs(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
@@ -233,6 +251,12 @@ class Selection:
         after_due, after_slot, after_job, after_trigger = after
         any_worker_lane = Lane(project_id, needs_worker=True, number=ANY_LANE)
         any_other_lane = Lane(project_id, needs_worker=False, number=ANY_LANE)
+        full = self._already_full
+        left_out = self._full_jobs.union(self.room.without_jobs, full.job_ids.get(project_id, ()))
+        filled_limits = set(full.limit_names.get(project_id, ()))
+        for limit in self._taken_of_limit:
+            if limit.project_id == project_id and self._is_limit_full(limit):
+                filled_limits.add(limit.name)
         return {
             "project": project_id,
             "after_due": after_due,
@@ -241,11 +265,6 @@ class Selection:
             "after_trigger": after_trigger,
             "has_workers": not self.room.waits_for(any_worker_lane),
             "has_connections": not self.room.waits_for(any_other_lane),
-            # The database doesn't know yet what this selection has filled.
-            "left_out": sorted(self._full_jobs | self.room.without_jobs),
-            "filled_limits": [
-                limit.name
-                for limit in self._taken_of_limit
-                if limit.project_id == project_id and self._is_limit_full(limit)
-            ],
+            "left_out": sorted(left_out),
+            "filled_limits": sorted(filled_limits),
         }

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.engine.queued_runs import SWEEP_PAUSE_FACTOR
+from everbell.engine.queued_runs import TRAVERSAL_PAUSE_FACTOR
 from support.engine_bench import passes
 from support.small_cluster import story
 
-CALLS_IN_SWEEP = 50
+CALLS_IN_TRAVERSAL = 50
 CALL_S = 0.005
-SWEEP_S = CALLS_IN_SWEEP * CALL_S
+TRAVERSAL_S = CALLS_IN_TRAVERSAL * CALL_S
 
 
 def lengthen_queue(small) -> list[int]:
-    """Let only the last call of each sweep reach the queued runs; return a list of all calls."""
+    """Let only the last call of each traversal reach the queued runs; return all calls."""
     calls = []
     proxy = small.cluster.lives[0].store
     take_queued = proxy.take_queued
@@ -22,7 +22,7 @@ def lengthen_queue(small) -> list[int]:
     async def take_part(*arguments, **named):
         await passes(CALL_S)
         calls.append(len(calls) + 1)
-        small.store.is_queue_searched = len(calls) % CALLS_IN_SWEEP == 0
+        small.store.is_queue_searched = len(calls) % CALLS_IN_TRAVERSAL == 0
         return await take_queued(*arguments, **named) if small.store.is_queue_searched else []
 
     proxy.take_queued = take_part
@@ -34,7 +34,7 @@ def test_a_search_continues_at_once_until_it_reaches_the_end():
         job = await small.job("a")
         lengthen_queue(small)
         await small.start(job)
-        await passes(2 * SWEEP_S)
+        await passes(2 * TRAVERSAL_S)
         assert small.calls == [("a", "work", 1)]
 
     story(tell)
@@ -51,4 +51,4 @@ def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
         await passes(30)
         return len(calls) * CALL_S / 30
 
-    assert story(tell) == pytest.approx(1 / (1 + SWEEP_PAUSE_FACTOR), abs=0.1)
+    assert story(tell) == pytest.approx(1 / (1 + TRAVERSAL_PAUSE_FACTOR), abs=0.1)

@@ -119,7 +119,7 @@ class Descendants(Sessions):
 
     @contextlib.contextmanager
     def marking(self, mark: int) -> Iterator[None]:
-        """Have a run's mark while its program starts and inherits it, and no longer."""
+        """Give the launcher a run's mark only while the program starts, which inherits it."""
         self._set_soft_limit(mark)
         try:
             yield

@@ -29,7 +29,7 @@ from everbell.stores.sql import named
 # them in a hash table. With `<> ALL`, or with many expected rows, it would search a list each time.
 _LEFT_OUT = "SELECT unnest(:left_out::bigint[])"
 _FULL_LANES = "SELECT unnest(:full_lanes::bigint[])"
-_BLOCKED_JOBS = selection.blocked_jobs(_LEFT_OUT, "SELECT unnest(:filled_limits::text[])")
+_BLOCKED_JOBS = selection.blocked_jobs(_LEFT_OUT, "SELECT unnest(:filled_limits::text[]) AS name")
 _IS_TAKEABLE = f"due_us <= :now AND {conditions.TAKEABLE} AND {MATCHES_LABELS.format(':labels')}"
 # The LIMIT makes PostgreSQL look up each run's job. If its statistics are from a time when the
 # tables were empty, it would otherwise compare each run with all jobs.
@@ -227,6 +227,7 @@ class QueueClaimer:
                 query = _PAGE_OF_OPEN_LANES
             else:
                 query = _PAGE_OF_QUEUE
+            await trial.load_full(sql)
             parameters = trial.page_parameters(project_id, page[-1].position)
             page = await self._read(sql, query, page=page_size, full_lanes=full_lanes, **parameters)
             await trial.load(sql, page)

@@ -67,7 +67,7 @@ class RqliteStore(SqlStore):
         self._has_members = has_members
         self._uncounted = Replay(client)
         self._strong = Replay(client, level="strong")
-        self._sweep = queue.Sweep(positions={})
+        self._traversal = queue.Traversal(positions={})
 
     @classmethod
     async def open(
@@ -121,19 +121,19 @@ class RqliteStore(SqlStore):
     ) -> list[Run]:
         """See RunStore."""
 
-        def choose(sql: apsw.Cursor) -> tuple[list[Key], queue.Sweep]:
-            selector = queue.RunSelector(sql, now_us, room, self._sweep, labels)
+        def choose(sql: apsw.Cursor) -> tuple[list[Key], queue.Traversal]:
+            selector = queue.RunSelector(sql, now_us, room, self._traversal, labels)
             chosen = selector.startable(limit, keys)
-            return chosen, selector.sweep
+            return chosen, selector.traversal
 
         for _ in range(TRIES):
-            chosen, sweep = await self._reader.call(choose)
+            chosen, traversal = await self._reader.call(choose)
             try:
                 with translated(self._client.where):
                     runs = await queued.take_queued(self._client, node, now_us, chosen, labels)
             except Changed:
                 continue  # other nodes were faster
-            self._sweep = sweep
+            self._traversal = traversal
             return runs
         message = f"other nodes kept claiming the same runs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
@@ -141,7 +141,7 @@ class RqliteStore(SqlStore):
     @property
     def is_queue_searched(self) -> bool:
         """See RunStore."""
-        return not self._sweep.unfinished
+        return not self._traversal.unfinished
 
     async def mark_running(
         self,

@@ -3,7 +3,7 @@
 A project's *queue* is its queued runs that are due, oldest first. After its first page, it is read
 in *parts* of about ``SCAN_MAX`` runs, because other writes wait meanwhile. One call reads at most
 two parts of a queue: the first one, and the one after the position where the previous call stopped.
-A *sweep* is the calls that it takes to reach the end of every queue in this way.
+A *traversal* is the calls that it takes to reach the end of every queue in this way.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ _NO_LANE = -1
 _IS_TAKEABLE = f"{conditions.TAKEABLE} AND {MATCHES_LABELS}"
 _BLOCKED_JOBS = selection.blocked_jobs(
     left_out="SELECT value FROM json_each(:left_out)",
-    filled_limits="SELECT value FROM json_each(:filled_limits)",
+    filled_limits="SELECT value AS name FROM json_each(:filled_limits)",
 )
 
 
-class Sweep(NamedTuple):
+class Traversal(NamedTuple):
     """How far the long queues have been read. A store keeps this between calls."""
 
     positions: dict[int, Position]
     """Where the previous call stopped, for each project with a long queue."""
     unfinished: frozenset[int] = frozenset()
-    """The projects whose queues this sweep hasn't read to their end. Others start again."""
+    """The projects whose queues this traversal hasn't read to their end. Others start again."""
 
 
 def _candidates_query(keys: str, condition: str = "true") -> str:
@@ -120,7 +120,7 @@ _NEXT_PROJECT = """
 class RunSelector:
     """Selects runs within the capacity of jobs, shared limits and the node; use one per call.
 
-    ``sweep``: that of the previous call; ``startable`` replaces it with the one for the next call.
+    ``traversal``: that of the previous call; ``startable`` replaces it for the next call.
     ``labels``: those of the node; None = it may run any job.
     """
 
@@ -129,13 +129,13 @@ class RunSelector:
         sql: apsw.Cursor,
         now_us: int,
         room: Capacity | None,
-        sweep: Sweep,
+        traversal: Traversal,
         labels: Collection[str] | None,
     ) -> None:
         self._sql = sql.connection.cursor()
         self._now_us = now_us
         self._selection = Selection(room)
-        self.sweep = sweep
+        self.traversal = traversal
         self._positions: dict[int, Position] = {}
         self._labels_json = optional_json(labels)
 
@@ -145,14 +145,16 @@ class RunSelector:
         chosen = list(islice(take_turns(queues, self._selection.room), limit))
         if keys is None:
             with_more = frozenset(self._positions)
-            unfinished = self.sweep.unfinished or with_more  # an empty set begins a new sweep
-            self.sweep = Sweep(self._positions, unfinished & with_more)
+            unfinished = (
+                self.traversal.unfinished or with_more
+            )  # an empty set begins a new traversal
+            self.traversal = Traversal(self._positions, unfinished & with_more)
         return chosen
 
     def _all(self) -> Iterator[ProjectQueue[Key]]:
         for project_id, due_us in sorted(self._first_due_us().items()):
-            if project_id in self.sweep.positions:  # it stays if this call doesn't get that far
-                self._positions[project_id] = self.sweep.positions[project_id]
+            if project_id in self.traversal.positions:  # it stays if this call doesn't get that far
+                self._positions[project_id] = self.traversal.positions[project_id]
             yield ProjectQueue(project_id, due_us, self._select(self._queue(project_id)))
 
     def _first_due_us(self) -> dict[int, int]:
@@ -200,6 +202,7 @@ class RunSelector:
         self, project_id: int, after: Position
     ) -> Generator[Candidate, None, Position | None]:
         """Yield runs page by page. Return where the part ended; None = there are no more."""
+        run_shared(self._sql, self._selection.load_full)
         for _ in range(0, SCAN_MAX, PAGE):
             # Built before the page is selected from, which may change the lanes that are scanned.
             last_scanned = self._query("last_scanned", project_id, after)

@@ -73,7 +73,7 @@ class SqliteStore(SqlStore):
         super().__init__(writer, reader)
         self._readers = [reader]
         self._new_reader = new_reader
-        self._sweep = queue.Sweep(positions={})
+        self._traversal = queue.Traversal(positions={})
         self._presence = presence
         self._watch: WriteWatch | None = None
         # The rows that this node's heartbeats have changed. `watch_writes` ignores them.
@@ -215,9 +215,9 @@ class SqliteStore(SqlStore):
         """See RunStore."""
 
         def take(sql: apsw.Cursor) -> list[Run]:
-            selector = queue.RunSelector(sql, now_us, room, self._sweep, labels)
+            selector = queue.RunSelector(sql, now_us, room, self._traversal, labels)
             chosen = selector.startable(limit, keys)
-            self._sweep = selector.sweep
+            self._traversal = selector.traversal
             return claims.take_queued(sql, node, now_us, chosen)
 
         return await self._writer.call(take)
@@ -225,7 +225,7 @@ class SqliteStore(SqlStore):
     @property
     def is_queue_searched(self) -> bool:
         """See RunStore."""
-        return not self._sweep.unfinished
+        return not self._traversal.unfinished
 
     # --- cluster ---
 
