@@ -244,7 +244,8 @@ async def test_reported_times_stay_between_the_start_and_now(server):
     server.clock.us += 10 * US
     await caller.orders(report(order, result={**DONE, "took_s": 1e9, "ago_s": 4, "error": "a\0"}))
     ended = await server.store.get_run(RunKey.parse(run))
-    assert (ended.started_us, ended.finished_us, ended.error) == (begun_us, begun_us + 6 * US, "a")
+    assert (ended.started_us, ended.finished_us) == (begun_us, begun_us + 6 * US)
+    assert ended.error == "a\ufffd"
 
 
 @pytest.mark.parametrize(
