@@ -73,6 +73,11 @@ async def _shown_fields(site: Site, path: str, query: Mapping[str, str]) -> list
     return [("csrf", (await site.person.open("form-token")).html)]
 
 
+def _escaped(value: str) -> str:
+    """Escape only what a form's syntax needs: ``urlencode`` takes longer than the request."""
+    return value.replace("%", "%25").replace("&", "%26").replace("+", "%2B")
+
+
 def _making_it_count(name: str) -> dict[str, str]:
     """Return the choices of the job form without which it ignores a field."""
     if name in job_form.WHEN:
@@ -93,7 +98,8 @@ async def page_inputs(site: Site, route: str) -> list[Input]:
         if method == "GET":
             return Request(method, f"{target}?{urlencode(query | changed)}", b"", headers)
         unchanged = [(name, value) for name, value in fields if name not in changed]
-        body = urlencode([*unchanged, *changed.items()]).encode()
+        pairs = (f"{name}={_escaped(value)}" for name, value in (*unchanged, *changed.items()))
+        body = "&".join(pairs).encode()
         return Request(method, f"{target}?{urlencode(query)}", body, headers)
 
     def with_field(name: str, filling: Filling, size: int) -> list[Request]:
