@@ -18,7 +18,7 @@ from support.effort import EFFORT
 from support.receivers import HEALTHY, SICK, THREAD, call, play
 
 
-def test_many_retries_wait_in_the_database_unless_their_claim_protects_something(monkeypatch):
+def test_many_retries_wait_in_the_database_and_keep_their_places(monkeypatch):
     monkeypatch.setattr(claims, "RETRIES_KEPT", 0)
 
     async def story(world):
@@ -33,7 +33,7 @@ def test_many_retries_wait_in_the_database_unless_their_claim_protects_something
             await world.clock.sleep(1)
             states[name] = sorted((run.state, run.attempt) for run in await world.ledger(job))
         assert states["free"] == [("queued", 2)] * 2
-        assert states["limited"] == states["alone"] == [("claimed", 2), ("queued", 1)]
+        assert states["limited"] == states["alone"] == [("queued", 1), ("queued", 2)]
         world.recover()
         await world.clock.sleep(12)
         assert len(set(world.done["fails"])) == len(world.done["fails"]) == 6
@@ -62,7 +62,8 @@ def test_a_thread_past_its_timeout_keeps_its_place(retries, end):
             await jobs.resolve(world.services, LOCAL, job.id)
         await world.clock.sleep(3)
         assert len(world.arrived["thread"]) > 1
-        assert world.done["other"]
+        # A retry has kept the limit, and its thread hangs again unless the function has recovered.
+        assert bool(world.done["other"]) == (end == "returns" or not retries)
 
     play(story, {"execution.kill_grace": 1})
 

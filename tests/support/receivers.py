@@ -70,6 +70,8 @@ class Database:
 class World:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
+    The path `slow` always accepts two requests in a second, and answers the others with 429.
+
     ``arrived`` and ``done`` have the ids of runs, by path; the function's path is `thread`.
     ``requests`` has the time of each request, by port. ``about_node`` has the path and the data
     of each message that the node sent about itself.
@@ -85,6 +87,7 @@ class World:
         self.arrived, self.done, self.requests = (defaultdict(list) for _ in range(3))
         self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
         self.about_node = []
+        self._accepted_s = []
         self.most_hanging = self._hanging = 0
         self._entropy = SimEntropy("x")
         self._new_node()
@@ -129,6 +132,11 @@ class World:
             self.about_node.append((path, data))
         if path == "fails" and not self._recovered.is_set():
             return web.Response(status=503)
+        if path == "slow":
+            now_s = self.clock.monotonic()
+            if sum(now_s - at_s < 0.999 for at_s in self._accepted_s) >= 2:
+                return web.Response(status=429, headers={"Retry-After": "1"})
+            self._accepted_s.append(now_s)
         if path == "hangs":
             self._hanging += 1
             self.most_hanging = max(self.most_hanging, self._hanging)

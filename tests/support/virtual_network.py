@@ -1,6 +1,7 @@
 """Virtual time for real HTTP clients and servers, which talk over pairs of sockets."""
 
 import asyncio
+import math
 import selectors
 import socket
 
@@ -12,6 +13,9 @@ class _Selector(selectors.DefaultSelector):
         self._threads_are_busy = threads_are_busy
 
     def select(self, timeout=None):
+        # asyncio fires a timer up to a nanosecond early. A task that then waits for the rest of the
+        # time would wait forever, unless each pass takes some time.
+        self.now = math.nextafter(self.now, math.inf)
         if timeout and self._threads_are_busy():
             return super().select(0.001)
         events = super().select(0)

@@ -25,6 +25,7 @@ from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import future_runs, output_lines, runs
 
@@ -48,6 +49,11 @@ _RUN_QUERY = (
     ),
     Param("node", "Names, hosts or ids of nodes, separated by commas.", NAMED),
     Param("late", "Only runs that started over a second late.", {"type": "boolean"}),
+    Param(
+        "waiting",
+        "Only runs that wait for a limit, a node or their retry, whether queued or claimed.",
+        {"type": "boolean"},
+    ),
     Param("parent", "Only the followers of the run with this id.", NAMED),
     Param("without_alerts", "Leave out the messages of alerts.", {"type": "boolean"}),
     Param(
@@ -98,7 +104,7 @@ async def list_runs(call: Call) -> Response:
     else:
         found = await runs.list_all(call.services, call.actor, where, limit + 1, before)
         more = found[limit - 1].id if len(found) > limit else None
-    shown = await views.runs(call.services, found[:limit])
+    shown = await explained_runs(call.services, found[:limit])
     if text:
         shown = [replace(one, matching_line=lines[one.id]) for one in shown]
     included = call.words("include", _INCLUDED)
@@ -273,14 +279,14 @@ def _future(call: Call) -> bool | None:
 
 
 async def _filter(call: Call) -> RunFilter | None:
-    """Return the filter of the query; None if it names a job that doesn't exist."""
+    """Return the filter of the query; None if no run can match it."""
     owner = call.typed("project")
     ids = await project_ids(call)
     job_id = None
     wanted = call.typed("job")
     if wanted is not None:
         job_id = (await jobs.get(call.services, call.actor, wanted, owner)).id
-    return RunFilter(
+    where = RunFilter(
         project_ids=ids,
         job_id=job_id,
         states=call.words("state", get_args(State)),
@@ -295,6 +301,10 @@ async def _filter(call: Call) -> RunFilter | None:
         future=_future(call),
         now_us=call.services.clock.now_us(),
     )
+    if not call.flag("waiting"):
+        return where
+    # A future run doesn't count as waiting.
+    return None if where.future else where.only_waiting(where.now_us)
 
 
 async def _nodes(call: Call) -> tuple[str, ...]:

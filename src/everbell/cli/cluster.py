@@ -16,6 +16,7 @@ from everbell.cli.connection import connect
 from everbell.cli.messages import UsageError, plain, say
 from everbell.cli.output import (
     Column,
+    count,
     local_time,
     print_answer,
     print_json,
@@ -207,7 +208,7 @@ def status() -> None:
     lines = []
     for one in waiting[:SHOWN]:
         lines += [f"{one['id']}  {one['job']}", f"  {one['why'] or 'starts now'}"]
-    show("waiting", lines, len(waiting), "run list --state queued", SHOWN)
+    show("waiting", lines, len(waiting), "run list --waiting", SHOWN)
     _show_outbox(backlogs)
     _show_section("future", ["`everbell run list --future` shows them"] if future else [], future)
     lines = []
@@ -309,7 +310,8 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     hint = "" if up or blocked else "; start one with: everbell start"
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
     for one in up:
-        load = f"{one['running']}/{one['workers']} running, {one['queued']} queued"
+        # Not as a fraction, because callbacks run without a worker.
+        load = f"{one['running']} running, {count(one['workers'], 'worker')}"
         load += f", {one['processes']} processes" if one.get("processes", 1) > 1 else ""
         click.echo(f"  {one['name']}  {one['state']}  {load}  {one['address']}".rstrip())
         if one["reason"]:

@@ -66,6 +66,8 @@ def why(key: str, project: str | None, at: str | None) -> None:
     data = answer["data"]
     zone = data["timezone"]
     opening = _OPENINGS.get(data["state"], "at {at}: ")
+    if data["state"] == "claimed" and data["slot"]["run"]["attempt"] > 1:
+        opening = _OPENINGS["queued"]  # a retry waits on a node as it does in the queue
     failed = data["slot"]["run"] if data["state"] == "failed" else None
     if failed and failed["reason"] == NEEDS and not failed["started_at"]:
         opening = "failed at {at}"  # without having run
@@ -188,8 +190,10 @@ def verify(
         print_answer({"data": shown}, FINDINGS)
     period = f"{local_time(first, None)} to {local_time(part['to'], None)}"
     say(f"{count(total['slots'], 'slot')} of {count(total['jobs'], 'job')}, {period}")
-    if states:
-        say("  " + ", ".join(f"{number} {name}" for name, number in sorted(states.items())))
+    # These slots were due some seconds ago, so a claimed run waits as a queued one does.
+    states["waiting"] = states.pop("queued", 0) + states.pop("claimed", 0)
+    if counted := sorted((+states).items()):
+        say("  " + ", ".join(f"{number} {name}" for name, number in counted))
     if total["explained"]:
         hint = "" if explained else " (--explained lists them)"
         say(f"  {count(total['explained'], 'finding')} with an explanation{hint}")

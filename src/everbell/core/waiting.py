@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from everbell.domain.agents.agents import can_run, is_online
 from everbell.domain.job import Job
+from everbell.domain.run import Run
 from everbell.domain.runs.lanes import lane_of
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import Store
@@ -47,11 +48,12 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
     return None
 
 
-async def has_full_shared_limit(store: Store, job: Job) -> bool:
-    """Return whether a limit that a job shares with others has no room for another run."""
+async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
+    """Return whether a limit that a job shares with others has no room for a queued run."""
     names = job.definition.limits
     limits = await store.list_limits((job.project_id,)) if names else []
-    return any(limit.name in names and limit.active >= limit.most for limit in limits)
+    own_places = 1 if run.attempt > 1 else 0
+    return any(limit.name in names and limit.active - own_places >= limit.most for limit in limits)
 
 
 async def lingering_text(store: Store, job: Job) -> str:

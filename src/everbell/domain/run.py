@@ -89,6 +89,8 @@ class Run(Record, frozen=True, gc=False):
     of the previous run in a chain. ``cpu_ms`` and ``memory_bytes``: the CPU time and the peak
     memory of the last attempt's processes; None = unknown. ``waited_for``: the code of the last
     ``Wait`` that a node has named for the run; None = at most its ``reason`` names one.
+    ``crashes`` and ``interruptions``: how many attempts ended because their node died, and how many
+    because it shut down. Neither uses a retry.
     """
 
     key: RunKey
@@ -116,11 +118,17 @@ class Run(Record, frozen=True, gc=False):
     cpu_ms: int | None = None
     memory_bytes: int | None = None
     waited_for: str | None = None
+    interruptions: int = 0
 
     @property
     def id(self) -> str:
         """The run's public id."""
         return self.key.id
+
+    @property
+    def used_retries(self) -> int:
+        """How many earlier attempts have failed."""
+        return self.attempt - 1 - self.crashes - self.interruptions
 
     @property
     def reason_parts(self) -> Reason:

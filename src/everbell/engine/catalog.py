@@ -60,18 +60,6 @@ class Entry(Record, frozen=True):
         """The lane in which its runs wait."""
         return self.steps[0].lane
 
-    def needs_claim(self, retry: Run) -> bool:
-        """Return whether the claim of a waiting retry keeps other runs from starting."""
-        definition = self.job.definition
-        if definition.limits:
-            return True
-        if definition.overlap == "allow":
-            return False
-        is_scheduled_run = not retry.key.trigger_id
-        if self.schedule is None or not is_scheduled_run:
-            return True
-        return self.schedule.next_us(retry.key.slot_us) is not None  # a later slot could overlap
-
 
 class Catalog:
     """Reads jobs when they are first due, and keeps them until their version changes.

@@ -31,10 +31,9 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
 )
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.domain.ledger.why import is_put_off
 from everbell.domain.remembered import Topic
-from everbell.domain.run import UNFINISHED, Run, RunKey, Settlement
-from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
+from everbell.domain.run import UNFINISHED, Run, RunKey
+from everbell.domain.runs.run_rules import awaits_retry, cancel_reason, kill_scope, may_start
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import RunEvents
@@ -48,7 +47,7 @@ from everbell.ports.store import Finish, Finished, RunFilter, Store
 log = logging.getLogger(__name__)
 
 RETRIES_KEPT = 1000
-"""If more retries wait than this, those whose claim protects nothing wait in the database."""
+"""If more retries wait than this, the others wait in the database."""
 _BEFORE_ALL_RUNS_US = 0
 """Seen from this time, every run that was requested for a specific time is a future run."""
 
@@ -102,14 +101,23 @@ class Claims:
             await self._kill(cancelled)
 
     async def _check_jobs_of_due_runs(self) -> None:
-        """Drop the due runs of deleted jobs, and return those of held or disabled jobs."""
+        """Drop the due runs of deleted jobs, and return those of held or disabled jobs.
+
+        A paused retry is returned before it is due, because that frees its shared limits.
+        """
         inflight = self._inflight
         now_us = self._clock.now_us()
-        overdue = [run for run in inflight.select("waiting") if run.due_us <= now_us]
+        waiting = inflight.select("waiting")
+        overdue = [run for run in waiting if run.due_us <= now_us]
         due = [*inflight.preparing(), *inflight.select("ready"), *overdue]
-        if not due:
+        later_retries = [run for run in waiting if awaits_retry(run, now_us)]
+        if not due and not later_retries:
             return
         holds = await self._store.list_holds()
+        if any(hold.pause_retries for hold in holds):
+            due += later_retries
+        if not due:
+            return
         job_ids = sorted({run.key.job_id for run in due})
         jobs = {job.id: job for job in await self._store.get_jobs(job_ids)}
         inflight.drop([run for run in due if run.key.job_id not in jobs])
@@ -180,7 +188,7 @@ class Claims:
         newest_first = await self._store.list_runs(without_requested_times, limit)
         for run in newest_first[1:]:
             try:
-                await self._store.request_cancel(run.key, self._clock.now_us())
+                await self._store.request_cancel(run.key, self._clock.now_us(), "replaced")
             except NotFoundError:
                 continue  # deleted since the runs were listed
             except StoreUnavailable as error:
@@ -205,43 +213,25 @@ class Claims:
         if attempt.cancel.is_set() and attempt.stop_reason != "node_stopped":
             self.cancel([local.run.key], attempt.stop_reason)
 
-    def record_cause_of_delay(self, retry: Run, settlement: Settlement) -> Run:
-        """Store whether a ``Retry-After`` header has delayed a retry; return the updated retry.
-
-        ``settlement`` is the decision about the previous attempt, which has set the retry's time.
-        """
-        if settlement.is_put_off == is_put_off(retry):
-            return retry
-        retry = replace(retry, waited_for=Wait.RETRY_AFTER.code if settlement.is_put_off else None)
-        self._finisher.waited(retry)
-        return retry
-
     def wait_for_retry(self, retry: Run, previous: Run, *, lingers: bool) -> None:
         """Let the next attempt of a run wait for its time.
 
         ``lingers``: the work of the ``previous`` attempt still runs, such as a thread past its
         timeout.
 
-        The retry usually waits here, because its claim keeps the run's place under ``max_running``
-        and shared limits. It waits in the database's queue instead in two cases:
-
-        - Lingering work has that place itself, so the retry has to wait for another one.
-        - Too many retries wait here, and this claim keeps no other run from starting.
+        A retry has its place wherever it waits (``stores.places``). It usually waits here, which
+        saves two writes. It waits in the database's queue if too many retries wait here, or if it
+        needs room beside its lingering work.
         """
         inflight = self._inflight
         is_cancelled = retry.cancel_requested or previous.cancel_requested
         has_too_many = inflight.waiting_retries >= RETRIES_KEPT
-        waits_in_database = lingers or (has_too_many and self._protects_nothing(retry))
+        waits_in_database = lingers or has_too_many
         inflight.add([retry], may_start=not waits_in_database)
         if is_cancelled:
             self.cancel([retry.key])
         elif waits_in_database:
             inflight.give_up([retry])
-
-    def _protects_nothing(self, retry: Run) -> bool:
-        """Return whether it is certain that a retry's claim keeps no other run from starting."""
-        cached_job = self._catalog.latest(retry.key.job_id)
-        return cached_job is not None and not cached_job.needs_claim(retry)
 
     # Returned by this node ----------------------------------------------------------------------
 

@@ -3,11 +3,13 @@
 A *mark* is the part of a decision that records slots which this node doesn't claim, such as queued,
 skipped or missed slots. *Failed work* is the list of what a user may still want to retry.
 
-The run loop calls the first function before it plans, and the second before it stores decisions.
-Both functions raise StoreError.
+The run loop calls ``with_listed_marks`` before it stores decisions, and the other functions before
+it plans. All of them raise StoreError.
 """
 
 from __future__ import annotations
+
+from collections import Counter
 
 from msgspec.structs import replace
 
@@ -40,8 +42,21 @@ async def with_late_runs(
         return due
     where = RunFilter(job_ids=job_ids, states=("queued",), triggers=("catch_up",), future=None)
     late_runs = await store.list_runs(where, len(job_ids) + QUEUE_MAX)
-    ids_with_late_run = {run.key.job_id for run in late_runs}
+    ids_with_late_run = {run.key.job_id for run in late_runs if run.attempt == 1}
     return [replace(job, has_late_run=True) if job.id in ids_with_late_run else job for job in due]
+
+
+async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> list[DueJob]:
+    """Return the due jobs with their ``stranded`` runs counted, for a node that is starting."""
+    busy = [job for job in due if job.active and job.next_slot_us < now_us]
+    if not busy:
+        return due
+    where = RunFilter(job_ids=tuple(job.id for job in busy), future=None).only_with_place()
+    runs = await store.list_runs(where, len(busy) + QUEUE_MAX)
+    stranded = Counter(
+        run.key.job_id for run in runs if run.state == "queued" and run.due_us <= now_us
+    )
+    return [replace(job, stranded=stranded[job.id]) for job in due]
 
 
 async def with_listed_marks(

@@ -137,7 +137,8 @@ class WaitingRuns(Service):
                 now_us = self.clock.now_us()
                 where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=now_us)
                 queued = await self._store.list_runs(where, QUEUE_MAX)
-                not_waiting = [run for run in queued if not is_waiting(run, now_us)]
+                first_attempts = [run for run in queued if run.attempt == 1]
+                not_waiting = [run for run in first_attempts if not is_waiting(run, now_us)]
                 due[index] = replace(job, queued=len(not_waiting))
         return due
 

@@ -360,7 +360,8 @@ class NodeEngine:
         if change.cancelled:
             self.run_loop.claims.cancel(change.cancelled)
         inflight = self.run_loop.inflight
-        if change.cancelled or inflight.count("ready") or inflight.preparing():
+        has_due_runs = inflight.count("ready") or inflight.preparing()
+        if change.cancelled or change.pauses_retries or has_due_runs:
             # Runs may have to be killed, and those that wait for a worker may have been held,
             # disabled or deleted.
             self.watcher.verify_soon()

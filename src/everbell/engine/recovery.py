@@ -17,7 +17,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from everbell.domain.agents.agents import is_session_id
-from everbell.domain.attempts.settle import Defaults, has_only_waited, recover
+from everbell.domain.attempts.settle import Defaults, has_only_waited, is_retry_ahead, recover
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
@@ -228,6 +228,8 @@ class Recovery(Service):
         would have stored the run's start. ``may_lack_start``: even so, the run may have started
         without its row showing that.
         """
+        if is_retry_ahead(run, now_us):
+            return Verdict.of_waiting_retry(run)
         definition = job.definition if job is not None and is_readable(job) else None
         if definition and not may_lack_start and has_only_waited(run, definition, node_format):
             return Verdict(run=run, state="queued", reason="node_died", has_only_waited=True)

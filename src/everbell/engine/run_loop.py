@@ -39,7 +39,7 @@ from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import pause_s
 from everbell.domain.ledger.planner import Plan
 from everbell.domain.pipelines.needs import NEEDS
-from everbell.domain.run import NewRun, Outcome, Run, RunKey, Settlement
+from everbell.domain.run import NewRun, Outcome, Run, RunKey
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
@@ -52,7 +52,7 @@ from everbell.engine.earlier_jobs import EarlierJobs
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.lanes import LocalRun
-from everbell.engine.late_slots import with_late_runs, with_listed_marks
+from everbell.engine.late_slots import with_late_runs, with_listed_marks, with_stranded_runs
 from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
 from everbell.engine.missed_slots import report_missed
@@ -317,6 +317,8 @@ class RunLoop(Service):
             await self.catalog.load([(job.id, job.version) for job in due])
             due = await self.needs.discount_waiting(due)
             due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
+            if self._mode is Mode.STARTING:
+                due = await with_stranded_runs(self._store, due, self.clock.now_us())
             plans = self._plan_jobs(due, free)
             waits_us = [
                 job_plan.wait_until_us
@@ -544,11 +546,9 @@ class RunLoop(Service):
         self.attempts.store_output(attempt, last=True)
         finish = self.attempts.result(attempt, outcome, settlement, then, now_us)
         self.inflight.move(attempt.local, "ending")
-        self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish, settlement))
+        self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 
-    def _on_stored(
-        self, local: LocalRun, finish: Finish, settlement: Settlement, answer: Finished
-    ) -> None:
+    def _on_stored(self, local: LocalRun, finish: Finish, answer: Finished) -> None:
         """Continue after the database has stored, or refused, the result of an attempt."""
         self.inflight.move(local, "gone")
         self.needs.on_ended(local.run.key)
@@ -559,8 +559,7 @@ class RunLoop(Service):
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
             lingers = self.lingering.is_running(local.run)
-            retry = self.claims.record_cause_of_delay(run, settlement)
-            self.claims.wait_for_retry(retry, local.run, lingers=lingers)  # back to step 4
+            self.claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 

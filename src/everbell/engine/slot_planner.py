@@ -74,7 +74,8 @@ class SlotPlanner:
         """
         options = self._options if claims_ahead else replace(self._options, look_ahead_us=0)
         outdated = self._finisher.outdated(due)
-        waiting = Counter(run.key.job_id for run in self._inflight.select("ready"))
+        ready = self._inflight.select("ready")
+        waiting = Counter(run.key.job_id for run in ready if run.attempt == 1)
         plans: list[tuple[DueJob, Plan]] = []
         slots_left = SLOTS_PER_PASS
         for job in due:

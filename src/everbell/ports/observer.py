@@ -28,12 +28,14 @@ class Change(Record, frozen=True):
 
     ``jobs``: ids of jobs whose definition or cursor changed. ``cancelled``: runs with a requested
     cancellation. ``work``: something may be due now. ``nodes``: a node was drained or resumed.
+    ``pauses_retries``: a hold has begun that does so.
     """
 
     jobs: tuple[int, ...] = ()
     cancelled: tuple[RunKey, ...] = ()
     work: bool = True
     nodes: bool = False
+    pauses_retries: bool = False
 
 
 class Hints(Protocol):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from everbell.domain.job import Record
-from everbell.domain.run import State, Trigger
+from everbell.domain.run import UNFINISHED, State, Trigger
 
 MINUTE_US = 60_000_000
 
@@ -15,7 +17,9 @@ class RunFilter(Record, frozen=True):
     run that they follow. ``without_alerts``: no messages to people. ``future``: False leaves out
     the runs for which ``runs.keys.is_future`` holds at ``now_us``; True selects those of them
     that are queued; None includes them. A test ensures that each of our own filters chooses.
-    ``running_at_us``: some attempt ran during the minute that begins then.
+    ``running_at_us``: some attempt ran during the minute that begins then. ``waiting``: see
+    ``run_rules.waits``, at ``now_us``. ``with_place``: runs that are active or wait for a retry.
+    Set these two with ``only_waiting`` and ``only_with_place``.
     """
 
     project_ids: tuple[int, ...] | None = None
@@ -32,3 +36,15 @@ class RunFilter(Record, frozen=True):
     future: bool | None = None
     now_us: int = 0
     running_at_us: int | None = None
+    waiting: bool = False
+    with_place: bool = False
+
+    def only_waiting(self, now_us: int) -> RunFilter:
+        """Return this filter for the runs that wait, in the queue or on a node; no future ones."""
+        return replace(
+            self, states=self.states or UNFINISHED, waiting=True, future=False, now_us=now_us
+        )
+
+    def only_with_place(self) -> RunFilter:
+        """Return this filter for the runs that count for overlap and shared limits."""
+        return replace(self, states=UNFINISHED, with_place=True)

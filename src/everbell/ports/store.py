@@ -279,7 +279,7 @@ class Finish(Record, frozen=True, gc=False):
     ``failures``: "reset", "count" or "keep" the job's number of failures in a row. With "count",
     the job is parked after ``park_after`` of them (0 = never). If ``started_us`` is None or
     ``reason`` is empty, the stored value is kept. ``then``: runs to queue with the end of this run,
-    if it wasn't stored before. ``listing``: see WorkStore.
+    if it wasn't stored before. ``listing``: see WorkStore. A retry gets ``run.waited_for``.
     """
 
     run: Run
@@ -299,11 +299,17 @@ class Finish(Record, frozen=True, gc=False):
     then: tuple[NewRun, ...] = ()
     listing: Listing = "no"
 
+    @property
+    def is_interruption(self) -> bool:
+        """Whether a shutdown has cut the attempt off. No other cancelled attempt is repeated."""
+        return self.state == "cancelled" and self.next_due_us is not None
+
 
 class Verdict(Record, frozen=True):
     """What happens to an orphan: ``queued`` (taken over) or ``lost``; ``then`` if it is lost.
 
     A run that ``has_only_waited`` is queued as by ``hand_back``, without a new attempt or a crash.
+    It then has ``waited_for``.
     """
 
     run: Run
@@ -312,6 +318,12 @@ class Verdict(Record, frozen=True):
     then: tuple[NewRun, ...] = ()
     listing: Listing = "no"
     has_only_waited: bool = False
+    waited_for: str | None = None
+
+    @classmethod
+    def of_waiting_retry(cls, run: Run) -> Verdict:
+        """Return the verdict for a retry that isn't due: only the place where it waits changes."""
+        return cls(run, "queued", run.reason, has_only_waited=True, waited_for=run.waited_for)
 
 
 Marked = Literal["stored", "stale", "busy"]
@@ -472,8 +484,8 @@ class RunStore(Protocol):
         """Store the ends of attempts, whose values the caller has made storable."""
         ...
 
-    async def request_cancel(self, key: RunKey, now_us: int) -> Run:
-        """Cancel a run. Raises NotFoundError."""
+    async def request_cancel(self, key: RunKey, now_us: int, reason: str = "") -> Run:
+        """Cancel a run; a queued one gets ``reason``, if there is one. Raises NotFoundError."""
         ...
 
     async def hand_back(self, runs: Sequence[Run], now_us: int) -> list[RunKey]:

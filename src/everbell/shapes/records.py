@@ -196,7 +196,7 @@ class RunRetryIn(In, frozen=True, kw_only=True):
     downstream: bool = False
 
 
-@shows(Run, "key", "version", "crashes")
+@shows(Run, "key", "version", "crashes", "interruptions")
 class RunOut(Out, frozen=True, kw_only=True):
     """A run. ``until`` and ``count`` describe several slots in one row.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun
-from everbell.stores import conditions, limits, rows, waiting
+from everbell.stores import conditions, places, rows
 from everbell.stores.sql import Parameters, Sql
 
 _ORDER = "due_us, slot_us, job_id, trigger_id"
@@ -20,28 +20,33 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
     now = parameters.add(now_us)
     query = f"""
         WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
-        full_limits AS MATERIALIZED ({limits.FULL}),
+        full_limits AS MATERIALIZED ({places.FULL_LIMITS}),
         -- The jobs with one of the labels, and how many more of their runs may be active.
         bound AS MATERIALIZED (
-            SELECT id AS job, coalesce(max_active - (
-                SELECT count(*) FROM runs a WHERE a.job_id = id AND a.state IN {rows.ACTIVE_STATES}
-            ) - {waiting.OF_JOB.format("id")}, {BOUND_MAX}) AS room
+            SELECT id AS job,
+                -- Jobs that wait for a shared limit would take the turns of the others.
+                CASE WHEN limited AND EXISTS (
+                    SELECT 1 FROM job_limits u WHERE u.job_id = id
+                    AND EXISTS (
+                        SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
+                    )
+                ) THEN 0
+                ELSE coalesce(max_active - {places.taken_of_job("jobs.id")}, {BOUND_MAX})
+                END AS room,
+                CASE WHEN {places.queued_retries_of_job("jobs.id")} = 0 THEN 0
+                ELSE coalesce(max_active - {places.at_work_of_job("jobs.id", now)}, {BOUND_MAX})
+                END AS room_for_retries
             FROM with_queued_runs CROSS JOIN jobs
             WHERE id = job AND run_on {parameters.one_of(labels, "text")}
-            -- Jobs that wait for a shared limit would take the turns of the others.
-            AND NOT (limited AND EXISTS (
-                SELECT 1 FROM job_limits u WHERE u.job_id = id
-                AND EXISTS (
-                    SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
-                )
-            ))
         ),
-        -- Their runs that can start, numbered for each job.
+        -- Their runs that can start, numbered for each job; its retries are numbered separately.
         of_job AS (
-            SELECT {_ORDER}, jobs.project_id, jobs.version, run_on, room,
-                row_number() OVER (PARTITION BY job_id ORDER BY {_ORDER}) AS place
+            SELECT {_ORDER}, jobs.project_id, jobs.version, run_on,
+                CASE WHEN attempt > 1 THEN room_for_retries ELSE room END AS room,
+                row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {_ORDER}) AS place
             FROM bound CROSS JOIN jobs CROSS JOIN runs
-            WHERE room > 0 AND id = job AND job_id = job AND state = 'queued'
+            WHERE (room > 0 OR room_for_retries > 0)
+            AND id = job AND job_id = job AND state = 'queued'
             AND {conditions.NOT_FUTURE.format(now)} AND due_us <= {now} AND {conditions.TAKEABLE}
         ),
         -- For each label and project, the jobs take turns.

@@ -8,6 +8,7 @@ reserved word. The column ``trigger_id`` is a part of the run's key, and is empt
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import get_args
 
 from msgspec.structs import astuple, replace
@@ -16,9 +17,10 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import Attempt, Run, RunKey, State
+from everbell.domain.runs.run_rules import UNMARKED_US
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import RunFilter
-from everbell.stores import conditions, rows
+from everbell.stores import conditions, places, rows
 from everbell.stores.sql import Parameters, Sql
 
 _ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
@@ -51,6 +53,7 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
     if where.future is not None:
         future_or_not = conditions.FUTURE if where.future else conditions.NOT_FUTURE
         terms.append(future_or_not.format(parameters.add(where.now_us)))
+    terms += _waiting_terms(where, parameters)
     if where.late:
         terms.append(_IS_LATE)
     if where.without_alerts:
@@ -60,6 +63,15 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
     if before is not None:
         terms.append(_follows(before, where, parameters))
     return " AND ".join(terms)
+
+
+def _waiting_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
+    """Yield the conditions of ``run_rules.waits`` and ``run_rules.has_place``, as far as wanted."""
+    if where.waiting:
+        is_overdue = f"due_us < {parameters.add(where.now_us - UNMARKED_US)}"
+        yield f"(state = 'queued' OR state = 'claimed' AND (attempt > 1 OR {is_overdue}))"
+    if where.with_place:
+        yield f"(state IN {rows.ACTIVE_STATES} OR {places.IS_QUEUED_RETRY})"
 
 
 def order(where: RunFilter) -> str:
@@ -129,15 +141,17 @@ async def count_runs(sql: Sql, where: RunFilter, step_us: int) -> list[RunCount]
     # The columns are the fields of RunCount. A row can stand for a range of `slots` slots.
     query = f"""
         SELECT slot_us / {parameters.add(step_us)}, project_id, state, cause, {_IS_LATE},
+            state IN ('queued', 'claimed') AND attempt > 1,
             sum(slots), min(slot_us), max(coalesce(until_us, slot_us)),
             max(error), max(reason), max(waited_for)
         FROM {sql.dialect.ledger} WHERE trigger_id = '' AND {matches(where, parameters)}
-        GROUP BY 1, 2, 3, 4, 5
+        GROUP BY 1, 2, 3, 4, 5, 6
     """
     counts = []
     for row in await sql.rows(query, *parameters.values):
         values = dict(zip(RunCount.__struct_fields__, row, strict=True))
         values["is_late"] = bool(values["is_late"])
+        values["is_between_attempts"] = bool(values["is_between_attempts"])
         values["slots"] = int(values["slots"])  # PostgreSQL's sums are decimals
         counts.append(RunCount(**values))
     return counts

@@ -12,32 +12,10 @@ from typing import Any
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
-from everbell.stores import rows, waiting
+from everbell.stores import places
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Parameters, Sql
 
-# These expressions describe the limit `l`: any row with the columns `project_id` and `name`.
-MAXIMUM = """coalesce(
-    (SELECT most FROM limits m WHERE m.project_id = l.project_id AND m.name = l.name), 1
-)"""
-"""How many runs the limit allows at once; 1 if no maximum was set."""
-_ACTIVE_RUNS = f"""(
-    SELECT count(*) FROM job_limits u
-    JOIN runs r ON r.job_id = u.job_id AND r.state IN {rows.ACTIVE_STATES}
-    WHERE u.project_id = l.project_id AND u.name = l.name
-)"""
-IN_USE = f"({_ACTIVE_RUNS} + {waiting.OF_LIMIT})"
-"""How many active runs, and how much lingering work (``stores.waiting``), count for the limit."""
-FULL = f"""
-    SELECT project_id, name FROM (
-        SELECT u.project_id, u.name FROM runs r CROSS JOIN job_limits u
-        WHERE r.state IN {rows.ACTIVE_STATES} AND u.job_id = r.job_id
-        UNION ALL
-        {waiting.USED_LIMITS}
-    ) l
-    GROUP BY project_id, name HAVING count(*) >= {MAXIMUM}
-"""
-"""All limits that allow no further run. It starts from the active runs, not from waiting jobs."""
 _JOBS = "(SELECT count(*) FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name)"
 
 
@@ -68,9 +46,9 @@ async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Lim
 
 
 async def _list(sql: Sql, condition: str, *values: Any) -> list[Limit]:
-    in_use = IN_USE if await sql.has_table("lingering") else _ACTIVE_RUNS
+    in_use = places.TAKEN_OF_LIMIT if await sql.has_table("lingering") else places.ACTIVE_OF_LIMIT
     query = f"""
-        SELECT project_id, name, {MAXIMUM}, {in_use}, {_JOBS}
+        SELECT project_id, name, {places.MAXIMUM}, {in_use}, {_JOBS}
         FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) l
         WHERE {condition} ORDER BY project_id, name
     """

@@ -2,26 +2,28 @@
 
 A *candidate* is a queued run that is due. It is selected if the node has room for it, and neither
 its job nor one of its shared limits is *full*. The *room* is a copy of the node's capacity, from
-which each selected run takes its share. ``stores.waiting`` defines lanes and lingering work.
+which each selected run takes its share. ``stores.places`` says when a job or limit is full, and
+``stores.waiting`` defines lanes and lingering work.
 
 Each database reads a project's candidates in *pages*. The first page is usually the only one, so
 it is read in the cheapest way, and ``Selection`` passes over its blocked runs. The query of a later
-page leaves these runs out, with ``blocked_jobs`` and ``HAS_ROOM``. So the runs after them are
+page leaves these runs out, with ``is_unblocked`` and ``MAY_FIT``. So the runs after them are
 found, and blocked runs are never sent to the node in large numbers.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from copy import copy
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
-from everbell.stores import conditions, limits, rows, waiting
+from everbell.stores import conditions, places, rows, waiting
+from everbell.stores.places import LimitName, Tally
 from everbell.stores.sql import Parameters, Sql
 
 Key = tuple[int, int, str]
@@ -39,15 +41,22 @@ BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 _LANE_OF_JOB = waiting.LANE.format("jobs")
 COLUMNS = f"""
     {ORDER}, jobs.project_id, needs_worker, {_LANE_OF_JOB} AS lane_number,
-    {conditions.MAX_ACTIVE} AS max_active, limited
+    {conditions.MAX_ACTIVE} AS max_active, limited, attempt
 """
 """The columns of a ``Candidate``, from a run that is joined with ``jobs``."""
-HAS_ROOM = f"""(
+_HAS_ROOM = f"""(
     {_LANE_OF_JOB} = {ALERTS}  -- messages to people have their own places
     OR needs_worker AND :has_workers
     OR NOT needs_worker AND :has_connections
 )"""
 """Whether the node has room for any runs of a job's kind, whatever their lane."""
+# `_FULL_JOBS` doesn't have the jobs that only queued retries fill: an outage can leave very many.
+_IS_NOT_BEHIND_RETRIES = f"""(
+    attempt > 1
+    OR coalesce({conditions.MAX_ACTIVE} > {places.queued_retries_of_job("jobs.id")}, true)
+)"""
+MAY_FIT = f"{_HAS_ROOM} AND {_IS_NOT_BEHIND_RETRIES}"
+"""Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
 
 _FULL_JOBS = f"""
     SELECT (SELECT project_id FROM jobs WHERE id = job), job FROM (
@@ -56,7 +65,7 @@ _FULL_JOBS = f"""
         SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
     ) busy
     GROUP BY job
-    HAVING count(*) >= (
+    HAVING count(*) + {places.queued_retries_of_job("job")} >= (
         SELECT max_active FROM jobs WHERE id = job
         -- The test message of an alert may start although the alert is full.
         AND NOT (line = {ALERTS} AND EXISTS (
@@ -68,18 +77,29 @@ _FULL_JOBS = f"""
 """The project and id of each full job. It starts from the active runs, not from the queue."""
 
 
-def blocked_jobs(left_out: str, filled_limits: str) -> str:
-    """Return the query for the ids of the jobs whose runs a later page of ``:project`` leaves out.
+LIST_PARAMETERS = ("left_out", "filled_limits", "left_out_retries", "filled_limits_retries")
+"""The parameters of ``is_unblocked`` that are lists."""
 
-    The arguments are queries that return the items of the parameters with the same names, the
-    second one in the column ``name``.
+
+def is_unblocked(is_outside: Callable[[str], str], ids: str, names: str, is_retry: str) -> str:
+    """Return the condition that a run of ``:project`` isn't known to be blocked.
+
+    ``is_outside`` returns the condition that a query doesn't return the run's job. ``ids`` and
+    ``names`` are queries for the items of a list, the second one in the column ``name``. They have
+    ``{}`` for the list's parameter. ``is_retry`` is the condition that the run is a retry.
     """
-    return f"""
-        {left_out}
-        UNION ALL
-        SELECT job_id FROM ({filled_limits}) names
-        CROSS JOIN job_limits u WHERE u.project_id = :project AND u.name = names.name
-    """
+
+    def is_allowed(left_out: str, filled_limits: str) -> str:
+        return is_outside(f"""
+            {ids.format(left_out)}
+            UNION ALL
+            SELECT job_id FROM ({names.format(filled_limits)}) names
+            CROSS JOIN job_limits u WHERE u.project_id = :project AND u.name = names.name
+        """)
+
+    allows_all = is_allowed(":left_out", ":filled_limits")
+    allows_retries = is_allowed(":left_out_retries", ":filled_limits_retries")
+    return f"({allows_all} OR {is_retry} AND {allows_retries})"
 
 
 class Candidate(msgspec.Struct, frozen=True):
@@ -94,6 +114,7 @@ class Candidate(msgspec.Struct, frozen=True):
     lane_number: int
     max_active: int | None
     has_shared_limits: bool
+    attempt: int
     is_takeable: bool = True
     """Holds, the job's state and its ``run_on`` allow it. Most queries return no other runs."""
 
@@ -113,11 +134,6 @@ class Candidate(msgspec.Struct, frozen=True):
         return Lane(self.project_id, bool(self.needs_worker), self.lane_number)
 
 
-class _LimitName(NamedTuple):
-    project_id: int
-    name: str
-
-
 class _Full(msgspec.Struct):
     """The jobs and limits that were full before a selection began, by project."""
 
@@ -126,30 +142,33 @@ class _Full(msgspec.Struct):
     limit_names: dict[int, list[str]] = {}
 
 
+def room_or_unlimited(room: Capacity | None) -> Capacity:
+    """Return a copy of a node's room; None = the node has no limits."""
+    return Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
+
+
 class Selection:
     """Selects candidates one by one, and counts what they take; use one object per transaction.
 
     ``room`` None = the node has no limits.
     """
 
-    def __init__(self, room: Capacity | None) -> None:
-        self.room = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
+    def __init__(self, room: Capacity | None, now_us: int) -> None:
+        self.room = room_or_unlimited(room)
+        self._now_us = now_us
         # What the database has shown. Copies share these.
-        self._busy_of_job: dict[int, int] = {}
-        self._limits_of_job: dict[int, list[_LimitName]] = {}
-        self._free_of_limit: dict[_LimitName, int] = {}
+        self._limits_of_job: dict[int, list[LimitName]] = {}
         self._already_full = _Full()
         # What this object has selected, and what it has found to be in the way.
-        self._taken_of_job: dict[int, int] = {}
-        self._taken_of_limit: dict[_LimitName, int] = {}
-        self._full_jobs: set[int] = set()
+        self._first_attempts = Tally()
+        self._retries = Tally()
         self._full_lanes: set[Lane] = set()
 
     def trial(self) -> Selection:
         """Return a copy to take from without changing this one. What either loads, both know."""
         trial = copy(self)
         trial.room = self.room.copy()
-        for name in ("_taken_of_job", "_taken_of_limit", "_full_jobs", "_full_lanes"):
+        for name in ("_first_attempts", "_retries", "_full_lanes"):
             setattr(trial, name, getattr(self, name).copy())
         return trial
 
@@ -157,7 +176,7 @@ class Selection:
         """Read how full the jobs and the limits of these candidates are, which ``take`` needs."""
         takeable = [candidate for candidate in candidates if candidate.is_takeable]
         bounded = {run.job_id for run in takeable if run.max_active is not None}
-        if unknown := bounded.difference(self._busy_of_job):
+        if unknown := bounded.difference(self._first_attempts.taken_of_job):
             await self._load_jobs(sql, sorted(unknown))
         limited = {run.job_id for run in takeable if run.has_shared_limits}
         if unknown := limited.difference(self._limits_of_job):
@@ -173,25 +192,23 @@ class Selection:
             return
         for project_id, job_id in await sql.rows(_FULL_JOBS):
             full.job_ids.setdefault(project_id, []).append(job_id)
-        for project_id, name in await sql.rows(limits.FULL):
+        for project_id, name in await sql.rows(places.FULL_LIMITS):
             full.limit_names.setdefault(project_id, []).append(name)
         full.is_loaded = True
 
     async def _load_jobs(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
-        is_wanted = parameters.one_of(job_ids)
+        at_work = places.at_work_of_job("jobs.id", parameters.add(self._now_us))
         query = f"""
-            SELECT job_id, count(*) FROM (
-                SELECT job_id FROM runs WHERE job_id {is_wanted} AND state IN {rows.ACTIVE_STATES}
-                UNION ALL
-                SELECT job_id FROM lingering WHERE job_id {is_wanted} AND {waiting.ON_LIVE_NODE}
-            ) busy
-            GROUP BY job_id
+            SELECT id, {places.taken_of_job("jobs.id")}, {at_work}
+            FROM jobs WHERE id {parameters.one_of(job_ids)}
         """
         counts = await sql.rows(query, *parameters.values)
-        self._busy_of_job.update(dict.fromkeys(job_ids, 0))
-        for job_id, count in counts:
-            self._busy_of_job[job_id] = count
+        for tally in (self._first_attempts, self._retries):
+            tally.taken_of_job.update(dict.fromkeys(job_ids, 0))  # in case a job was just deleted
+        for job_id, taken_count, at_work_count in counts:
+            self._first_attempts.taken_of_job[job_id] = taken_count
+            self._retries.taken_of_job[job_id] = at_work_count
 
     async def _load_limits(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
@@ -199,16 +216,20 @@ class Selection:
             WITH named AS MATERIALIZED (
                 SELECT job_id, project_id, name FROM job_limits
                 WHERE job_id {parameters.one_of(job_ids)}
-            ), free AS MATERIALIZED (  -- so each limit is counted once, however many jobs name it
-                SELECT project_id, name, {limits.MAXIMUM} - {limits.IN_USE} AS places
+            ), counted AS MATERIALIZED (  -- so a limit is counted once, however many jobs name it
+                SELECT project_id, name, {places.MAXIMUM} AS most, {places.TAKEN_OF_LIMIT} AS taken,
+                    {places.at_work_of_limit(parameters.add(self._now_us))} AS at_work
                 FROM (SELECT DISTINCT project_id, name FROM named) l
             )
-            SELECT job_id, project_id, name, places FROM named JOIN free USING (project_id, name)
+            SELECT job_id, project_id, name, most - taken, most - at_work
+            FROM named JOIN counted USING (project_id, name)
         """
-        for job_id, project_id, name, places in await sql.rows(query, *parameters.values):
-            limit = _LimitName(project_id, name)
+        limit_rows = await sql.rows(query, *parameters.values)
+        for job_id, project_id, name, free, free_for_retries in limit_rows:
+            limit = LimitName(project_id, name)
             self._limits_of_job.setdefault(job_id, []).append(limit)
-            self._free_of_limit.setdefault(limit, places)
+            self._first_attempts.free_of_limit.setdefault(limit, free)
+            self._retries.free_of_limit.setdefault(limit, free_for_retries)
 
     def take(self, candidate: Candidate) -> bool:
         """Select a loaded candidate if it can start; return whether it can."""
@@ -221,22 +242,16 @@ class Selection:
             return False
         if not candidate.is_takeable or job_id in self.room.without_jobs:
             return False
-        taken = self._taken_of_job.get(job_id, 0)
-        max_active = candidate.max_active
-        if max_active is not None and self._busy_of_job[job_id] + taken >= max_active:
-            self._full_jobs.add(job_id)
-            return False
-        named_limits = self._limits_of_job.get(job_id, ())
-        if any(map(self._is_limit_full, named_limits)):
+        limits = self._limits_of_job.get(job_id, ())
+        is_retry = candidate.attempt > 1
+        tally = self._retries if is_retry else self._first_attempts
+        if not tally.has_place(job_id, candidate.max_active, limits):
             return False
         self.room.take(lane)
-        self._taken_of_job[job_id] = taken + 1
-        for limit in named_limits:
-            self._taken_of_limit[limit] = self._taken_of_limit.get(limit, 0) + 1
+        self._retries.take(job_id, limits)
+        if not is_retry:  # a queued retry had its place already
+            self._first_attempts.take(job_id, limits)
         return True
-
-    def _is_limit_full(self, limit: _LimitName) -> bool:
-        return self._taken_of_limit.get(limit, 0) >= self._free_of_limit[limit]
 
     def full_lanes(self, project_id: int) -> list[int]:
         """Return the numbers of a project's full lanes, if one of them was in the way."""
@@ -247,16 +262,16 @@ class Selection:
         return sorted(numbers - {ANY_LANE})
 
     def page_parameters(self, project_id: int, after: Position) -> dict[str, Any]:
-        """Return the parameters of ``IS_AFTER``, ``HAS_ROOM`` and ``blocked_jobs``."""
+        """Return the parameters of ``IS_AFTER``, ``MAY_FIT`` and ``is_unblocked``."""
         after_due, after_slot, after_job, after_trigger = after
         any_worker_lane = Lane(project_id, needs_worker=True, number=ANY_LANE)
         any_other_lane = Lane(project_id, needs_worker=False, number=ANY_LANE)
         full = self._already_full
-        left_out = self._full_jobs.union(self.room.without_jobs, full.job_ids.get(project_id, ()))
-        filled_limits = set(full.limit_names.get(project_id, ()))
-        for limit in self._taken_of_limit:
-            if limit.project_id == project_id and self._is_limit_full(limit):
-                filled_limits.add(limit.name)
+        left_out_retries = self._retries.full_jobs | self.room.without_jobs
+        left_out = left_out_retries | self._first_attempts.full_jobs
+        left_out.update(full.job_ids.get(project_id, ()))
+        filled_limits = self._first_attempts.full_limits(project_id)
+        filled_limits.update(full.limit_names.get(project_id, ()))
         return {
             "project": project_id,
             "after_due": after_due,
@@ -267,4 +282,6 @@ class Selection:
             "has_connections": not self.room.waits_for(any_other_lane),
             "left_out": sorted(left_out),
             "filled_limits": sorted(filled_limits),
+            "left_out_retries": sorted(left_out_retries),
+            "filled_limits_retries": sorted(self._retries.full_limits(project_id)),
         }

@@ -77,7 +77,7 @@ async def add(
     )
     stored = await store.add_hold(hold)
     touched = (target_id,) if scope == "job" else ()
-    services.hints.changed(Change(jobs=touched))
+    services.hints.changed(Change(jobs=touched, pauses_retries=stored.pause_retries))
     await _keep_name(services, stored)
     return stored
 

@@ -26,6 +26,7 @@ from everbell.usecases.health import job_health
 from everbell.usecases.history.versions import entries as _history_of
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.ledger import explain_run, timeline
+from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
@@ -77,7 +78,7 @@ async def show_job(visit: Visit) -> Response:
         job_health.problems_of(services, actor, job),
         _history_of(services, actor, job, VERSIONS),
     )
-    history = _history(visit, job, past)
+    history = await _history(visit, job, past)
     chosen = why.slot.run if why.slot else None
     has_slots = job.enabled and timeline.schedule_of(job) is not None
     started = [it.run for it in past if it.run is not None and it.run.started_us]
@@ -140,10 +141,14 @@ async def show_job(visit: Visit) -> Response:
     )
 
 
-def _history(visit: Visit, job: Job, past: Sequence[Stretch]) -> list[tuple[str, RunRow, bool]]:
+async def _history(
+    visit: Visit, job: Job, past: Sequence[Stretch]
+) -> list[tuple[str, RunRow, bool]]:
     """Return the runs, newest first: their slots in words, and whether several are one line."""
     times, found = visit.times, list[tuple[str, RunRow, bool]]()
-    rows = [run_row(it.run, job) for it in reversed(past) if it.run is not None]
+    past_runs = [stretch.run for stretch in reversed(past) if stretch.run is not None]
+    causes = await causes_of_waits(visit.services, past_runs)
+    rows = [run_row(run, job, cause=causes.get(run.key, "")) for run in past_runs]
     found += [(times.when(row.run.key.slot_us), row, False) for row in rows[:1]]
     for says, group in groupby(rows[1:], lambda row: row.says):
         same = list(group)

@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from everbell.domain.job import Job
 from everbell.domain.run import Run
+from everbell.domain.runs.run_rules import has_place
 from everbell.usecases.projects import limits
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
@@ -19,7 +20,7 @@ async def list_limits(visit: Visit) -> Response:
     runs: dict[tuple[int, str, bool], list[tuple[Run, Job]]] = {}
     for run, job in await limits.open_runs(visit.services, visit.actor) if found else ():
         for name in job.definition.limits:
-            runs.setdefault((job.project_id, name, run.state == "queued"), []).append((run, job))
+            runs.setdefault((job.project_id, name, not has_place(run)), []).append((run, job))
     owners = (it.project_id for it in found)
     return await show_list(visit, "limits.html", total, owners, found=found, runs=runs)
 

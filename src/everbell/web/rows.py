@@ -87,14 +87,17 @@ def took_s(run: Run) -> float | None:
     return max(0, run.finished_us - run.started_us) / US
 
 
-def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> RunRow:
-    """Return what happened to a run, and why."""
-    mark, why = mark_of(run), reason_text(run)
+def run_row(
+    run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH, cause: str = ""
+) -> RunRow:
+    """Return what happened to a run, and why. ``cause``: what it is known to wait for now."""
+    mark = "waiting" if cause else mark_of(run)
+    why = cause or reason_text(run)
     words = [_STATES.get(run.state, WORDS[mark])]
     if mark == "running" and job is not None and kind_of(job.definition.action).runs_elsewhere:
         words = ["waiting for a ping"]
     elif run.state == "claimed" and run.started_us is None:
-        words = ["about to start" if run.attempt == 1 else "waiting"]
+        words = ["waiting" if mark == "waiting" else "about to start"]
     if why.startswith(words[0]):  # "waiting for the jobs that it needs"
         words, why = [why[:length]], ""
     if run.count > 1:

@@ -16,7 +16,7 @@ from everbell.domain.ledger.why import wait_in_reason
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
 from everbell.domain.run_input import RunInput
-from everbell.domain.runs.run_rules import holding
+from everbell.domain.runs.run_rules import holding, waits
 from everbell.ports.store import RunFilter
 from everbell.shapes.parameter_lines import parameter_lines
 from everbell.usecases import holds, views
@@ -94,7 +94,7 @@ async def show_run(visit: Visit) -> Response:
         is_covered=work.deciding.key != run.key
         and work.deciding.state in {"succeeded", *UNFINISHED},
         job=job,
-        it=run_row(run, job, length=None),
+        it=run_row(run, job, length=None, cause=why if waits(run, services.clock.now_us()) else ""),
         hold=hold if hold and holding(run, job, [hold]) else None,
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),

@@ -11,6 +11,7 @@ from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger import ledger
+from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.runs import future_runs
 from everbell.usecases.runs.runs import list_all
 from everbell.web.render import page
@@ -50,10 +51,15 @@ async def list_runs(visit: Visit) -> Response:
         visit.refuse(error)
     owners = await jobs.by_ids(services, actor, [run.key.job_id for run in found.runs])
     by_id = {job.id: job for job in owners}
+    causes = await causes_of_waits(services, found.runs)
     return await page(
         visit,
         "runs.html",
-        rows=[(run_row(it, job), job) for it in found.runs if (job := by_id.get(it.key.job_id))],
+        rows=[
+            (run_row(run, job, cause=causes.get(run.key, "")), job)
+            for run in found.runs
+            if (job := by_id.get(run.key.job_id))
+        ],
         names=await nodes.names(services, actor, (run.node for run in found.runs)),
         before=found.before,
         lines=found.lines,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -72,6 +72,11 @@ ACTIVE_RUN_OF_EACH = f"""
     INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, due_us, node)
     SELECT 1, id, '', 1, 1, 'running', 'schedule', 1, 'other' FROM jobs {OF_JOBS}
 """
+RETRY_OF_EACH = f"""
+    INSERT INTO runs
+        (slot_us, job_id, trigger_id, project_id, version, state, cause, due_us, attempt)
+    SELECT 1, id, '', 1, 1, 'queued', 'schedule', {NOW + SEC}, 2 FROM jobs {OF_JOBS}
+"""
 THREAD_OF_EACH = f"""
     INSERT INTO lingering
         (slot_us, job_id, trigger_id, attempt, node, project_id, job_name, started_us, cause)
@@ -122,6 +127,15 @@ CAUSES = {wait.code: OF_WAIT[wait] for wait in Wait} | {
     "quarantine": Cause(sql=(f"UPDATE jobs SET quarantined = 'broken' {OF_JOBS}",)),
     "thread": Cause(fields={"overlap": "queue"}, sql=(THREAD_OF_EACH,)),
     "limit_of_thread": Cause(fields=LIMITED, sql=(THREAD_OF_EACH + OF_FIRST, LIMIT_OF_THREAD)),
+    "retry": Cause(fields={"overlap": "queue"}, sql=(RETRY_OF_EACH,)),
+    "retry_beside_a_run": Cause(
+        fields={"overlap": "queue", "max_running": 2},
+        sql=(ACTIVE_RUN_OF_EACH, RETRY_OF_EACH.replace("SELECT 1,", "SELECT 2,")),
+    ),
+    "limit_of_retry": Cause(fields=LIMITED, sql=(RETRY_OF_EACH + OF_FIRST,)),
+    "retries_above_a_limit": Cause(
+        fields=LIMITED, sql=(f"UPDATE runs SET attempt = 2 {OF_RUNS}",), startable_count=1
+    ),
     "limit_that_fills": Cause(fields=LIMITED, startable_count=1),
     "full_alerts": Cause(action=MESSAGE, fields={"overlap": "queue"}, sql=(ACTIVE_RUN_OF_EACH,)),
 }
@@ -134,9 +148,9 @@ DISTINCT = [
 ALWAYS_LONG = {"shared_limit", "hold"}
 
 
-def on_each_database(names: list[str]) -> Any:
+def on_each_database(names: list[str], usual_on_rqlite: Iterable[str] = ALWAYS_LONG) -> Any:
     """Parametrize ``store`` and ``name``. rqlite runs SQLite's code, so it usually gets fewer."""
-    on_rqlite = names if EFFORT > 1 else sorted(ALWAYS_LONG)
+    on_rqlite = names if EFFORT > 1 else sorted(usual_on_rqlite)
     cases = [("sqlite-inline", name) for name in names]
     cases += [pytest.param("postgres", name, marks=pytest.mark.server) for name in names]
     cases += [pytest.param("rqlite", name, marks=pytest.mark.server) for name in on_rqlite]
@@ -230,7 +244,16 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
 
 
 @pytest.mark.usefixtures("two_projects")
-@on_each_database(["shared_limit", "limit_of_thread", "thread", "overlap", "hold"])
+@on_each_database(["retry", "limit_of_retry"], usual_on_rqlite=["retry"])
+async def test_a_retry_is_found_behind_the_runs_that_it_blocks(store: Store, name: str) -> None:
+    cause = CAUSES[name]
+    await add_blocked(store, cause, 1, SHORT)
+    [retry] = await store.take_queued("n1", NOW + SEC, 50)
+    assert retry.attempt == 2
+
+
+@pytest.mark.usefixtures("two_projects")
+@on_each_database(["shared_limit", "limit_of_thread", "thread", "overlap", "hold", "retry"])
 async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, name: str) -> None:
     cause = CAUSES[name]
     bound = msgspec.structs.replace(cause, fields=cause.fields | {"run_on": "host=a"})

@@ -27,6 +27,10 @@ class TestWaiting(contracts.WaitingContract):
     """See the contract."""
 
 
+class TestRetries(contracts.RetriesContract):
+    """See the contract."""
+
+
 class TestLedger(contracts.LedgerContract):
     """See the contract."""
 

@@ -257,6 +257,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             end=NOON,
             node="n1",
             running_at="2030-01-01T00:00:00Z",
+            waiting=True,
             late=True,
             parent="1-2",
             without_alerts=True,

@@ -20,6 +20,7 @@ from support.contracts.placement import PlacementContract
 from support.contracts.queue import QueueContract
 from support.contracts.recovery import RecoveryContract
 from support.contracts.results import ResultsContract
+from support.contracts.retries import RetriesContract
 from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
@@ -43,6 +44,7 @@ __all__ = [
     "QueueContract",
     "RecoveryContract",
     "ResultsContract",
+    "RetriesContract",
     "RewindContract",
     "RulesContract",
     "SecretsContract",

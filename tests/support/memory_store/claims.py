@@ -53,7 +53,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
                 next_slot_us=job.next_slot_us,
                 active=data.busy(job.id),
                 queued=sum(
-                    run.state == "queued" and run.key.slot_us <= until_us
+                    run.state == "queued" and run.attempt == 1 and run.key.slot_us <= until_us
                     for run in data.unfinished_of(job.id)
                 ),
                 releases=data.releases_of(job),
@@ -91,19 +91,22 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
 
     async def bound_queue(self, labels: Collection[str], now_us: int) -> list[BoundRun]:
         """See RunStore."""
-        places: Counter[int] = Counter()
+        places: Counter[tuple[int, bool]] = Counter()
         lines: dict[tuple[str, int], list[tuple[int, int, BoundRun]]] = {}
         for run, job in sorted(self._takeable(labels), key=lambda it: (it[0].due_us, it[0].key)):
             run_on, most = job.definition.run_on, job.definition.active_limit
-            room = BOUND_MAX if most is None else most - self._data.busy(job.id)
+            is_retry = run.attempt > 1
+            busy = self._data.busy(job.id, now_us if is_retry else None)
+            room = BOUND_MAX if most is None else most - busy
+            is_free = is_retry or has_room(self._data, job)
             is_due = run.due_us <= now_us
-            if run_on and is_due and places[job.id] < room and has_room(self._data, job):
-                places[job.id] += 1
+            if run_on and is_due and places[job.id, is_retry] < room and is_free:
+                places[job.id, is_retry] += 1
                 found = BoundRun(
                     key=run.key, project_id=job.project_id, version=job.version, run_on=run_on
                 )
                 lines.setdefault((run_on, job.project_id), []).append(
-                    (places[job.id], run.due_us, found)
+                    (places[job.id, is_retry], run.due_us, found)
                 )
         kept = [
             it for line in lines.values() for it in sorted(line, key=lambda it: it[0])[:BOUND_MAX]
@@ -156,21 +159,22 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         self, node: str, now_us: int, waiting: Iterable[tuple[Run, Job]], left: Capacity
     ) -> Iterator[Run]:
         """Claim the runs of a project that may start, one at a time."""
-        data, full = self._data, set(left.without_jobs)
+        data = self._data
+        full = set(left.without_jobs)  # for first attempts
         for run, job in waiting:
-            if job.id in full:
+            retry_at_us = now_us if run.attempt > 1 else None
+            if job.id in (left.without_jobs if retry_at_us else full):
                 continue
             lane = lane_of(job.project_id, job.definition)
             is_plain = run.trigger == "manual" and not run.parent and run.key not in data.inputs
             bounded = job.definition.active_limit is not None and not (
                 is_plain and lane.number == ALERTS
             )
-            if bounded and data.busy(job.id) >= job.definition.max_running:
+            is_job_full = bounded and data.busy(job.id, retry_at_us) >= job.definition.max_running
+            if is_job_full or not has_room(data, job, retry_at_us):
                 full.add(job.id)
                 continue
-            if not has_room(data, job):
-                full.add(job.id)
-            if job.id in full or left.waits_for(lane):
+            if left.waits_for(lane):
                 continue
             left.take(lane)
             yield data.put(
@@ -211,7 +215,8 @@ def _decide(data: Data, node: str, decision: Decision, now_us: int) -> Decided:
         data.jobs[job.id] = replace(job, quarantined=decision.quarantine, updated_us=now_us)
         return Decided(outcome="done")
     known = data.of_job(job.id)
-    if blocked(decision, data.active(job.id), lambda slot: RunKey(slot, decision.job_id) in known):
+    places = len(data.with_place(job.id))
+    if blocked(decision, places, lambda slot: RunKey(slot, decision.job_id) in known):
         return Decided(outcome="blocked")
     if data.overlaps(job.id, decision.marks):
         return Decided(outcome="overlaps")

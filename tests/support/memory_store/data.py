@@ -13,7 +13,7 @@ from everbell.domain.job import Definition, Job, JobVersion
 from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
-from everbell.domain.runs.run_rules import may_plan, may_start
+from everbell.domain.runs.run_rules import awaits_retry, may_plan, may_start
 from everbell.domain.runs.waiting import BlockedLane, Lingering
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.health import PendingReport
@@ -123,14 +123,18 @@ class Data:
         """Return the job's runs."""
         return self.runs.setdefault(job_id, {})
 
-    def active(self, job_id: int) -> int:
-        """Return how many runs of the job are claimed or running."""
-        return sum(run.state in ACTIVE for run in self.unfinished_of(job_id))
+    def with_place(self, job_id: int, retry_at_us: int | None = None) -> list[Run]:
+        """Return the job's runs that count against a first attempt, or a retry at that time."""
+        runs = self.unfinished_of(job_id)
+        if retry_at_us is None:
+            return [run for run in runs if run.state in ACTIVE or run.attempt > 1]
+        return [run for run in runs if run.state in ACTIVE and not awaits_retry(run, retry_at_us)]
 
-    def busy(self, job_id: int) -> int:
-        """Return how many runs of the job are active or linger."""
+    def busy(self, job_id: int, retry_at_us: int | None = None) -> int:
+        """Return how many runs of the job have a place, or linger."""
         lingering = self.live_lingering() if self.lingering else ()
-        return self.active(job_id) + sum(work.key.job_id == job_id for work, _ in lingering)
+        own_lingering = sum(work.key.job_id == job_id for work, _ in lingering)
+        return len(self.with_place(job_id, retry_at_us)) + own_lingering
 
     def is_alive(self, node: str) -> bool:
         """Return whether a node is known, and neither dead nor gone."""

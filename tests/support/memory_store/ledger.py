@@ -53,7 +53,7 @@ class MemoryLedger(MemoryWork):
         return found
 
     @noted
-    async def request_cancel(self, key: RunKey, now_us: int) -> Run:
+    async def request_cancel(self, key: RunKey, now_us: int, reason: str = "") -> Run:
         """See RunStore."""
         run = await self.get_run(key)
         if may_cancel(run):
@@ -63,7 +63,7 @@ class MemoryLedger(MemoryWork):
                     state="cancelled",
                     cancel_requested=True,
                     finished_us=now_us,
-                    reason=cancel_reason(run),
+                    reason=reason or cancel_reason(run),
                 )
             )
         return run if run.state in FINAL else self._data.put(replace(run, cancel_requested=True))
@@ -103,7 +103,7 @@ class MemoryLedger(MemoryWork):
                 self._data.follow(it.then, now_us)
                 list_failure(self._data, found.key, it.listing, renews=True)
             elif it.has_only_waited:
-                self._data.put(replace(found, waited_for=None))
+                self._data.put(replace(found, waited_for=it.waited_for))
                 await self.hand_back([replace(found, reason=it.reason)], now_us)
             else:
                 _hand_over(self._data, replace(found, waited_for=None), it.reason, now_us)
@@ -173,6 +173,8 @@ def _retry(data: Data, it: Finish, next_due_us: int, now_us: int) -> Run | None:
             found,
             state="claimed",
             attempt=found.attempt + 1,
+            interruptions=found.interruptions + it.is_interruption,
+            waited_for=it.run.waited_for,
             token=data.next_token(),
             due_us=next_due_us,
             claimed_us=now_us,

@@ -61,15 +61,19 @@ def sharing(data: Data, project_id: int, name: str) -> list[Job]:
     ]
 
 
-def _used(data: Data, project_id: int, name: str) -> int:
+def _used(data: Data, project_id: int, name: str, retry_at_us: int | None = None) -> int:
     lingering = (work for work, limits in data.live_lingering() if name in limits)
-    active = sum(data.active(job.id) for job in sharing(data, project_id, name))
+    active = sum(
+        run.state != "queued" or data.may_start(run)
+        for job in sharing(data, project_id, name)
+        for run in data.with_place(job.id, retry_at_us)
+    )
     return active + sum(work.project_id == project_id for work in lingering)
 
 
-def has_room(data: Data, job: Job) -> bool:
+def has_room(data: Data, job: Job, retry_at_us: int | None = None) -> bool:
     """Return whether every limit of the job allows another run."""
     return all(
-        _used(data, job.project_id, name) < data.limits.get((job.project_id, name), 1)
+        _used(data, job.project_id, name, retry_at_us) < data.limits.get((job.project_id, name), 1)
         for name in job.definition.limits
     )

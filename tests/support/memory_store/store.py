@@ -16,7 +16,7 @@ from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_future
-from everbell.domain.runs.run_rules import may_plan
+from everbell.domain.runs.run_rules import has_place, is_between_attempts, may_plan, waits
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.cluster import NO_END_US
 from everbell.ports.run_filter import MINUTE_US
@@ -132,7 +132,14 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         for run in await self.list_runs(where, 1 << 60):
             if not run.key.trigger_id:
                 step = run.key.slot_us // step_us
-                key = (step, run.project_id, run.state, run.trigger, is_late(run))
+                key = (
+                    step,
+                    run.project_id,
+                    run.state,
+                    run.trigger,
+                    is_late(run),
+                    is_between_attempts(run),
+                )
                 groups.setdefault(key, []).append(run)
         return [
             RunCount(
@@ -283,6 +290,8 @@ def _matches(run: Run, where: RunFilter) -> bool:
         and (where.to_us is None or run.key.slot_us <= where.to_us)
         and (not where.nodes or run.node in where.nodes)
         and (not where.late or is_late(run))
+        and (not where.waiting or waits(run, where.now_us))
+        and (not where.with_place or has_place(run))
         and where.parent in {None, run.parent}
         and where.future in {None, is_future(run.key, where.now_us)}
         and (not where.future or run.state == "queued")

@@ -12,7 +12,7 @@ def test_lists_the_status_and_exports_say_what_they_lack(ready, monkeypatch):
         assert (ready(kind, "list", "--limit", "3"), ready.err) == (0, "")
     assert ready("status") == 0
     assert "waiting  3\n" in ready.out
-    assert "and more; `everbell run list --state queued` lists them" in ready.out
+    assert "and more; `everbell run list --waiting` lists them" in ready.out
     assert ready("job", "run", "a", "--at", "2h") == 0
     assert ready("export") == 0
     assert "doesn't have the 1 future run" in ready.err

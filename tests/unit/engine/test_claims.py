@@ -45,7 +45,7 @@ class ClaimStore(FakeStore):
         await passes(5)
         return answer
 
-    async def request_cancel(self, key, now_us):
+    async def request_cancel(self, key, now_us, reason):
         self.cancelled.append(key)
         raise NotFoundError("gone")
 
@@ -284,7 +284,7 @@ def test_what_is_replaced_does_not_start_though_the_answer_was_lost():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())
         bench.store.claims = [make_run(slot_us=BASE_US + 1), make_run()]
 
-        async def no_answer(key, now_us):
+        async def no_answer(key, now_us, reason):
             raise StoreUnknownOutcome("lost")
 
         bench.store.request_cancel = no_answer

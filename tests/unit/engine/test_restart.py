@@ -27,7 +27,9 @@ def test_jobs_continue_as_soon_as_the_node_is_back(killed_s, down_s):
             rows = await small.rows(job)
             first_us = min(row.started_us for row in rows if (row.started_us or 0) >= back_us)
             assert first_us - back_us <= US, "nothing waits for a lease"
-            assert "overlap" not in {row.reason for row in rows}
+            assert ("skipped", "overlap") not in {(row.state, row.reason) for row in rows}
+            slots_us = [work.run.key.slot_us for work in small.given if work.job_name == job.name]
+            assert slots_us == sorted(slots_us)
 
     story(tell)
 

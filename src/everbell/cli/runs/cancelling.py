@@ -10,7 +10,7 @@ from everbell.cli.messages import confirm, note, say
 from everbell.cli.output import count
 from everbell.cli.runs.future_runs import count_future, without_future
 from everbell.cli.runs.outbox import outbox_of
-from everbell.client.errors import Conflict
+from everbell.client.errors import BadRequest, Conflict, Invalid
 from everbell.domain.ledger.marks import STATES
 
 if TYPE_CHECKING:
@@ -39,13 +39,15 @@ def cancel_each(api: Api, run_ids: list[str]) -> Iterator[dict[str, Any]]:
 
 
 def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
-    """Return the ids of a job's running runs; if it has none, say so."""
-    run_ids = _stored_runs(api, job, STATES["running"])
+    """Return the ids of a job's running runs and waiting retries; if it has none, say so."""
+    unfinished = _stored_runs(api, job, {"state": STATES["running"]})
+    retries = [run for run in _stored_waiting_runs(api, job) if run["attempt"] > 1]
+    run_ids = list(dict.fromkeys(run["id"] for run in (*unfinished, *retries)))
     name = job["name"]
     if not run_ids:
         say(f"`{name}` is not running")
     # One of them starts as soon as there is room, which would look as if cancelling had failed.
-    if _waiting(api, job, limit=1):
+    if set(_waiting(api, job, limit=len(run_ids) + 1)) - set(run_ids):
         command = f"everbell run cancel --job {quote(name)} --state queued"
         note(f"`{name}` has waiting runs; to cancel those: {command}")
     return run_ids
@@ -68,18 +70,28 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
 
 
 def _waiting(api: Api, job: dict[str, Any], limit: int = _MOST_RUNS) -> list[str]:
-    """Return the ids of the queued runs whose time has come, and of such requests."""
-    run_ids = _stored_runs(api, job, STATES["waiting"], limit)
+    """Return the ids of the runs that wait, without future ones, and of such requests."""
+    run_ids = [run["id"] for run in _stored_waiting_runs(api, job, limit)]
     if outbox := outbox_of(api, job["project"]):
         due = outbox.list_requests(job["name"], future=False, since=None, until=None, limit=limit)
         run_ids += [request["id"] for request in due["data"]]
     return run_ids
 
 
+def _stored_waiting_runs(
+    api: Api, job: dict[str, Any], limit: int = _MOST_RUNS
+) -> list[dict[str, Any]]:
+    try:
+        return _stored_runs(api, job, {"waiting": True}, limit)
+    except (BadRequest, Invalid):  # a server before 1.5
+        return _stored_runs(api, job, {"state": STATES["waiting"]}, limit)
+
+
 def _stored_runs(
-    api: Api, job: dict[str, Any], states: tuple[str, ...], limit: int = _MOST_RUNS
-) -> list[str]:
+    api: Api, job: dict[str, Any], filters: dict[str, Any], limit: int = _MOST_RUNS
+) -> list[dict[str, Any]]:
     if job["id"] is None:  # only the outbox knows the job
         return []
-    query, _ = without_future(api, {"job": job["id"], "state": states})
-    return [run["id"] for run in api.pages("runs_list", query, limit)["data"]]
+    query, _ = without_future(api, {"job": job["id"], **filters})
+    runs: list[dict[str, Any]] = api.pages("runs_list", query, limit)["data"]
+    return runs

@@ -104,6 +104,7 @@ def run() -> None:
 )
 @click.option("--node", metavar="NAME", help="Only runs on this node or host.")
 @click.option("--grep", metavar="TEXT", help="Only runs that printed this text; not a pattern.")
+@click.option("--waiting", is_flag=True, help="Only runs that wait, also for a retry.")
 @click.option("--future", is_flag=True, help="Only runs for a later time, soonest first.")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(
@@ -117,6 +118,7 @@ def list_(
     """List runs, latest first."""
     api = connect(state(), reads=True)
     query |= {"state": states or None, "trigger": triggers or None, "project": project}
+    query["waiting"] = query["waiting"] or None  # servers before 1.5 don't know it
     job = stored_job(api, job_key, project) if job_key else None
     if job:
         query |= {"job": _id_with_runs(job), "project": None}

@@ -46,12 +46,14 @@ class AsyncRuns:
         cursor: str | None = None,
         future: bool | None = None,
         running_at: datetime | str | None = None,
+        waiting: bool | None = None,
     ) -> AsyncPages[Run]:
         """List runs, newest slot first; ``start`` and ``end`` are the first and the last slot.
 
         ``limit`` is the size of a page, ``cursor`` the ``next`` of an earlier page. ``future``:
         only the runs that are requested for a later time, soonest first; False = none of them.
-        ``running_at``: only the runs that ran during the minute from that time.
+        ``running_at``: only the runs that ran during the minute from that time. ``waiting``:
+        only those that wait for a limit, a node or their retry.
         """
         query = {
             "job": job,
@@ -63,6 +65,7 @@ class AsyncRuns:
             "node": node,
             "running_at": running_at,
             "late": late,
+            "waiting": waiting,
             "parent": parent,
             "grep": grep,
             "future": future,

@@ -22,6 +22,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import CUT_OFF
 from everbell.domain.pipelines.needs import NEEDS, reason_after_wait
 from everbell.domain.run import NewRun, Outcome, Run, Settlement
+from everbell.domain.runs.waiting import Wait
 from everbell.domain.runs.work import listing_of
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import Finish
@@ -77,7 +78,9 @@ def settle_attempt(
         outcome.reason == NEEDS
     ):  # the jobs that it needs ended the run; the job itself hasn't failed
         settlement = Settlement(state=outcome.state)
-    if stopped:  # a cancelled run isn't retried, whatever its outcome was
+    # A cancelled run isn't retried, whatever its outcome was. But a run that failed by itself just
+    # as its node was shutting down keeps its retries.
+    if stopped not in {"", "node_stopped"}:
         settlement = replace(settlement, next_due_us=None)
     is_last_attempt = settlement.next_due_us is None
     if is_last_attempt and settlement.state in {"failed", "timed_out"}:
@@ -94,6 +97,8 @@ def result_of(
     ``outcome`` includes its start and output size. ``then`` are the runs to queue with the result.
     """
     is_cut_off = outcome.state == "cancelled" and settlement.state == "failed"
+    if settlement.next_due_us is not None:
+        run = _with_cause_of_retry(run, settlement)
     return Finish(
         run=run,
         state=settlement.state,
@@ -112,3 +117,12 @@ def result_of(
         then=then,
         listing=settlement.listing,
     )
+
+
+def _with_cause_of_retry(run: Run, settlement: Settlement) -> Run:
+    """Return a run with the ``waited_for`` of its next attempt."""
+    if settlement.is_put_off:
+        return replace(run, waited_for=Wait.RETRY_AFTER.code)
+    if run.waited_for == Wait.RETRY_AFTER.code:
+        return replace(run, waited_for=None)
+    return run

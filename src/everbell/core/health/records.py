@@ -83,6 +83,6 @@ def _encoded(record: HealthRecord) -> bytes:
     """Return a record without the newer fields of its runs, which nodes of 1.3 can't read."""
     fields = msgspec.to_builtins(record)
     for run in fields.get("runs", ()):
-        for name in ("cpu_ms", "memory_bytes", "waited_for"):
+        for name in ("cpu_ms", "memory_bytes", "waited_for", "interruptions"):
             run.pop(name, None)
     return msgspec.msgpack.encode(fields)

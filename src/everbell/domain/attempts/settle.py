@@ -17,6 +17,7 @@ from everbell.domain.job import (
 )
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import PLANNED, Outcome, Run, Settlement
+from everbell.domain.runs.run_rules import awaits_retry
 
 RETRY_AFTER_MAX_S = 86_400.0
 """Maximum wait that a target can request with Retry-After."""
@@ -94,7 +95,7 @@ def retry_delay_s(retry: Retry, run: Run) -> float:
     Jitter is derived from the run's key, so that a simulation gives the same result.
     """
     try:
-        factor = retry.multiplier ** max(run.attempt - 1 - run.crashes, 0)
+        factor = retry.multiplier ** max(run.used_retries, 0)
     except OverflowError:
         factor = math.inf
     delay = min(retry.delay_s * factor, retry.cap_s) if retry.delay_s else 0.0
@@ -116,9 +117,8 @@ def settle(
     if outcome.state in {"cancelled", "skipped"}:
         return Settlement(state=outcome.state)
     retry = retry_of(definition, defaults)
-    used = run.attempt - 1 - run.crashes
     again = outcome.retryable and definition.delivery == "at_least_once"
-    if again and outcome.state in retry.on and used < retry.max:
+    if again and outcome.state in retry.on and run.used_retries < retry.max:
         delay = own_delay = retry_delay_s(retry, run)
         if outcome.retry_after_s is not None:
             # The smaller value first: NaN loses every comparison and so has no effect.
@@ -148,6 +148,12 @@ def has_only_waited(run: Run, definition: Definition, node_format: int) -> bool:
     if node_format < Since.STORED_STARTS:
         return definition.delivery == "at_most_once"
     return stores_its_start(run, definition)
+
+
+def is_retry_ahead(run: Run, now_us: int) -> bool:
+    """Return whether a run of a dead node is a retry whose time hadn't come on that node."""
+    was_clock_ahead = (run.claimed_us or 0) > now_us
+    return awaits_retry(run, now_us) and not was_clock_ahead
 
 
 def recover(

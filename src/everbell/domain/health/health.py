@@ -24,6 +24,7 @@ from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_later, is_of_slot
+from everbell.domain.runs.run_rules import awaits_retry
 from everbell.domain.runs.waiting import Lingering
 from everbell.domain.runs.work import gave_way
 from everbell.domain.times import time_text
@@ -363,7 +364,9 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     if waiting:
         since_us = min(waiting)
         run = waiting[since_us]
-        yield _explained(facts, _begin_us(facts, since_us, done_us), run, dropped, running)
+        yield _explained(
+            facts, _begin_us(facts, since_us, done_us), run, dropped, running, now_us=now_us
+        )
 
 
 def _expects_slots(job: Job) -> bool:
@@ -400,14 +403,21 @@ def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[
 
 
 def _explained(
-    facts: Facts, since_us: int, first: Run, dropped: Sequence[Run], running: Sequence[Run]
+    facts: Facts,
+    since_us: int,
+    first: Run,
+    dropped: Sequence[Run],
+    running: Sequence[Run],
+    *,
+    now_us: int,
 ) -> Problem:
     """Return the stall of a job whose runs from ``first`` on wait or were dropped."""
     job = facts.job
     if running:
         return _blocked(job, since_us, running[0])
     for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
-        if run.state == "queued" or (facts.wait_text and run.attempt == 1):
+        is_ahead = awaits_retry(run, now_us)
+        if not is_ahead and (run.state == "queued" or facts.wait_text):
             limits = " or ".join(f"`{it}`" for it in job.definition.limits)
             usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
             cause, action = reason_text(run) or usual, job.definition.action

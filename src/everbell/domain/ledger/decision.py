@@ -40,12 +40,15 @@ class Release(Record, frozen=True):
 
 
 class DueJob(Record, frozen=True, gc=False):
-    """A job whose cursor is due. ``active``: claimed and running runs; ``queued``: queued runs
-    whose slot isn't after the time that was asked for.
+    """A job whose cursor is due.
+
+    ``active``: its claimed and running runs, its retries wherever they wait, and its lingering
+    work. ``queued``: its other queued runs whose slot isn't after the time that was asked for.
 
     ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
-    the active runs haven't started because a limit of the node is full. ``has_late_run``: one of
-    the queued runs catches up a slot. The node fills in these two.
+    the active runs have had no attempt because a limit of the node is full. ``has_late_run``:
+    one of the queued runs catches up a slot. ``stranded``: how many of the active runs are
+    due and only waited for a node to start. The node fills in these three.
     """
 
     id: int
@@ -57,6 +60,7 @@ class DueJob(Record, frozen=True, gc=False):
     releases: tuple[Release, ...] = ()
     waiting: int = 0
     has_late_run: bool = False
+    stranded: int = 0
 
 
 def with_releases(jobs: Iterable[DueJob], found: Iterable[tuple[Any, ...]]) -> list[DueJob]:

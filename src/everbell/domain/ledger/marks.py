@@ -6,6 +6,7 @@ from typing import Literal
 
 from everbell.domain.job import US, Record
 from everbell.domain.run import Run, State, Trigger
+from everbell.domain.runs.run_rules import is_between_attempts
 
 Mark = Literal[
     "ran",
@@ -52,6 +53,7 @@ class RunCount(Record, frozen=True, gc=False):
     state: State
     trigger: Trigger
     is_late: bool
+    is_between_attempts: bool
     slots: int
     first_us: int
     last_us: int
@@ -62,6 +64,8 @@ class RunCount(Record, frozen=True, gc=False):
     @property
     def mark(self) -> Mark:
         """The mark of these slots."""
+        if self.is_between_attempts:
+            return "waiting"
         return _mark(self.state, self.trigger, is_late=self.is_late)
 
 
@@ -86,12 +90,14 @@ def is_late(run: Run) -> bool:
 
 def mark_of(run: Run) -> Mark:
     """Return the mark of a run."""
+    if is_between_attempts(run):
+        return "waiting"
     return _mark(run.state, run.trigger, is_late=is_late(run))
 
 
 def mark_of_state(state: str) -> Mark:
-    """Return the mark of a state, whenever its run started."""
-    return _OF_STATE[state]
+    """Return the mark of a run that was due some seconds ago, whenever it started."""
+    return "waiting" if state == "claimed" else _OF_STATE[state]
 
 
 def _mark(state: State, trigger: Trigger, *, is_late: bool) -> Mark:

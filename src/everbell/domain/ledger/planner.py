@@ -367,6 +367,9 @@ class _Overlap:
         is_surplus = fire.is_latest_missed and self.due.has_late_run
         if self.policy != "skip" or not (fire.trigger == "schedule" or is_surplus):
             return False
+        # A run that had no node during an outage wasn't running. The slot waits for it instead.
+        if self.due.stranded and self.active + self.queued - self.due.stranded < (self.limit or 0):
+            return False
         return not self.waits or self.active + self.queued >= (self.limit or 0)
 
     def _skip(self, fire: _Fire, reason: str) -> None:

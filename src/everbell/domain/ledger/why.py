@@ -15,6 +15,7 @@ from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.run_rules import retries
 from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
 from everbell.domain.times import duration_text, time_text
 
@@ -78,7 +79,8 @@ def reason_text(run: Run) -> str:
         if run.skip_note:
             return f"{_REASONS[BY_HAND]}: {run.skip_note}"
         return _REASONS.get(run.reason, run.reason_parts.text)
-    if run.state == "queued" and (wait := stored_wait(run)):
+    # The cause that a retry's row names is about an earlier attempt.
+    if run.state == "queued" and not retries(run) and (wait := stored_wait(run)):
         return wait.waiting_text
     if run.attempt > 1 and run.started_us is None:
         return next_attempt_text(run)

@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import ACTIVE, Run, RunKey
 from everbell.domain.runs.keys import is_later
 
 # A claim belongs to its node: no other process can know whether the run has started. Changing,
@@ -24,6 +24,8 @@ NOTICE_US = 500_000
 """Claims that are due within this time after a change may start anyway (microseconds)."""
 MARGIN_US = 300_000
 """The time for a change to be committed, plus the difference of two clocks (microseconds)."""
+UNMARKED_US = 2_000_000
+"""A claimed run may have started this long ago: a start is only stored after about a second."""
 Failures = Literal["reset", "count", "keep"]
 """How the end of a run changes the number of its job's failures in a row."""
 
@@ -48,6 +50,27 @@ def holding(run: Run, job: Job, holds: Iterable[Hold]) -> list[Hold]:
 def retries(run: Run) -> bool:
     """Return whether a run has had a result. One that was only taken over may never have begun."""
     return run.attempt > run.crashes + 1
+
+
+def awaits_retry(run: Run, now_us: int) -> bool:
+    """Return whether a run waits for the time of its next attempt, on a node or in the queue."""
+    return is_between_attempts(run) and run.due_us > now_us
+
+
+def is_between_attempts(run: Run) -> bool:
+    """Return whether a run has had an attempt, and its row doesn't show the start of the next."""
+    return run.state in {"queued", "claimed"} and run.attempt > 1
+
+
+def has_place(run: Run) -> bool:
+    """Return whether a run counts for the overlap of its job, and for shared limits."""
+    return run.state in ACTIVE or is_between_attempts(run)
+
+
+def waits(run: Run, now_us: int) -> bool:
+    """Return whether a run waits, in the queue or on a node. Future runs are included."""
+    is_overdue_claim = run.state == "claimed" and run.due_us < now_us - UNMARKED_US
+    return run.state == "queued" or is_between_attempts(run) or is_overdue_claim
 
 
 def ignores_stop(run: Run) -> bool:

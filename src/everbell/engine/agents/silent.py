@@ -27,7 +27,7 @@ from everbell.domain.agents.takeover import (
     holds_up_next_slot,
 )
 from everbell.domain.alerts.alerts import AlertEvent, reports
-from everbell.domain.attempts.settle import recover
+from everbell.domain.attempts.settle import is_retry_ahead, recover
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
@@ -129,7 +129,10 @@ class SilentAgents:
                 if has_started:
                     reason = NO_CONTACT
                     self._unreported[run.key] = job
-                takeovers.append(Verdict(run=run, state=state, reason=reason))
+                verdict = Verdict(run=run, state=state, reason=reason)
+                if is_retry_ahead(run, now_us):
+                    verdict = Verdict.of_waiting_retry(run)
+                takeovers.append(verdict)
             elif must_give_way and substitutes.reserve(job, session):
                 abandoned.append(run)
             else:

@@ -37,10 +37,10 @@ _CLAIMS = arrays.from_literals(
     cause="text",
     max_active="int8",
 )
-_DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
+_DECIDE_FAST = f"SELECT * FROM decide_fast_6($1, $2, {_CLAIMS})"
 # The parameters are the node, the time, 6 arrays for jobs, 5 for claims, 9 for marks, and the
 # failed work. The last column is computed after the decisions, and sees their rows.
-_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_6({arrays.numbered(22)})"
+_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_7({arrays.numbered(22)})"
 _JOBS_WITH_OVERLAPS = """
     SELECT DISTINCT a.job
     FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, low, high)

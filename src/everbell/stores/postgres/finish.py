@@ -14,10 +14,9 @@ from collections.abc import Sequence
 
 import asyncpg
 import msgspec
-from msgspec.structs import replace
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import RunKey
 from everbell.ports.store import Finish, Finished
 from everbell.stores import rows
 from everbell.stores.failed_work import failures_json, failures_of
@@ -52,8 +51,11 @@ _RETRY = f"""
         SELECT a.*, r.node
         FROM unnest(
             $2::bigint[], $3::bigint[], $4::text[], $5::bigint[], $6::bigint[], $7::text[],
-            $8::bigint[], $9::bigint[], $10::bigint[], $11::text[], $12::bigint[]
-        ) AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, due)
+            $8::bigint[], $9::bigint[], $10::bigint[], $11::text[], $12::bigint[], $13::text[]
+        ) AS a (
+            slot, job, trigger, attempt, token, state, started, finished, code, error, due,
+            waited_for
+        )
         JOIN runs r ON {arrays.BY_FENCE}
         AND r.token > 0
         -- `|| ''` makes PostgreSQL find each run by its key, not by the index of active runs.
@@ -75,7 +77,8 @@ _RETRY = f"""
     )
     UPDATE runs r SET
         state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),
-        due_us = a.due, claimed_us = $1, started_us = NULL
+        due_us = a.due, claimed_us = $1, started_us = NULL, waited_for = a.waited_for,
+        interruptions = r.interruptions + (a.state = 'cancelled')::int
     FROM locked a WHERE {arrays.BY_KEY}
     RETURNING a.token AS old_token, r.token AS new_token
 """
@@ -185,29 +188,18 @@ async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> 
             end.code,
             end.error,
             end.next_due_us,
+            end.run.waited_for,
         )
         for end in finishes.values()
     )
-    new_tokens = dict(await session.fetch_all(_RETRY, now_us, *arrays.columns(values, 11)))
+    new_tokens = dict(await session.fetch_all(_RETRY, now_us, *arrays.columns(values, 12)))
     return {
         position: Finished(
-            outcome="stored", run=_next_attempt(end, now_us, new_tokens[end.run.token])
+            outcome="stored", run=rows.next_attempt(end, now_us, new_tokens[end.run.token])
         )
         for position, end in finishes.items()
         if end.run.token in new_tokens
     }
-
-
-def _next_attempt(end: Finish, now_us: int, token: int) -> Run:
-    return replace(
-        end.run,
-        state="claimed",
-        attempt=end.run.attempt + 1,
-        token=token,
-        due_us=end.next_due_us,
-        claimed_us=now_us,
-        started_us=None,
-    )
 
 
 async def _settle(

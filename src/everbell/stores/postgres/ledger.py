@@ -72,7 +72,7 @@ async def mark_running(
     return list(answers)
 
 
-async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int) -> Run:
+async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str = "") -> Run:
     """See RunStore.request_cancel."""
     # Nodes cancel runs that are replaced. A locked run must not delay their other jobs.
     await sql.value("SELECT set_config('lock_timeout', $1, true)", CANCEL_WAIT)
@@ -80,12 +80,12 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int) -> Run:
         run = await get_run(sql, key)
         if run.state in FINAL:
             return run
-        if await _cancel_if_unchanged(sql, run, now_us):
+        if await _cancel_if_unchanged(sql, run, now_us, reason or cancel_reason(run)):
             sql.affects_claims = True
             return await get_run(sql, key)
 
 
-async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int) -> bool:
+async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int, reason: str) -> bool:
     """Cancel a run, or ask its node to. Return False if the run has changed since it was read."""
     as_read = {
         "slot": run.key.slot_us,
@@ -96,7 +96,7 @@ async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int) -> bool:
         "due": run.due_us,
     }
     if may_cancel(run):
-        update = named(_CANCEL_AT_ONCE, **as_read, now=now_us, reason=cancel_reason(run))
+        update = named(_CANCEL_AT_ONCE, **as_read, now=now_us, reason=reason)
     else:
         update = named(_REQUEST_CANCEL, **as_read)
     return await sql.change(*update) > 0

@@ -32,7 +32,7 @@ RETRY_PAUSE_S = 0.5
 TRIES = 60
 OLDEST_SERVER = 14
 """The oldest major version of PostgreSQL that is supported."""
-_OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
+_OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for", "interruptions")
 _MIGRATION_LOCK = 0x45564231
 """The key of the advisory lock that lets only one node migrate: "EVB1" in ASCII."""
 _LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"

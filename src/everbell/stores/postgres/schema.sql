@@ -182,6 +182,29 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION decide_7(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[], m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], m_due bigint[], m_waited_for text[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
+    LANGUAGE plpgsql
+    AS $$
+DECLARE
+    locked bigint[] := '{}';
+BEGIN
+    -- Lock first, so that no run returns to the queue after the count. Before the jobs comes the
+    -- lock that may_claim_4 takes, as in all other functions.
+    IF may_claim_4() THEN
+        locked := ARRAY(SELECT id FROM jobs WHERE id = ANY (p_job) FOR NO KEY UPDATE SKIP LOCKED);
+    END IF;
+    -- No job has the version 0, so the decisions of the other jobs are stale.
+    p_version := ARRAY(SELECT CASE WHEN a.job IN (SELECT unnest(locked)) THEN a.version ELSE 0 END
+        FROM unnest(p_job, p_version) WITH ORDINALITY AS a (job, version, place) ORDER BY a.place);
+    c_most := ARRAY(SELECT CASE WHEN c.most IS NOT NULL THEN c.most - (SELECT count(*) FROM runs r
+            WHERE r.job_id = c.job AND r.state = 'queued' AND r.attempt > 1) END
+        FROM unnest(c_job, c_most) WITH ORDINALITY AS c (job, most, place) ORDER BY c.place);
+    SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_6(p_node, p_now,
+        p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due, c_cause,
+        c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason, m_due, m_waited_for);
+END
+$$;
+
 CREATE FUNCTION decide_fast_5(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
     LANGUAGE plpgsql
     AS $$
@@ -239,6 +262,23 @@ BEGIN
         SELECT 1 FROM ended_runs e WHERE e.slot_us = a.slot AND e.job_id = a.job
             AND e.trigger_id = '' AND e.slot_us BETWEEN first_slot AND last_slot LIMIT 1) x
     LIMIT 1;
+    IF FOUND THEN
+        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
+    END IF;
+END
+$$;
+
+CREATE FUNCTION decide_fast_6(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    SELECT * INTO won_jobs, tokens FROM decide_fast_5(p_node, p_now, p_job, p_version, p_cursor,
+        p_next, p_slot, p_due, p_cause, p_most);
+    -- Only now are the jobs locked, so that none of their runs can return to the queue.
+    PERFORM 1 FROM unnest(p_job, p_most) AS a (job, most) CROSS JOIN LATERAL (
+        SELECT 1 FROM runs r WHERE r.job_id = a.job AND r.state = 'queued' AND r.attempt > 1
+        LIMIT 1) x
+    WHERE a.most IS NOT NULL LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
     END IF;
@@ -404,6 +444,112 @@ BEGIN
 END
 $_$;
 
+CREATE TABLE jobs (
+    id bigint NOT NULL,
+    project_id bigint NOT NULL,
+    version bigint NOT NULL,
+    enabled boolean NOT NULL,
+    parked text DEFAULT ''::text NOT NULL,
+    quarantined text DEFAULT ''::text NOT NULL,
+    held bigint DEFAULT 0 NOT NULL,
+    limited boolean DEFAULT false NOT NULL,
+    failures bigint DEFAULT 0 NOT NULL,
+    max_active bigint,
+    next_slot_us bigint,
+    release_policy text DEFAULT ''::text NOT NULL,
+    release_until_us bigint DEFAULT 0 NOT NULL,
+    ranged_until_us bigint DEFAULT 0 NOT NULL,
+    created_us bigint NOT NULL,
+    updated_us bigint NOT NULL,
+    needs_worker boolean DEFAULT true NOT NULL,
+    run_on text DEFAULT ''::text NOT NULL,
+    copy_of bigint DEFAULT 0 NOT NULL,
+    line bigint DEFAULT 0 NOT NULL,
+    lane_hash bigint DEFAULT 0 NOT NULL
+)
+WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
+
+CREATE TABLE runs (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL COLLATE pg_catalog."C",
+    project_id bigint NOT NULL,
+    version bigint NOT NULL,
+    state text NOT NULL,
+    cause text NOT NULL,
+    reason text DEFAULT ''::text NOT NULL,
+    attempt bigint DEFAULT 1 NOT NULL,
+    token bigint DEFAULT 0 NOT NULL,
+    node text DEFAULT ''::text NOT NULL,
+    due_us bigint NOT NULL,
+    claimed_us bigint,
+    started_us bigint,
+    finished_us bigint,
+    code bigint,
+    error text DEFAULT ''::text NOT NULL,
+    output_bytes bigint DEFAULT 0 NOT NULL,
+    truncated boolean DEFAULT false NOT NULL,
+    until_us bigint,
+    slots bigint DEFAULT 1 NOT NULL,
+    cancel_requested boolean DEFAULT false NOT NULL,
+    crashes bigint DEFAULT 0 NOT NULL,
+    parent text DEFAULT ''::text NOT NULL,
+    input text,
+    line bigint DEFAULT 0 NOT NULL,
+    cpu_ms bigint,
+    memory_bytes bigint,
+    lane_hash bigint DEFAULT 0 NOT NULL,
+    waited_for text,
+    interruptions bigint DEFAULT 0 NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
+
+CREATE FUNCTION has_place_1(p_job jobs, p_run runs, p_now bigint) RETURNS boolean
+    LANGUAGE plpgsql
+    AS $$
+DECLARE
+    is_first boolean := p_run.attempt = 1;
+    -- The test message of an alert doesn't wait for the alert's other messages.
+    is_test boolean := p_job.line = 1 AND p_run.cause = 'manual' AND p_run.parent = ''
+        AND p_run.input IS NULL;
+BEGIN
+    IF p_job.max_active IS NOT NULL AND NOT is_test THEN
+        IF p_job.max_active <= (SELECT count(*) FROM runs r
+                WHERE r.job_id = p_job.id AND r.state IN ('claimed', 'running')
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+            + (SELECT count(*) FROM runs r
+                WHERE is_first AND r.job_id = p_job.id AND r.state = 'queued' AND r.attempt > 1)
+            + (SELECT count(*) FROM lingering g WHERE g.job_id = p_job.id
+                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left')))
+        THEN
+            RETURN false;
+        END IF;
+    END IF;
+    IF NOT p_job.limited THEN
+        RETURN true;
+    END IF;
+    PERFORM 1 FROM counters WHERE name = 'limits' FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    RETURN NOT EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = p_job.id
+        AND coalesce((SELECT m.most FROM limits m WHERE m.project_id = l.project_id
+            AND m.name = l.name), 1)
+        <= (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
+                AND r.state IN ('claimed', 'running')
+            WHERE u.project_id = l.project_id AND u.name = l.name
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+        + (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
+                AND r.state = 'queued' AND r.attempt > 1
+            WHERE is_first AND u.project_id = l.project_id AND u.name = l.name
+                AND (SELECT may_start_3(j, r) FROM jobs j WHERE j.id = r.job_id))
+        + (SELECT count(*) FROM lingering g
+            JOIN lingering_limits k USING (slot_us, job_id, trigger_id, attempt)
+            WHERE g.project_id = l.project_id AND k.name = l.name
+                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left'))));
+END
+$$;
+
 CREATE FUNCTION instr(text, text) RETURNS integer
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     AS $_$SELECT strpos($1, $2)$_$;
@@ -546,65 +692,6 @@ BEGIN
 END
 $$;
 
-CREATE TABLE jobs (
-    id bigint NOT NULL,
-    project_id bigint NOT NULL,
-    version bigint NOT NULL,
-    enabled boolean NOT NULL,
-    parked text DEFAULT ''::text NOT NULL,
-    quarantined text DEFAULT ''::text NOT NULL,
-    held bigint DEFAULT 0 NOT NULL,
-    limited boolean DEFAULT false NOT NULL,
-    failures bigint DEFAULT 0 NOT NULL,
-    max_active bigint,
-    next_slot_us bigint,
-    release_policy text DEFAULT ''::text NOT NULL,
-    release_until_us bigint DEFAULT 0 NOT NULL,
-    ranged_until_us bigint DEFAULT 0 NOT NULL,
-    created_us bigint NOT NULL,
-    updated_us bigint NOT NULL,
-    needs_worker boolean DEFAULT true NOT NULL,
-    run_on text DEFAULT ''::text NOT NULL,
-    copy_of bigint DEFAULT 0 NOT NULL,
-    line bigint DEFAULT 0 NOT NULL,
-    lane_hash bigint DEFAULT 0 NOT NULL
-)
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
-
-CREATE TABLE runs (
-    slot_us bigint NOT NULL,
-    job_id bigint NOT NULL,
-    trigger_id text NOT NULL COLLATE pg_catalog."C",
-    project_id bigint NOT NULL,
-    version bigint NOT NULL,
-    state text NOT NULL,
-    cause text NOT NULL,
-    reason text DEFAULT ''::text NOT NULL,
-    attempt bigint DEFAULT 1 NOT NULL,
-    token bigint DEFAULT 0 NOT NULL,
-    node text DEFAULT ''::text NOT NULL,
-    due_us bigint NOT NULL,
-    claimed_us bigint,
-    started_us bigint,
-    finished_us bigint,
-    code bigint,
-    error text DEFAULT ''::text NOT NULL,
-    output_bytes bigint DEFAULT 0 NOT NULL,
-    truncated boolean DEFAULT false NOT NULL,
-    until_us bigint,
-    slots bigint DEFAULT 1 NOT NULL,
-    cancel_requested boolean DEFAULT false NOT NULL,
-    crashes bigint DEFAULT 0 NOT NULL,
-    parent text DEFAULT ''::text NOT NULL,
-    input text,
-    line bigint DEFAULT 0 NOT NULL,
-    cpu_ms bigint,
-    memory_bytes bigint,
-    lane_hash bigint DEFAULT 0 NOT NULL,
-    waited_for text
-)
-WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
-
 CREATE FUNCTION may_start_3(j jobs, r runs) RETURNS boolean
     LANGUAGE sql STABLE
     AS $$
@@ -656,7 +743,7 @@ DECLARE
     count bigint := 0;
 BEGIN
     FOR v IN SELECT * FROM jsonb_to_recordset(p_verdicts) AS x (run jsonb, state text, reason text,
-        "then" jsonb, has_only_waited boolean)
+        "then" jsonb, has_only_waited boolean, waited_for text)
     LOOP
         was := jsonb_populate_record(NULL::runs, v.run || (v.run -> 'key'));
         locked := lock_jobs_3(was.job_id || ARRAY(
@@ -672,7 +759,7 @@ BEGIN
             WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
             PERFORM queue_followers_3(locked, v."then", p_now);
         ELSIF v.has_only_waited THEN
-            UPDATE runs SET waited_for = NULL
+            UPDATE runs SET waited_for = v.waited_for
             WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
             PERFORM hand_back_3(p_now, ARRAY[was.slot_us], ARRAY[was.job_id], ARRAY[was.trigger_id],
                 ARRAY[was.attempt], ARRAY[was.token], ARRAY[v.reason]);
@@ -795,7 +882,9 @@ BEGIN
                 code = excluded.code, error = excluded.error;
             UPDATE runs r SET state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),
                 due_us = f.next_due_us, claimed_us = p_now, started_us = NULL, finished_us = NULL,
-                code = NULL, error = '', output_bytes = 0, truncated = false
+                code = NULL, error = '', output_bytes = 0, truncated = false,
+                interruptions = r.interruptions + (f.state = 'cancelled')::int,
+                waited_for = was.waited_for
             WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
                 AND r.trigger_id = was.trigger_id
             RETURNING r.* INTO run;
@@ -886,6 +975,46 @@ BEGIN
             RETURNING r.* INTO run;
         END IF;
         RETURN NEXT;
+    END LOOP;
+END
+$$;
+
+CREATE FUNCTION take_5(p_node text, p_now bigint, p_slot bigint[], p_job bigint[], p_trigger text[]) RETURNS SETOF runs
+    LANGUAGE plpgsql
+    AS $$
+DECLARE
+    is_all_held boolean := NOT may_claim_4();
+    job jobs;
+    run runs;
+BEGIN
+    FOR run IN SELECT r.* FROM unnest(p_slot, p_job, p_trigger) WITH ORDINALITY
+            AS a (slot, job, trigger, place)
+        JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
+            AND r.trigger_id = a.trigger
+        WHERE r.state || '' = 'queued' ORDER BY a.place
+    LOOP
+        -- A hold of everything lets alerts start, and retries unless it pauses them.
+        IF is_all_held THEN
+            CONTINUE WHEN NOT EXISTS (SELECT FROM definitions WHERE job_id = run.job_id
+                    AND substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')
+                AND (run.attempt <= run.crashes + 1
+                    OR EXISTS (SELECT FROM holds WHERE scope = 'all' AND pause_retries));
+        END IF;
+        -- Lock first, so that the following statements see everything that was committed before.
+        SELECT j.* INTO job FROM jobs j WHERE j.id = run.job_id FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        CONTINUE WHEN NOT may_start_3(job, run);
+        CONTINUE WHEN has_place_1(job, run, p_now) IS NOT true;
+        -- With the token, a run that was claimed and queued again meanwhile isn't taken too early.
+        PERFORM 1 FROM runs r WHERE r.slot_us = run.slot_us AND r.job_id = run.job_id
+            AND r.trigger_id = run.trigger_id AND r.state || '' = 'queued' AND r.token = run.token
+        FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        UPDATE runs r SET state = 'claimed', node = p_node, token = nextval('fence'),
+            claimed_us = p_now, version = job.version
+        WHERE r.slot_us = run.slot_us AND r.job_id = run.job_id AND r.trigger_id = run.trigger_id
+        RETURNING r.* INTO run;
+        RETURN NEXT run;
     END LOOP;
 END
 $$;
@@ -1045,7 +1174,8 @@ CREATE TABLE ended_runs (
     cpu_ms bigint,
     memory_bytes bigint,
     lane_hash bigint,
-    waited_for text
+    waited_for text,
+    interruptions bigint
 )
 PARTITION BY RANGE (slot_us);
 
@@ -1079,7 +1209,8 @@ CREATE TABLE ended_runs_rest (
     cpu_ms bigint,
     memory_bytes bigint,
     lane_hash bigint,
-    waited_for text
+    waited_for text,
+    interruptions bigint
 );
 
 CREATE TABLE expired_work (
@@ -1162,7 +1293,8 @@ CREATE VIEW ledger AS
     runs.cpu_ms,
     runs.memory_bytes,
     runs.lane_hash,
-    runs.waited_for
+    runs.waited_for,
+    runs.interruptions
    FROM runs
 UNION ALL
  SELECT ended_runs.slot_us,
@@ -1194,7 +1326,8 @@ UNION ALL
     ended_runs.cpu_ms,
     ended_runs.memory_bytes,
     ended_runs.lane_hash,
-    ended_runs.waited_for
+    ended_runs.waited_for,
+    ended_runs.interruptions
    FROM ended_runs;
 
 CREATE TABLE limits (
@@ -1597,6 +1730,8 @@ CREATE INDEX runs_of_job ON runs USING btree (job_id, slot_us, trigger_id);
 CREATE INDEX runs_queued ON runs USING btree (due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
 
 CREATE INDEX runs_queued_of ON runs USING btree (project_id, due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
+
+CREATE INDEX runs_retrying ON runs USING btree (job_id) WHERE ((state = 'queued'::text) AND (attempt > 1));
 
 CREATE INDEX runs_skipped ON runs USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
 

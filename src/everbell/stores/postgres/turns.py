@@ -29,7 +29,12 @@ from everbell.stores.sql import named
 # them in a hash table. With `<> ALL`, or with many expected rows, it would search a list each time.
 _LEFT_OUT = "SELECT unnest(:left_out::bigint[])"
 _FULL_LANES = "SELECT unnest(:full_lanes::bigint[])"
-_BLOCKED_JOBS = selection.blocked_jobs(_LEFT_OUT, "SELECT unnest(:filled_limits::text[]) AS name")
+_IS_UNBLOCKED = selection.is_unblocked(
+    is_outside="job_id NOT IN (SELECT unnest(ARRAY({})))".format,
+    ids="SELECT unnest({}::bigint[])",
+    names="SELECT unnest({}::text[]) AS name",
+    is_retry="attempt > 1",
+)
 _IS_TAKEABLE = f"due_us <= :now AND {conditions.TAKEABLE} AND {MATCHES_LABELS.format(':labels')}"
 # The LIMIT makes PostgreSQL look up each run's job. If its statistics are from a time when the
 # tables were empty, it would otherwise compare each run with all jobs.
@@ -78,9 +83,9 @@ _UNBLOCKED = f"""
     WHERE state = 'queued'
     AND r.project_id = :project
     AND {selection.IS_AFTER}
-    AND job_id NOT IN (SELECT unnest(ARRAY({_BLOCKED_JOBS})))
+    AND {_IS_UNBLOCKED}
     AND {_IS_TAKEABLE}
-    AND {selection.HAS_ROOM}
+    AND {selection.MAY_FIT}
 """
 """The candidates of a project after a position, except those that are known to be blocked."""
 
@@ -150,7 +155,7 @@ class QueueClaimer:
     ) -> None:
         self._session = session
         self._keys = keys
-        self._room = Selection(room).room
+        self._room = selection.room_or_unlimited(room)
         self._labels = None if labels is None else list(labels)
         self._now_us = now_us
 
@@ -181,7 +186,7 @@ class QueueClaimer:
 
     async def _choose(self, sql: PostgresSql, limit: int) -> dict[RunKey, Lane]:
         """Return runs to claim, in order. They aren't locked, so another node may be faster."""
-        selected = Selection(self._room)
+        selected = Selection(self._room, self._now_us)
         first_pages = await self._read_first_pages(sql, limit)
         await selected.load(sql, first_pages)
         of_project: dict[int, list[Candidate]] = {}

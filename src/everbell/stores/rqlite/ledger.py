@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from msgspec.structs import replace
-
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Finish, Finished, Marked
 from everbell.stores import conditions, rows
@@ -107,6 +105,8 @@ class _End(_Attempt, frozen=True, kw_only=True):
     node: str
     cpu: int | None
     memory: int | None
+    is_interruption: bool
+    cause_of_wait: str | None
 
 
 class _Follower(Item, frozen=True, kw_only=True):
@@ -178,6 +178,7 @@ _CLAIM_RETRIES = f"""
     UPDATE runs SET
         state = 'claimed', attempt = attempt + 1, due_us = a.next_due,
         token = {FIRST_TOKEN} + a.place, claimed_us = :now,
+        interruptions = interruptions + a.is_interruption, waited_for = a.cause_of_wait,
         started_us = NULL, finished_us = NULL, code = NULL, error = '',
         output_bytes = 0, truncated = 0
     FROM {_ENDS} a
@@ -280,6 +281,8 @@ def _end_items(finishes: Sequence[Finish]) -> list[_End]:
             node=end.run.node,
             cpu=end.cpu_ms,
             memory=end.memory_bytes,
+            is_interruption=end.is_interruption,
+            cause_of_wait=end.run.waited_for,
         )
         for place, end in enumerate(finishes)
     ]
@@ -310,18 +313,4 @@ def _finished(end: Finish, now_us: int, retry_token: int) -> Finished:
     if end.next_due_us is None:
         run = rows.ended(end, end.started_us, end.reason or end.run.reason, end.error)
         return Finished(outcome="stored", run=run)
-    run = replace(
-        end.run,
-        state="claimed",
-        attempt=end.run.attempt + 1,
-        token=retry_token,
-        due_us=end.next_due_us,
-        claimed_us=now_us,
-        started_us=None,
-        finished_us=None,
-        code=None,
-        error="",
-        output_bytes=0,
-        truncated=False,
-    )
-    return Finished(outcome="stored", run=run)
+    return Finished(outcome="stored", run=rows.next_attempt(end, now_us, retry_token))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from everbell.domain.run import Run
-from everbell.stores import conditions, limits, rows
+from everbell.stores import conditions, places, rows
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
@@ -41,21 +41,32 @@ _CLAIM = f"""
     )
 """
 _FAIL_UNLESS_ALL_CLAIMED = f"{GUARD} changes() <> :count"
+# The test message of an alert needs no place.
+_CHOSEN_RUNS = f"""(
+    SELECT c.job, attempt > 1 AS is_retry FROM {_CHOSEN} c
+    CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
+    CROSS JOIN jobs ON id = c.job
+    WHERE NOT {conditions.IS_TEST.format(job="jobs")}
+)"""
+_ACTIVE_TESTS = f"""(
+    SELECT count(*) FROM runs
+    WHERE job_id = j.id AND state IN {rows.ACTIVE_STATES} AND {conditions.IS_TEST.format(job="j")}
+)"""
 _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
-        SELECT 1 FROM {_CHOSEN} c CROSS JOIN jobs j ON j.id = c.job
-        WHERE j.max_active < (
-            SELECT count(*) FROM runs r
-            WHERE r.job_id = j.id
-            AND r.state IN {rows.ACTIVE_STATES}
-            AND NOT {conditions.IS_TEST.format(job="j")}
-        )
+        SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
+        WHERE j.max_active + {_ACTIVE_TESTS} < CASE
+            WHEN is_retry THEN {places.at_work_of_job("j.id", ":now")}
+            ELSE {places.taken_of_job("j.id")}
+        END
     )
 """
 _FAIL_ABOVE_SHARED_LIMIT = f"""
     {GUARD} EXISTS (
-        SELECT 1 FROM {_CHOSEN} c CROSS JOIN job_limits l ON l.job_id = c.job
-        WHERE {limits.MAXIMUM} < {limits.IN_USE}
+        SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN job_limits l ON l.job_id = c.job
+        WHERE {places.MAXIMUM} < CASE
+            WHEN is_retry THEN {places.at_work_of_limit(":now")} ELSE {places.TAKEN_OF_LIMIT}
+        END
     )
 """
 _CLAIMED_RUNS = f"""

@@ -33,10 +33,8 @@ _QUEUED_AGAIN = """
     (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id)
 """
 _HAND_BACK = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ? WHERE {HAS_FENCE} AND {IS_ACTIVE}"
-# These two clear `waited_for`, because the run now waits for another node.
-_QUEUE_SAME_ATTEMPT = f"""
-    UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = NULL WHERE {HAS_KEY}
-"""
+_QUEUE_SAME_ATTEMPT = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = ? WHERE {HAS_KEY}"
+# It clears `waited_for`, because the run now waits for another node.
 _QUEUE_NEXT_ATTEMPT = f"""
     UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = NULL,
         attempt = attempt + 1, crashes = crashes + 1
@@ -68,11 +66,11 @@ _TO_CANCEL = f"""
 """
 
 
-def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
+def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "") -> Run:
     """See RunStore.request_cancel."""
     run = run_shared(sql, get_run, key)
     if may_cancel(run):
-        sql.execute(_CANCEL, (now_us, cancel_reason(run), *key_of(run)))
+        sql.execute(_CANCEL, (now_us, reason or cancel_reason(run), *key_of(run)))
     elif run.state not in FINAL:
         sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {HAS_KEY}", key_of(run))
     return run_shared(sql, get_run, key)
@@ -136,7 +134,7 @@ def _store_verdict(sql: apsw.Cursor, verdict: Verdict, run: Run, now_us: int) ->
         sql.execute(_GIVE_UP, (reason, now_us, *key_of(run)))
         follow(sql, verdict.then, now_us)
     elif verdict.has_only_waited:
-        sql.execute(_QUEUE_SAME_ATTEMPT, (reason, *key_of(run)))
+        sql.execute(_QUEUE_SAME_ATTEMPT, (reason, verdict.waited_for, *key_of(run)))
         marks.skip_of_disabled(sql, run.key.job_id, now_us)
     else:
         keep_attempt(sql, replace(run, state="lost", finished_us=now_us, code=None, error=reason))

@@ -18,7 +18,7 @@ from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.ledger.decision import DueJob, with_releases
 from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import Share
-from everbell.stores import conditions, rows, waiting
+from everbell.stores import conditions, places, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import named
 from everbell.stores.sqlite.shared import execute
@@ -39,12 +39,8 @@ def _due_query(condition: str) -> str:
     """Return the query for the due jobs that also meet ``condition``."""
     return f"""
         SELECT id, version, project_id, next_slot_us,
-            -- How many runs are active. Lingering work counts too.
-            (SELECT count(*) FROM runs WHERE job_id = jobs.id AND state IN {rows.ACTIVE_STATES})
-                + {waiting.OF_JOB.format("jobs.id")},
-            -- How many runs wait, without future ones.
-            (SELECT count(*) FROM runs
-                WHERE job_id = jobs.id AND state = 'queued' AND slot_us <= :until),
+            {places.taken_of_job("jobs.id")},
+            {places.first_attempts_of_job("jobs.id", ":until")},
             -- When any hold was last released.
             (SELECT max(until_us) FROM releases)
         FROM jobs

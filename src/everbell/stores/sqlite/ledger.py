@@ -57,6 +57,7 @@ _END = f"""
 _CLAIM_RETRY = f"""
     UPDATE runs SET
         state = 'claimed', attempt = attempt + 1, token = ?, due_us = ?, claimed_us = ?,
+        interruptions = interruptions + ?, waited_for = ?,
         started_us = NULL, finished_us = NULL, code = NULL, error = '',
         output_bytes = 0, truncated = 0
     WHERE {HAS_KEY}
@@ -248,8 +249,8 @@ def _retry(sql: apsw.Cursor, end: Finish, now_us: int) -> Run | None:
     keep_attempt(sql, attempt)
     # Read only here: on rqlite, a claim of any node makes an operation that read it start again.
     tokens = Tokens(sql)
-    values = (tokens.next(), end.next_due_us, now_us, *key_of(run))
-    row = sql.execute(_CLAIM_RETRY, values).fetchone()
+    values = (tokens.next(), end.next_due_us, now_us, end.is_interruption, run.waited_for)
+    row = sql.execute(_CLAIM_RETRY, (*values, *key_of(run))).fetchone()
     tokens.store()
     return rows.run(row)
 

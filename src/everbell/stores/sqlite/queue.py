@@ -17,7 +17,7 @@ import apsw
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
-from everbell.stores import conditions, rows, selection, waiting
+from everbell.stores import conditions, places, rows, selection, waiting
 from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, Selection
 from everbell.stores.sql import named
 from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
@@ -29,9 +29,19 @@ SCAN_MAX = 5000
 
 _NO_LANE = -1
 _IS_TAKEABLE = f"{conditions.TAKEABLE} AND {MATCHES_LABELS}"
-_BLOCKED_JOBS = selection.blocked_jobs(
-    left_out="SELECT value FROM json_each(:left_out)",
-    filled_limits="SELECT value AS name FROM json_each(:filled_limits)",
+# The index of the queue doesn't have the attempt. Most jobs have no retry, which is cheaper to see.
+_IS_RETRY = f"""(
+    EXISTS (SELECT 1 FROM runs WHERE job_id = scanned.job_id AND {places.IS_QUEUED_RETRY})
+    AND 1 < (
+        SELECT attempt FROM runs
+        WHERE ({rows.KEY}) = (scanned.slot_us, scanned.job_id, scanned.trigger_id)
+    )
+)"""
+_IS_UNBLOCKED = selection.is_unblocked(
+    is_outside="job_id NOT IN ({})".format,
+    ids="SELECT value FROM json_each({})",
+    names="SELECT value AS name FROM json_each({})",
+    is_retry=_IS_RETRY,
 )
 
 
@@ -82,13 +92,11 @@ def _queue_queries(index: str, condition: str) -> _QueueQueries:
         ORDER BY {ORDER}
     """
     keys = "SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name"
-    of_unblocked_jobs = f"""
-        {keys} FROM ({positions} LIMIT {SCAN_MAX}) WHERE job_id NOT IN ({_BLOCKED_JOBS})
-    """
-    may_start = f"{_IS_TAKEABLE} AND {selection.HAS_ROOM}"
+    unblocked = f"{keys} FROM ({positions} LIMIT {SCAN_MAX}) scanned WHERE {_IS_UNBLOCKED}"
+    may_start = f"{_IS_TAKEABLE} AND {selection.MAY_FIT}"
     return _QueueQueries(
         first_page=_candidates_query(f"{keys} FROM ({positions} LIMIT {PAGE})"),
-        later_page=f"{_candidates_query(of_unblocked_jobs, may_start)} LIMIT {PAGE}",
+        later_page=f"{_candidates_query(unblocked, may_start)} LIMIT {PAGE}",
         last_scanned=f"{positions} LIMIT 1 OFFSET {SCAN_MAX - 1}",
     )
 
@@ -134,7 +142,7 @@ class RunSelector:
     ) -> None:
         self._sql = sql.connection.cursor()
         self._now_us = now_us
-        self._selection = Selection(room)
+        self._selection = Selection(room, now_us)
         self.traversal = traversal
         self._positions: dict[int, Position] = {}
         self._labels_json = optional_json(labels)
@@ -224,7 +232,7 @@ class RunSelector:
         else:
             queries = _OTHER_LANES if lanes else _ALL_LANES
         parameters = self._selection.page_parameters(project_id, after)
-        for list_name in ("left_out", "filled_limits"):
+        for list_name in selection.LIST_PARAMETERS:
             parameters[list_name] = rows.json_list(parameters[list_name])
         statement = getattr(queries, name)
         query, *values = named(statement, now=self._now_us, labels=self._labels_json, **parameters)

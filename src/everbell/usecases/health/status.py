@@ -21,12 +21,13 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.runs import failed_work, future_runs, lingering
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
 RUNS, JOBS, EXPLAINED = 200, 50, 10
-"""The most runs and jobs in a list, and how many waiting runs say exactly what they wait for."""
+"""The most runs and jobs in a list, and how many runs that aren't due are explained fully."""
 SEARCHED = 1000
 """How many waiting runs, and jobs with the oldest next slot, are searched for overdue ones."""
 
@@ -52,7 +53,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         return shown
 
     running = await runs("running", RunFilter(project_ids=ids, states=("running",)))
-    queued = RunFilter(project_ids=ids, states=("queued",), future=False, now_us=now_us)
+    waiting = RunFilter(project_ids=ids, future=False).only_waiting(now_us)
     late = await overdue(services, actor, held)
     attention = await job_health.search(store, now_us, ids)
     totals |= {"stalled": attention.stall_count, "attention": attention.total, "overdue": len(late)}
@@ -65,7 +66,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
             replace(views.run(work.as_run(), None), job=work.job_name, why=work.text)
             for work in await lingering.list_all(services, actor)
         ),
-        waiting=await _explained(services, await runs("waiting", queued)),
+        waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         failed_work=await failed_work.summary(services, actor, failed_work.Selection()),
         long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
@@ -86,7 +87,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
 
 
 async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:
-    shown = await views.runs(services, runs)
+    shown = await explained_runs(services, runs)
     found = await services.store.get_jobs(sorted({run.key.job_id for run in runs[:EXPLAINED]}))
     jobs = {job.id: job for job in found}
     for index, run in enumerate(runs[:EXPLAINED]):

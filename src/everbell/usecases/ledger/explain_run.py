@@ -35,6 +35,7 @@ from everbell.domain.ledger.why import (
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.keys import is_later, is_replacement
+from everbell.domain.runs.run_rules import awaits_retry, waits
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
@@ -155,7 +156,7 @@ class _Explainer:
             verdict = Summary("", await self._services.offload.run(self._no_slot, at_us, version))
         else:
             verdict = slot.summary
-        now, wait = await self._what_waits(slot, blocked)
+        now, wait, _ = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
         elif run is not None and is_unstarted(run) and wait not in {None, Wait.RETRY_AFTER}:
@@ -217,7 +218,7 @@ class _Explainer:
             return Explanation(blocked, wait)
         if is_unstarted(slot.run):
             state = await explain_state(self._services, slot.run, self._job)
-            if slot.run.state == "queued" or state.wait is not None:
+            if waits(slot.run, self._now_us) or state.wait is not None:
                 return state
         others = Explanation(blocked) if blocked else await self._why_others_wait()
         return Explanation(others.text, delay_of(slot.run) or others.wait)
@@ -234,8 +235,8 @@ class _Explainer:
             job_id=job.id, states=("queued", "claimed"), to_us=self._now_us, future=None
         )
         for run in await self._store.list_runs(where, 1):
-            text, wait = await explain_state(self._services, run, job)
-            if wait is Wait.RETRY_AFTER:
+            text, wait, _ = await explain_state(self._services, run, job)
+            if awaits_retry(run, self._now_us):
                 return Explanation(f"run {run.id} waits: {text}", wait)
             if wait is not None and wait.setting:
                 return Explanation(wait.waiting_text, wait)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
 
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
@@ -16,9 +17,9 @@ from everbell.domain.ledger.why import (
     stored_wait,
 )
 from everbell.domain.pipelines.needs import is_waiting
-from everbell.domain.run import ACTIVE, Run
+from everbell.domain.run import ACTIVE, Run, RunKey
 from everbell.domain.runs.keys import is_later
-from everbell.domain.runs.run_rules import holding, ignores_stop
+from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
@@ -30,13 +31,25 @@ SOON_US = 2 * US
 """A run that is due within this time isn't described as waiting for its time."""
 NAMED_MAX = 3
 """How many of the earlier runs that a run waits for are named."""
+PLACES_READ = 10
+"""How many more runs than its ``max_running`` are read of a job, because some may not count."""
+JOBS_MAX = 200
+"""For how many jobs of a list the causes are looked up. Each job can take a query."""
+_READ_ONCE = frozenset(
+    {"blocked_lanes", "current_nodes", "list_holds", "list_limits", "list_lingering", "list_nodes"}
+)
+"""The reads of the store whose answers serve the runs of all jobs."""
 
 
 class Explanation(NamedTuple):
-    """Why a run is in its state. ``wait``: the cause, if the run waits for one."""
+    """Why a run is in its state. ``wait``: the cause, if the run waits for one.
+
+    ``is_from_row``: nothing seems to be in the way now, so this is what the run waited for last.
+    """
 
     text: str
     wait: Wait | None = None
+    is_from_row: bool = False
 
 
 def is_unstarted(run: Run) -> bool:
@@ -52,13 +65,68 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
         return Explanation(reason_text(run))
     if is_waiting(run, now_us):
         return Explanation(await waits_text(store, job, run, now_us), Wait.NEEDED_JOBS)
-    if run.due_us > now_us + SOON_US:
+    if run.due_us > now_us + SOON_US or awaits_retry(run, now_us):
         put_off = Wait.RETRY_AFTER if is_put_off(run) else None
         return Explanation(await _start_text(store, run, job), put_off)
-    if run.state == "queued":
-        return await _explain_queued(store, run, job, now_us)
-    wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
-    return Explanation("" if wait is None else wait.waiting_text, wait)
+    obstacle = await _obstacle(store, run, job, now_us)
+    return _with_time_of_retry(run, _or_stored(run, obstacle))
+
+
+class _ReadOnce:
+    """Stands for a store, and repeats the first answers of the reads in ``_READ_ONCE``."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._answers: dict[tuple[Any, ...], Any] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._store, name)
+        if name not in _READ_ONCE:
+            return method
+
+        async def read(*arguments: Any) -> Any:
+            key = (name, *arguments)
+            if key not in self._answers:
+                self._answers[key] = await method(*arguments)
+            return self._answers[key]
+
+        return read
+
+
+class DueRuns:
+    """Explains many runs that are due and haven't started; use one object per request."""
+
+    def __init__(self, services: Services) -> None:
+        self._store = cast("Store", _ReadOnce(services.store))
+        self._now_us = services.clock.now_us()
+        self._causes: dict[tuple[Any, ...], Explanation] = {}
+
+    def includes(self, run: Run) -> bool:
+        """Return whether a run is due and waits, so that its row may not say what for."""
+        is_due = run.due_us <= self._now_us
+        return is_due and waits(run, self._now_us) and not run.cancel_requested
+
+    async def explain(self, run: Run, job: Job) -> Explanation:
+        """Return what one of these runs waits for, as ``explain_state`` does."""
+        # Runs that agree in all of this wait for the same thing.
+        rules = (run.attempt > 1, retries(run), ignores_stop(run), _may_be_test(run, job))
+        kind = (job.id, run.node, *rules)
+        if kind not in self._causes:
+            self._causes[kind] = await _obstacle(self._store, run, job, self._now_us)
+        return _with_time_of_retry(run, _or_stored(run, self._causes[kind]))
+
+
+async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, str]:
+    """Return what the due runs of a list wait for. For all others, ``reason_text`` says enough."""
+    due_runs = DueRuns(services)
+    waiting = [run for run in runs if due_runs.includes(run)]
+    job_ids = list(dict.fromkeys(run.key.job_id for run in waiting))[:JOBS_MAX]
+    jobs = {job.id: job for job in await services.store.get_jobs(job_ids)} if job_ids else {}
+    causes = {}
+    for run in waiting:
+        if job := jobs.get(run.key.job_id):
+            causes[run.key] = (await due_runs.explain(run, job)).text
+    return causes
 
 
 async def last_error(store: Store, run: Run) -> str:
@@ -77,7 +145,35 @@ async def _start_text(store: Store, run: Run, job: Job) -> str:
     return f"{starts}, but {blocked}" if blocked else starts
 
 
-async def _explain_queued(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
+def _with_time_of_retry(run: Run, cause: Explanation) -> Explanation:
+    """Return the explanation of a due run; for a retry, it says since when that is due."""
+    if not retries(run):
+        return cause
+    if cause.is_from_row or not cause.text:
+        return cause._replace(text=next_attempt_text(run))
+    was_due = f"attempt {run.attempt} was due at {time_text(run.due_us)}"
+    return cause._replace(text=f"{cause.text}; {was_due}")
+
+
+def _or_stored(run: Run, obstacle: Explanation) -> Explanation:
+    """Return what is in the way of a due run, or else what its row says."""
+    if obstacle.text:
+        return obstacle
+    if run.state != "queued":
+        return Explanation("", is_from_row=True)
+    wait = None if retries(run) else stored_wait(run)
+    return Explanation(reason_text(run), wait, is_from_row=True)
+
+
+async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
+    """Return what keeps a due run from starting now; the text is empty if nothing is known."""
+    if run.state == "queued":
+        return await _obstacle_in_queue(store, run, job, now_us)
+    wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
+    return Explanation("" if wait is None else wait.waiting_text, wait)
+
+
+async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return why no machine has claimed a due run: first the job's causes, then the machines'."""
     holds = holding(run, job, await store.list_holds())
     if blocked := blocked_text(job, holds, planned=not ignores_stop(run)):
@@ -93,20 +189,26 @@ async def _explain_queued(store: Store, run: Run, job: Job, now_us: int) -> Expl
         return Explanation(no_machine[job.name], Wait.MACHINE)
     if lingering := await lingering_text(store, job):
         return Explanation(lingering, Wait.OVERLAP)
-    if await has_full_shared_limit(store, job):
+    if await has_full_shared_limit(store, job, run):
         wait = Wait.SHARED_LIMIT
-    wait = wait or stored_wait(run)
-    return Explanation(reason_text(run) if wait is None else wait.waiting_text, wait)
+    return Explanation("" if wait is None else wait.waiting_text, wait)
+
+
+def _may_be_test(run: Run, job: Job) -> bool:
+    return run.trigger == "manual" and is_alert(job)
 
 
 async def _runs_in_the_way(store: Store, run: Run, job: Job, now_us: int) -> list[str]:
-    """Return the ids of the job's active runs, if its overlap policy allows no further one."""
+    """Return the ids of the runs that have the job's places, if none is left for this run."""
     most = job.definition.active_limit
     if most is None:
         return []
-    if is_alert(job) and run.trigger == "manual" and not await store.read_input(run.key):
+    if _may_be_test(run, job) and not await store.read_input(run.key):
         return []  # a test message doesn't wait for the alert's other messages
-    others = await store.list_runs(RunFilter(job_id=job.id, states=ACTIVE), most + 1)
-    # One that is claimed ahead of its time may have ended before anyone has read this.
-    active = [other.id for other in others if other.key != run.key and other.due_us <= now_us]
-    return active if len(active) >= most else []
+    where = RunFilter(job_id=job.id, future=None).only_with_place()
+    others = await store.list_runs(where, most + PLACES_READ)
+    if run.attempt > 1:
+        others = [other for other in others if other.state in ACTIVE and other.due_us <= now_us]
+    # A slot that is claimed ahead of its time may have ended before anyone has read this.
+    ids = [other.id for other in others if other.attempt > 1 or other.due_us <= now_us]
+    return ids if len(ids) >= most else []

@@ -136,7 +136,8 @@ def _stretch(job: Job, it: RunCount) -> Stretch:
         reason=it.reason,
         waited_for=it.waited_for,
     )
-    return Stretch(it.mark, it.first_us, it.last_us, it.slots, reason_text(first), first)
+    why = "for its next attempt" if it.is_between_attempts else reason_text(first)
+    return Stretch(it.mark, it.first_us, it.last_us, it.slots, why, first)
 
 
 def undecided(

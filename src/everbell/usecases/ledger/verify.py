@@ -15,6 +15,7 @@ from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.ledger.run_state import DueRuns
 from everbell.usecases.machines.machines import without_machine
 
 SETTLE_US = 5 * US
@@ -99,7 +100,12 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     engine, now_us = services.settings.engine, services.clock.now_us()
     look_ahead_us, history_us = int(engine.look_ahead * US), int(engine.history_days * 86_400 * US)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
-    cluster = _Cluster(await services.store.list_holds(), await services.store.list_nodes(), now_us)
+    cluster = _Cluster(
+        await services.store.list_holds(),
+        await services.store.list_nodes(),
+        DueRuns(services),
+        now_us,
+    )
     work_left, jobs, slots, unexplained, explained = REQUEST_WORK, 0, 0, 0, 0
     states, resumed = Counter[str](), Counter[str]()
     findings: list[JobFinding] = []
@@ -197,8 +203,11 @@ async def _next_jobs(
 class _Cluster:
     """The holds and nodes, which explain why runs wait."""
 
-    def __init__(self, holds: list[Hold], nodes: list[Node], now_us: int) -> None:
+    def __init__(
+        self, holds: list[Hold], nodes: list[Node], due_runs: DueRuns, now_us: int
+    ) -> None:
         self.now_us = now_us
+        self.due_runs = due_runs
         self._holds = holds
         self._nodes = {node.id: node for node in nodes}
         self.no_scheduler = no_scheduler_text(nodes, now_us)
@@ -281,7 +290,10 @@ class _JobCheck:
             runs = await self._runs(at_us, slots.until_us)
             at_us = slots.until_us
             planned = [run for run in runs if not run.key.trigger_id]
-            await self._compute(self._compare, account, slots, runs, planned)
+            await self._compute(self._compare, account, slots, planned)
+            for run in runs:
+                if finding := await self._unfinished(run):
+                    self._add([finding])
             self.work_left -= len(slots.must) + len(planned)
             if self.work_left <= 0 and not account.in_range:
                 break
@@ -310,15 +322,12 @@ class _JobCheck:
         runs = (run for run in self._known if first_us <= run.key.slot_us <= last_us)
         return [run for run in runs if not where.triggers or run.trigger in where.triggers][:limit]
 
-    def _compare(
-        self, account: Account, slots: Slots, runs: Sequence[Run], planned: Sequence[Run]
-    ) -> None:
+    def _compare(self, account: Account, slots: Slots, planned: Sequence[Run]) -> None:
         needed = [slot for slot, must in slots.must.items() if must]
         self.slots += len(needed)
         if self._first_slot_us is None:
             self._first_slot_us = min(needed, default=None)
         self._add(account.page(slots, planned))
-        self._add(one for run in runs if (one := self._unfinished(run)) is not None)
 
     def _add(self, found: Iterable[Finding]) -> None:
         """Add findings, with an explanation if there is one."""
@@ -337,16 +346,18 @@ class _JobCheck:
                     why = "a node is about to start it"
             self.findings.append(replace(one, why=why))
 
-    def _unfinished(self, run: Run) -> Finding | None:
+    async def _unfinished(self, run: Run) -> Finding | None:
         """Return a finding if a run has waited or run for too long."""
-        now_us, active = self._cluster.now_us, run.state in ACTIVE
+        now_us = self._cluster.now_us
         since = max(run.due_us, run.claimed_us or 0)
-        alive = active and self._cluster.is_alive(run.node)
-        if run.state in FINAL or since > now_us - LATE_US or alive:
+        if run.state in FINAL or since > now_us - LATE_US:
+            return None
+        why = await self._obstacle(run)
+        if not why and run.state in ACTIVE and self._cluster.is_alive(run.node):
             return None
         definition = self._job.definition
-        why = self._no_node
-        if not why and not active:
+        why = why or self._no_node
+        if not why and run.state == "queued":
             why = self._cluster.blocked(self._job)
             if not why and (definition.overlap != "allow" or definition.limits):
                 why = "it is waiting for other runs to end"
@@ -358,6 +369,14 @@ class _JobCheck:
             detail=f"{run.state} for {(now_us - since) // US} s",
             why=why,
         )
+
+    async def _obstacle(self, run: Run) -> str:
+        """Return what is known to keep a run from starting now; "" = nothing."""
+        due_runs = self._cluster.due_runs
+        if not due_runs.includes(run):
+            return ""
+        explanation = await due_runs.explain(run, self._job)
+        return "" if explanation.is_from_row else explanation.text
 
 
 def _first_version(job: Job) -> JobVersion:

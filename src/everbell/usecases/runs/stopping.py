@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.run import ACTIVE, FINAL, RunKey
+from everbell.domain.run import FINAL, RunKey
 from everbell.domain.runs.run_rules import kill_scope
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
@@ -26,7 +26,7 @@ PAGE = 1000
 async def stop_runs(
     services: Services, actor: Actor, job: Job, until_us: int | None = None
 ) -> list[RunKey]:
-    """End the active runs of a job, on each machine, and return them.
+    """End the active runs and waiting retries of a job, on each machine, and return them.
 
     ``until_us``: only runs that were planned until then. Raises ForbiddenError.
     """
@@ -34,7 +34,7 @@ async def stop_runs(
     copies = await jobs.copies(services, job) if job.definition.on_each else ()
     keys: list[RunKey] = []
     for one in (job, *copies):
-        where = RunFilter(job_id=one.id, states=ACTIVE, to_us=until_us)
+        where = RunFilter(job_id=one.id, to_us=until_us, future=None).only_with_place()
         before = None
         while page := await services.store.list_runs(where, PAGE, before):
             keys += [run.key for run in page]

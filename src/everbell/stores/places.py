@@ -1,0 +1,161 @@
+"""Counts the places that runs have under ``max_running`` and under shared limits.
+
+A run has a *place* from its first claim until it ends, also between two attempts. Such a *waiting
+retry* is either claimed by a node or queued, and both mean the same. Lingering work
+(``stores.waiting``) has a place too.
+
+A run that hasn't had an attempt needs a free place. A retry has its place already, so only work
+that really runs can be in its way, as after a limit was lowered. That is why each count exists in
+two forms. PostgreSQL's function ``has_place_1`` has the same rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from copy import copy
+from typing import NamedTuple
+
+from everbell.stores import conditions, rows, waiting
+
+_IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
+IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
+"""The condition of the index ``runs_retrying``."""
+
+
+def _is_at_work(now: str) -> str:
+    """Return the condition that a run is active, and doesn't just wait for its retry's time."""
+    return f"{_IS_ACTIVE} AND NOT (state = 'claimed' AND attempt > 1 AND due_us > {now})"
+
+
+# --- a job; `job` is an expression for its id, and `now` one for the current time ---
+
+
+def _runs_of_job(job: str, condition: str) -> str:
+    return f"(SELECT count(*) FROM runs own WHERE own.job_id = {job} AND {condition})"
+
+
+def queued_retries_of_job(job: str) -> str:
+    """Return the expression for how many retries of a job are queued."""
+    return _runs_of_job(job, IS_QUEUED_RETRY)
+
+
+def first_attempts_of_job(job: str, until: str) -> str:
+    """Return the expression for how many runs of a job are queued without a place, up to a slot."""
+    # A difference, because SQLite's index of a job's queued runs doesn't have their attempts.
+    queued = _runs_of_job(job, f"state = 'queued' AND slot_us <= {until}")
+    retries = _runs_of_job(job, f"{IS_QUEUED_RETRY} AND slot_us <= {until}")
+    return f"({queued} - {retries})"
+
+
+def runs_with_place(job: str) -> str:
+    """Return the expression for how many runs of a job have a place; without lingering work."""
+    return f"({_runs_of_job(job, _IS_ACTIVE)} + {queued_retries_of_job(job)})"
+
+
+def taken_of_job(job: str) -> str:
+    """Return the expression for how many places of a job are taken."""
+    return f"({runs_with_place(job)} + {waiting.OF_JOB.format(job)})"
+
+
+def at_work_of_job(job: str, now: str) -> str:
+    """Return the expression for how many places of a job count against a retry."""
+    return f"({_runs_of_job(job, _is_at_work(now))} + {waiting.OF_JOB.format(job)})"
+
+
+# --- the shared limit `l`: any row with the columns `project_id` and `name` ---
+
+MAXIMUM = """coalesce(
+    (SELECT most FROM limits m WHERE m.project_id = l.project_id AND m.name = l.name), 1
+)"""
+"""How many runs the limit allows at once; 1 if no maximum was set."""
+# A hold that pauses the retries of one job must not stop the other jobs of the limit.
+_KEEPS_LIMIT = f"""
+    {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = r.job_id)
+"""
+
+
+def _runs_of_limit(condition: str) -> str:
+    return f"""(
+        SELECT count(*) FROM job_limits u CROSS JOIN runs r
+        WHERE u.project_id = l.project_id AND u.name = l.name
+        AND r.job_id = u.job_id AND {condition}
+    )"""
+
+
+ACTIVE_OF_LIMIT = _runs_of_limit(_IS_ACTIVE)
+TAKEN_OF_LIMIT = f"({ACTIVE_OF_LIMIT} + {_runs_of_limit(_KEEPS_LIMIT)} + {waiting.OF_LIMIT})"
+"""How many places of the limit are taken."""
+
+
+def at_work_of_limit(now: str) -> str:
+    """Return the expression for how many places of the limit count against a retry."""
+    return f"({_runs_of_limit(_is_at_work(now))} + {waiting.OF_LIMIT})"
+
+
+FULL_LIMITS = f"""
+    SELECT project_id, name FROM (
+        SELECT u.project_id, u.name FROM runs r CROSS JOIN job_limits u
+        WHERE {_IS_ACTIVE} AND u.job_id = r.job_id
+        UNION ALL
+        -- This part starts from the limits, because an outage can leave very many retries.
+        SELECT u.project_id, u.name FROM job_limits u CROSS JOIN runs r
+        WHERE r.job_id = u.job_id AND {_KEEPS_LIMIT}
+        UNION ALL
+        {waiting.USED_LIMITS}
+    ) l
+    GROUP BY project_id, name HAVING count(*) >= {MAXIMUM}
+"""
+"""All limits without a free place. It reads no run that waits for its first attempt."""
+
+
+class LimitName(NamedTuple):
+    """A shared limit."""
+
+    project_id: int
+    name: str
+
+
+class Tally:
+    """The places of jobs and limits during one selection, for first attempts or for retries.
+
+    ``taken_of_job`` and ``free_of_limit`` are what the database has shown, and copies share them.
+    ``selected_of_job`` and ``selected_of_limit`` count what ``take`` has added. ``full_jobs``: the
+    jobs for which ``has_place`` has found no place.
+    """
+
+    def __init__(self) -> None:
+        self.taken_of_job: dict[int, int] = {}
+        self.free_of_limit: dict[LimitName, int] = {}
+        self.full_jobs: set[int] = set()
+        self.selected_of_job: dict[int, int] = {}
+        self.selected_of_limit: dict[LimitName, int] = {}
+
+    def copy(self) -> Tally:
+        """Return a copy to take from without changing this one."""
+        trial = copy(self)
+        trial.full_jobs = self.full_jobs.copy()
+        trial.selected_of_job = self.selected_of_job.copy()
+        trial.selected_of_limit = self.selected_of_limit.copy()
+        return trial
+
+    def has_place(self, job_id: int, max_active: int | None, limits: Iterable[LimitName]) -> bool:
+        """Return whether a job and its limits allow another run."""
+        selected = self.selected_of_job.get(job_id, 0)
+        if max_active is not None and self.taken_of_job[job_id] + selected >= max_active:
+            self.full_jobs.add(job_id)
+            return False
+        return not any(map(self._is_full, limits))
+
+    def take(self, job_id: int, limits: Iterable[LimitName]) -> None:
+        """Count a selected run."""
+        self.selected_of_job[job_id] = self.selected_of_job.get(job_id, 0) + 1
+        for limit in limits:
+            self.selected_of_limit[limit] = self.selected_of_limit.get(limit, 0) + 1
+
+    def full_limits(self, project_id: int) -> set[str]:
+        """Return the names of a project's limits that are known to have no place."""
+        own_limits = (limit for limit in self.free_of_limit if limit.project_id == project_id)
+        return {limit.name for limit in own_limits if self._is_full(limit)}
+
+    def _is_full(self, limit: LimitName) -> bool:
+        return self.selected_of_limit.get(limit, 0) >= self.free_of_limit[limit]

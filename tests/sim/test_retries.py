@@ -1,0 +1,151 @@
+"""Shutdowns use no retry, and every interface says the same about the runs that wait."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from everbell.domain.job import Retry
+from everbell.domain.run import Outcome
+from everbell.domain.runs.waiting import Wait
+from everbell.ports.store import RunFilter
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health.status import status
+from everbell.usecases.ledger import explain_run, verify
+from everbell.usecases.ledger.run_lists import explained_runs
+from everbell.usecases.runs import stopping
+from support.engine_bench import passes
+from support.receivers import SICK, call, play
+from support.small_cluster import DONE, FAILED, story
+
+LATER = Retry(max=1, delay_s=900, jitter=0)
+
+
+async def restart(small):
+    await small.cluster.stop(small.cluster.lives[0], 1)
+    small.boot()
+    await passes(3)
+
+
+def test_shutdowns_use_neither_a_retry_nor_a_crash():
+    async def tell(small):
+        stops = small.services.settings.engine.max_crashes + 1
+        retry = Retry(max=1, delay_s=5, multiplier=10, jitter=0)
+        job = await small.job("long", retry=retry)
+        small.script["long", "work"] = [*[(100, DONE)] * stops, (4, FAILED), (0, FAILED)]
+        await small.start(job)
+        await passes(3)
+        for _ in range(stops):
+            await restart(small)
+        [run] = await small.ended(job, seconds=10)  # so the retry has waited the first delay
+        earlier = [attempt.state for attempt in await small.store.attempts(run.key)]
+        assert (earlier, run.state) == ([*["cancelled"] * stops, "failed"], "failed")
+        assert run.crashes == 0
+
+    story(tell)
+
+
+def test_a_run_that_fails_as_its_node_stops_it_keeps_its_retries():
+    async def tell(small):
+        async def fails_when_stopped(work, cancel, sink):
+            await cancel.wait()
+            return Outcome(state="failed", code=143)
+
+        small.cluster.lives[0].executor.run = fails_when_stopped
+        job = await small.job("long", retry=Retry(max=1))
+        await small.start(job)
+        await passes(3)
+        await restart(small)
+        [run] = await small.ended(job)
+        assert (run.state, run.attempt) == ("succeeded", 2)
+
+    story(tell)
+
+
+@pytest.mark.parametrize("with_restart", [False, True])
+def test_a_paused_retry_frees_its_shared_limit_wherever_it_waits(with_restart):
+    async def tell(small):
+        paused = await small.job("paused", limits=("db",), retry=LATER)
+        other = await small.job("other", limits=("db",))
+        small.script["paused", "work"] = [(0, FAILED)]
+        await small.start(paused)
+        await passes(1)
+        if with_restart:
+            await restart(small)
+        await small.start(other)
+        await passes(5)
+        assert [name for name, _ in small.begun] == ["paused"]
+        await holds.add(small.services, LOCAL, "job", paused.id, pause_retries=True)
+        await small.ended(other, seconds=5)
+
+    story(tell)
+
+
+@pytest.mark.parametrize("with_restart", [False, True])
+def test_stopping_a_job_ends_its_retry_wherever_it_waits(with_restart):
+    async def tell(small):
+        job = await small.job("sync", retry=LATER)
+        small.script["sync", "work"] = [(0, FAILED)]
+        run = await small.start(job)
+        await passes(1)
+        if with_restart:
+            await restart(small)
+        assert await stopping.stop_runs(small.services, LOCAL, job) == [run.key]
+        assert [run.state for run in await small.rows(job)] == ["cancelled"]
+
+    story(tell)
+
+
+@pytest.mark.parametrize("with_kill", [False, True])
+def test_all_lists_agree_on_what_waits_and_why_also_behind_a_breaker(with_kill):
+    async def tell(world):
+        services = world.services
+        action = call(SICK, "fails")
+        later = await world.job("later", action, retry=LATER)
+        soon = await world.job("soon", action, overlap="allow", retry=Retry(max=9, delay_s=5))
+        await world.request(later)
+        await world.request(soon, 3)
+        await world.clock.sleep(2)
+        if with_kill:
+            await world.kill()
+        await world.clock.sleep(20)
+        await world.request(soon, 12)
+        await world.clock.sleep(100)
+
+        told = await status(services, LOCAL)
+        runs = await world.store.list_runs(RunFilter().only_waiting(world.clock.now_us()), 99)
+        listed = {run.id: run.why for run in await explained_runs(services, runs)}
+        assert told.totals["waiting"] == len(listed) == 16
+        verified = await verify.verify(services, LOCAL, verify.VerifyRequest())
+        assert verified.unexplained == 0
+        findings = {found.finding.run: found.finding.why for found in verified.findings}
+        in_status = {run.id: run.why for run in told.waiting}
+        for run in runs:
+            job = later if run.key.job_id == later.id else soon
+            cause = listed[run.id]
+            assert in_status[run.id].startswith(cause)
+            assert (await explain_run.why_run(services, run, job)).startswith(cause)
+            assert (Wait.BREAKER.waiting_text in cause) == (job is soon)
+            assert (f"attempt {run.attempt} " in cause) == (run.attempt > 1)
+            assert findings.get(run.id) == (cause if job is soon else None)
+        assert {run.attempt > 1 for run in runs if run.key.job_id == soon.id} == {True, False}
+
+    play(tell, {"callbacks.breaker_failures": 3, "callbacks.breaker_open": 600})
+
+
+def test_the_retries_of_the_guide_deliver_forty_reminders_at_two_each_second():
+    guide = (Path(__file__).parents[2] / "docs/how-to/for-an-application.md").read_text()
+    [(retries, delay_s)] = re.findall(
+        r"job edit remind .*--retries (\d+) --retry-delay (\d+)s", guide
+    )
+
+    async def tell(world):
+        retry = Retry(max=int(retries), delay_s=int(delay_s))
+        job = await world.job("remind", call(SICK, "slow"), overlap="allow", retry=retry)
+        await world.request(job, 40)
+        await world.until(lambda: len(world.done["slow"]) == 40, 25)
+        assert len(set(world.done["slow"])) == 40
+        assert len(world.arrived["slow"]) == 420  # the guide names this number
+
+    play(tell)
