@@ -4,14 +4,17 @@ import re
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.job import Retry
 from everbell.domain.run import Outcome
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter
+from everbell.shapes.job import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
+from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import explain_run, verify
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.runs import stopping
@@ -78,6 +81,44 @@ def test_a_paused_retry_frees_its_shared_limit_wherever_it_waits(with_restart):
         assert [name for name, _ in small.begun] == ["paused"]
         await holds.add(small.services, LOCAL, "job", paused.id, pause_retries=True)
         await small.ended(other, seconds=5)
+
+    story(tell)
+
+
+def test_a_hold_that_began_during_the_attempt_frees_the_limit_and_is_named():
+    async def tell(small):
+        paused = await small.job("paused", limits=("db",), retry=LATER)
+        other = await small.job("other", limits=("db",))
+        small.script["paused", "work"] = [(5, FAILED)]
+        await small.start(paused)
+        await passes(1)
+        await holds.add(small.services, LOCAL, "job", paused.id, pause_retries=True)
+        await small.start(other)
+        await small.ended(other, seconds=10)
+        [listed] = await explained_runs(small.services, await small.rows(paused))
+        assert re.match("attempt 2 starts at .*, but the job is on hold", listed.why)
+        assert listed.why in (await explain_run.why(small.services, paused)).verdict.text
+
+    story(tell)
+
+
+@pytest.mark.parametrize("rule", ["shared limit", "max_running"])
+def test_more_retries_than_places_never_run_at_the_same_time(rule):
+    async def tell(small):
+        retry = Retry(max=1, delay_s=30, jitter=0)
+        job = await small.job("sync", overlap="allow", retry=retry)
+        small.script["sync", "work"] = [(0, FAILED), (0, FAILED), (60, DONE)]
+        await small.start(job)
+        await passes(1)
+        await restart(small)  # so the first retry waits in the queue, and the second on the node
+        await small.start(job)
+        await passes(1)
+        stricter = {"limits": ("db",)} if rule == "shared limit" else {"overlap": "queue"}
+        draft = Draft(definition=replace(job.definition, **stricter))
+        await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
+        runs = await small.ended(job, 2, seconds=200)
+        assert [run.state for run in runs] == ["succeeded"] * 2
+        assert small.most_at_work == 1
 
     story(tell)
 

@@ -1,6 +1,7 @@
 """Finds out what a due run waits for now, which the ledger doesn't show.
 
-``why`` and health checks use this to explain a run that hasn't started. There are three causes:
+``why`` and health checks use this to explain a run that hasn't started, and nodes to check a retry
+before they start it. There are three causes:
 
 - A limit of a machine is full, such as its workers. A lane is the runs of a project that call the
   same thing, and each node stores which of its lanes such a limit blocks.
@@ -15,10 +16,11 @@ from __future__ import annotations
 
 from everbell.domain.agents.agents import can_run, is_online
 from everbell.domain.job import Job
+from everbell.domain.records import Limit
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import lane_of
 from everbell.domain.runs.waiting import Wait
-from everbell.ports.store import Store
+from everbell.ports.store import RunFilter, Store
 
 
 async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> Wait | None:
@@ -50,10 +52,31 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
 
 async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
     """Return whether a limit that a job shares with others has no room for a queued run."""
+    limits = await _shared_limits(store, job)
+    own_places = 1 if run.attempt > 1 else 0
+    return any(limit.active - own_places >= limit.most for limit in limits)
+
+
+async def must_queue_again(store: Store, retry: Run, job: Job) -> bool:
+    """Return whether a claimed retry has to get its turn from the queue, now that it is due.
+
+    That is so if its job or a shared limit has more runs with a place than it allows, as after a
+    hold has paused one of them. Another of these runs may have started since the claim.
+    """
+    if (retry.claimed_us or 0) >= retry.due_us:
+        return False  # it was claimed when it was due, so it has counted as running since then
+    most = job.definition.active_limit
+    if most is not None:
+        with_place = RunFilter(job_id=job.id, future=None).only_with_place()
+        if len(await store.list_runs(with_place, most + 1)) > most:
+            return True
+    return any(limit.active > limit.most for limit in await _shared_limits(store, job))
+
+
+async def _shared_limits(store: Store, job: Job) -> list[Limit]:
     names = job.definition.limits
     limits = await store.list_limits((job.project_id,)) if names else []
-    own_places = 1 if run.attempt > 1 else 0
-    return any(limit.name in names and limit.active - own_places >= limit.most for limit in limits)
+    return [limit for limit in limits if limit.name in names]
 
 
 async def lingering_text(store: Store, job: Job) -> str:

@@ -27,6 +27,7 @@ from everbell.core.attempts.outcomes import (
 from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink
+from everbell.core.waiting import must_queue_again
 from everbell.domain.attempts.settle import Defaults, stores_its_start
 from everbell.domain.errors import Bug
 from everbell.domain.job import Job
@@ -216,16 +217,18 @@ class AttemptRunner:
         """Return whether this node still has its lease, and has just polled for changes."""
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
-    async def is_paused(self, run: Run, job: Job) -> bool:
-        """Return whether a hold makes this retry wait.
+    async def must_wait(self, run: Run, job: Job) -> bool:
+        """Return whether a hold, or another run in its place, makes this retry wait.
 
-        The node claimed the retry without checking the holds. A first attempt returns False.
+        The node claimed the retry without checking either. A first attempt returns False.
         """
         if run.attempt == 1:
             return False
         holds = await until_available(self._clock, run, self._store.list_holds)()
+        check_place = until_available(self._clock, run, must_queue_again)
+        must_wait = bool(holding(run, job, holds)) or await check_place(self._store, run, job)
         await self._wait_for_turn()
-        return bool(holding(run, job, holds))
+        return must_wait
 
     async def may_continue(self, attempt: Attempt) -> bool:
         """Wait until this node may start runs; return False if the run was stopped meanwhile.

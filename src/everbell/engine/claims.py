@@ -232,6 +232,12 @@ class Claims:
             self.cancel([retry.key])
         elif waits_in_database:
             inflight.give_up([retry])
+        elif self._has_shared_limits(retry):
+            self._events.on_unverified()  # a hold that began during the attempt may pause it
+
+    def _has_shared_limits(self, run: Run) -> bool:
+        cached = self._catalog.latest(run.key.job_id)
+        return cached is None or bool(cached.job.definition.limits)
 
     # Returned by this node ----------------------------------------------------------------------
 

@@ -483,15 +483,15 @@ class RunLoop(Service):
             cached = self.catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = cached or await until_available(self.clock, run, self.catalog.read)(run)
             is_foreign = run.key.job_id in self.catalog.foreign
-            is_paused = job is not None and await self.attempts.is_paused(run, job)
+            must_wait = job is not None and await self.attempts.must_wait(run, job)
             may_continue = await self.attempts.may_continue(attempt)
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif is_paused or is_foreign or not is_readable(job):
-                self.inflight.give_up([run])  # for after the hold, or another node
+            elif must_wait or is_foreign or not is_readable(job):
+                self.inflight.give_up([run])  # for later, or for another node
                 self._events.on_unverified()
                 return
             else:

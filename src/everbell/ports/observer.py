@@ -28,7 +28,7 @@ class Change(Record, frozen=True):
 
     ``jobs``: ids of jobs whose definition or cursor changed. ``cancelled``: runs with a requested
     cancellation. ``work``: something may be due now. ``nodes``: a node was drained or resumed.
-    ``pauses_retries``: a hold has begun that does so.
+    ``pauses_retries``: a hold has begun that pauses retries too.
     """
 
     jobs: tuple[int, ...] = ()

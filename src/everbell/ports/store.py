@@ -279,7 +279,8 @@ class Finish(Record, frozen=True, gc=False):
     ``failures``: "reset", "count" or "keep" the job's number of failures in a row. With "count",
     the job is parked after ``park_after`` of them (0 = never). If ``started_us`` is None or
     ``reason`` is empty, the stored value is kept. ``then``: runs to queue with the end of this run,
-    if it wasn't stored before. ``listing``: see WorkStore. A retry gets ``run.waited_for``.
+    if it wasn't stored before. ``listing``: see WorkStore.
+    ``run.waited_for`` is stored as the cause of a retry's wait.
     """
 
     run: Run
@@ -309,7 +310,7 @@ class Verdict(Record, frozen=True):
     """What happens to an orphan: ``queued`` (taken over) or ``lost``; ``then`` if it is lost.
 
     A run that ``has_only_waited`` is queued as by ``hand_back``, without a new attempt or a crash.
-    It then has ``waited_for``.
+    Its ``waited_for`` is then replaced by that of the verdict.
     """
 
     run: Run

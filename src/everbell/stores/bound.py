@@ -34,7 +34,7 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
                 ELSE coalesce(max_active - {places.taken_of_job("jobs.id")}, {BOUND_MAX})
                 END AS room,
                 CASE WHEN {places.queued_retries_of_job("jobs.id")} = 0 THEN 0
-                ELSE coalesce(max_active - {places.at_work_of_job("jobs.id", now)}, {BOUND_MAX})
+                ELSE coalesce(max_active - {places.executing_of_job("jobs.id", now)}, {BOUND_MAX})
                 END AS room_for_retries
             FROM with_queued_runs CROSS JOIN jobs
             WHERE id = job AND run_on {parameters.one_of(labels, "text")}

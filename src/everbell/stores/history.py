@@ -68,8 +68,11 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
 def _waiting_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
     """Yield the conditions of ``run_rules.waits`` and ``run_rules.has_place``, as far as wanted."""
     if where.waiting:
-        is_overdue = f"due_us < {parameters.add(where.now_us - UNMARKED_US)}"
-        yield f"(state = 'queued' OR state = 'claimed' AND (attempt > 1 OR {is_overdue}))"
+        now = parameters.add(where.now_us)
+        unmarked_from = parameters.add(where.now_us - UNMARKED_US)
+        is_overdue = f"due_us < {unmarked_from} AND coalesce(claimed_us, 0) < {unmarked_from}"
+        waits_on_node = f"attempt > 1 AND due_us > {now} OR {is_overdue}"
+        yield f"(state = 'queued' OR state = 'claimed' AND ({waits_on_node}))"
     if where.with_place:
         yield f"(state IN {rows.ACTIVE_STATES} OR {places.IS_QUEUED_RETRY})"
 

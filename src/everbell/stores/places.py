@@ -7,6 +7,9 @@ retry* is either claimed by a node or queued, and both mean the same. Lingering 
 A run that hasn't had an attempt needs a free place. A retry has its place already, so only work
 that really runs can be in its way, as after a limit was lowered. That is why each count exists in
 two forms. PostgreSQL's function ``has_place_1`` has the same rule.
+
+So more runs can have a place than a limit allows. A claimed retry then returns to the queue when it
+is due, instead of starting (``core.waiting.must_queue_again``).
 """
 
 from __future__ import annotations
@@ -20,11 +23,15 @@ from everbell.stores import conditions, rows, waiting
 _IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
 """The condition of the index ``runs_retrying``."""
+SOON_US = 1_000_000
+"""A claimed retry that is due within this time counts as executing. Its node may be checking its
+place just now, by a clock that is a little ahead."""
 
 
-def _is_at_work(now: str) -> str:
+def _is_executing(now: str) -> str:
     """Return the condition that a run is active, and doesn't just wait for its retry's time."""
-    return f"{_IS_ACTIVE} AND NOT (state = 'claimed' AND attempt > 1 AND due_us > {now})"
+    soon = f"CAST({now} AS bigint) + {SOON_US}"
+    return f"{_IS_ACTIVE} AND NOT (state = 'claimed' AND attempt > 1 AND due_us > {soon})"
 
 
 # --- a job; `job` is an expression for its id, and `now` one for the current time ---
@@ -57,9 +64,9 @@ def taken_of_job(job: str) -> str:
     return f"({runs_with_place(job)} + {waiting.OF_JOB.format(job)})"
 
 
-def at_work_of_job(job: str, now: str) -> str:
+def executing_of_job(job: str, now: str) -> str:
     """Return the expression for how many places of a job count against a retry."""
-    return f"({_runs_of_job(job, _is_at_work(now))} + {waiting.OF_JOB.format(job)})"
+    return f"({_runs_of_job(job, _is_executing(now))} + {waiting.OF_JOB.format(job)})"
 
 
 # --- the shared limit `l`: any row with the columns `project_id` and `name` ---
@@ -87,9 +94,9 @@ TAKEN_OF_LIMIT = f"({ACTIVE_OF_LIMIT} + {_runs_of_limit(_KEEPS_LIMIT)} + {waitin
 """How many places of the limit are taken."""
 
 
-def at_work_of_limit(now: str) -> str:
+def executing_of_limit(now: str) -> str:
     """Return the expression for how many places of the limit count against a retry."""
-    return f"({_runs_of_limit(_is_at_work(now))} + {waiting.OF_LIMIT})"
+    return f"({_runs_of_limit(_is_executing(now))} + {waiting.OF_LIMIT})"
 
 
 FULL_LIMITS = f"""

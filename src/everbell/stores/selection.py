@@ -198,17 +198,17 @@ class Selection:
 
     async def _load_jobs(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
-        at_work = places.at_work_of_job("jobs.id", parameters.add(self._now_us))
+        executing = places.executing_of_job("jobs.id", parameters.add(self._now_us))
         query = f"""
-            SELECT id, {places.taken_of_job("jobs.id")}, {at_work}
+            SELECT id, {places.taken_of_job("jobs.id")}, {executing}
             FROM jobs WHERE id {parameters.one_of(job_ids)}
         """
         counts = await sql.rows(query, *parameters.values)
         for tally in (self._first_attempts, self._retries):
             tally.taken_of_job.update(dict.fromkeys(job_ids, 0))  # in case a job was just deleted
-        for job_id, taken_count, at_work_count in counts:
+        for job_id, taken_count, executing_count in counts:
             self._first_attempts.taken_of_job[job_id] = taken_count
-            self._retries.taken_of_job[job_id] = at_work_count
+            self._retries.taken_of_job[job_id] = executing_count
 
     async def _load_limits(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
@@ -218,10 +218,10 @@ class Selection:
                 WHERE job_id {parameters.one_of(job_ids)}
             ), counted AS MATERIALIZED (  -- so a limit is counted once, however many jobs name it
                 SELECT project_id, name, {places.MAXIMUM} AS most, {places.TAKEN_OF_LIMIT} AS taken,
-                    {places.at_work_of_limit(parameters.add(self._now_us))} AS at_work
+                    {places.executing_of_limit(parameters.add(self._now_us))} AS executing
                 FROM (SELECT DISTINCT project_id, name FROM named) l
             )
-            SELECT job_id, project_id, name, most - taken, most - at_work
+            SELECT job_id, project_id, name, most - taken, most - executing
             FROM named JOIN counted USING (project_id, name)
         """
         limit_rows = await sql.rows(query, *parameters.values)

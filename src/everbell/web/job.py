@@ -80,6 +80,7 @@ async def show_job(visit: Visit) -> Response:
     )
     history = await _history(visit, job, past)
     chosen = why.slot.run if why.slot else None
+    causes = await causes_of_waits(services, [chosen] if chosen else [])
     has_slots = job.enabled and timeline.schedule_of(job) is not None
     started = [it.run for it in past if it.run is not None and it.run.started_us]
     last = max(started, key=lambda run: run.started_us or 0, default=None)
@@ -126,7 +127,7 @@ async def show_job(visit: Visit) -> Response:
         why=why,
         silence_hint=silence_hint,
         is_explained=at_us is not None or not is_plain,
-        chosen=chosen and run_row(chosen, job, length=None),
+        chosen=chosen and run_row(chosen, job, length=None, cause=causes.get(chosen.key, "")),
         history=history,
         names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),

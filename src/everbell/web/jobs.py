@@ -20,6 +20,7 @@ from everbell.usecases.health.overview import Group
 from everbell.usecases.jobs import batches, jobs, text_search
 from everbell.usecases.jobs.job_pages import FINISHED_COUNTED, counted
 from everbell.usecases.ledger import timeline
+from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.projects import projects
 from everbell.web import strips
 from everbell.web.render import page
@@ -127,12 +128,13 @@ async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | Non
     """Return a job with its last 24 and next 4 slots."""
     past, coming = await timeline.by_slot(visit.services, visit.actor, job, held, (24, 4))
     ran = [it.run for it in past if it.run is not None]
+    causes = await causes_of_waits(visit.services, ran[-1:])
     took = [took_s(run) for run in ran if run.state == "succeeded"]
     return Row(
         job,
         strips.summary([*past, *coming]),
         strips.line(visit.times, (past, coming), links(visit, job)),
-        run_row(ran[-1], job) if ran else None,
+        run_row(ran[-1], job, cause=causes.get(ran[-1].key, "")) if ran else None,
         usual_s([it for it in took if it is not None]),
         next_start(job, held, future_us),
         holds.held_by(job, held),

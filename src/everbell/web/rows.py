@@ -104,7 +104,8 @@ def run_row(
         words.insert(0, count(run.count, "planned run"))
     if run.trigger in _TRIGGERS and mark == "ran":
         words.append(_TRIGGERS[run.trigger])
-    if run.attempt > 1 and run.finished_us is not None:
+    is_cancelled_before_start = run.state == "cancelled" and run.started_us is None
+    if run.attempt > 1 and run.finished_us is not None and not is_cancelled_before_start:
         words.append(f"after {run.attempt} attempts")
     if mark in {"ran", "late", "caught_up", "running"} and not run.cancel_requested:
         wait = delay_of(run)

@@ -124,8 +124,10 @@ def title(times: Times, group: Sequence[Stretch]) -> str:
     """Return what happened to neighboring slots of one kind: when, what and why."""
     first, last_us, slots = group[0], group[-1].last_us, sum(it.slots for it in group)
     what = WORDS[first.mark]
-    why = f": {visible(first.why[:WHY_LENGTH])}" if first.why else ""
-    if first.why.startswith(what):  # as in "waiting for a free worker"
+    # Runs that wait side by side can have different causes.
+    is_mixed = first.mark == "waiting" and any(other.why != first.why for other in group)
+    why = f": {visible(first.why[:WHY_LENGTH])}" if first.why and not is_mixed else ""
+    if why and first.why.startswith(what):  # as in "waiting for a free worker"
         what = why.removeprefix(": ")
         why = ""
     if slots == 1:

@@ -129,7 +129,10 @@ class RetriesContract:
         for base in (RunFilter(), RunFilter(job_id=job.id)):
             assert await keys(base.only_with_place()) == {retry.key, about_to_start.key}
             assert await keys(base.only_waiting(NOW)) == {retry.key, queued.key}
-            assert await keys(base.only_waiting(DUE)) == {retry.key, queued.key, about_to_start.key}
+            all_keys = {retry.key, queued.key, about_to_start.key}
+            assert await keys(base.only_waiting(DUE + 3 * SEC)) == all_keys
+            # A claimed retry that has just come due is probably running.
+            assert (retry.key in await keys(base.only_waiting(DUE + SEC))) == (where != ON_NODE)
         counts = await store.count_runs(RunFilter(), 86_400 * SEC)
         assert sorted(count.mark for count in counts) == ["running", "waiting"]
 

@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
@@ -128,7 +128,8 @@ class Data:
         runs = self.unfinished_of(job_id)
         if retry_at_us is None:
             return [run for run in runs if run.state in ACTIVE or run.attempt > 1]
-        return [run for run in runs if run.state in ACTIVE and not awaits_retry(run, retry_at_us)]
+        soon_us = retry_at_us + US
+        return [run for run in runs if run.state in ACTIVE and not awaits_retry(run, soon_us)]
 
     def busy(self, job_id: int, retry_at_us: int | None = None) -> int:
         """Return how many runs of the job have a place, or linger."""

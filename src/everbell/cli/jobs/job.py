@@ -346,10 +346,12 @@ def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> Non
 
 def _undone_work(api: Api, job_id: int) -> Iterator[str]:
     """Yield in words the runs of a job that wait, and those on the list of failed work."""
+    from everbell.cli.runs.cancelling import stored_waiting_runs
+
     with suppress(BadRequest, Invalid, NotFound):  # an older server
-        query = {"job": job_id, "state": "queued", "future": False, "limit": 200}
-        if (queued := api.call("runs_list", query=query))["data"]:
-            yield "over " * bool(queued["page"]["next"]) + count(len(queued["data"]), "waiting run")
+        most = 200  # one page
+        if waiting := stored_waiting_runs(api, {"id": job_id}, most + 1):
+            yield "over " * (len(waiting) > most) + count(min(len(waiting), most), "waiting run")
         if failed := api.call("failed_count", query={"job": job_id})["data"]["failed"]:
             yield count(failed, "failed run")
 

@@ -41,7 +41,7 @@ def cancel_each(api: Api, run_ids: list[str]) -> Iterator[dict[str, Any]]:
 def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
     """Return the ids of a job's running runs and waiting retries; if it has none, say so."""
     unfinished = _stored_runs(api, job, {"state": STATES["running"]})
-    retries = [run for run in _stored_waiting_runs(api, job) if run["attempt"] > 1]
+    retries = [run for run in stored_waiting_runs(api, job) if run["attempt"] > 1]
     run_ids = list(dict.fromkeys(run["id"] for run in (*unfinished, *retries)))
     name = job["name"]
     if not run_ids:
@@ -71,16 +71,17 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
 
 def _waiting(api: Api, job: dict[str, Any], limit: int = _MOST_RUNS) -> list[str]:
     """Return the ids of the runs that wait, without future ones, and of such requests."""
-    run_ids = [run["id"] for run in _stored_waiting_runs(api, job, limit)]
+    run_ids = [run["id"] for run in stored_waiting_runs(api, job, limit)]
     if outbox := outbox_of(api, job["project"]):
         due = outbox.list_requests(job["name"], future=False, since=None, until=None, limit=limit)
         run_ids += [request["id"] for request in due["data"]]
     return run_ids
 
 
-def _stored_waiting_runs(
+def stored_waiting_runs(
     api: Api, job: dict[str, Any], limit: int = _MOST_RUNS
 ) -> list[dict[str, Any]]:
+    """Return the runs of a job that wait, without the requests in an application's outbox."""
     try:
         return _stored_runs(api, job, {"waiting": True}, limit)
     except (BadRequest, Invalid):  # a server before 1.5

@@ -104,7 +104,7 @@ def run() -> None:
 )
 @click.option("--node", metavar="NAME", help="Only runs on this node or host.")
 @click.option("--grep", metavar="TEXT", help="Only runs that printed this text; not a pattern.")
-@click.option("--waiting", is_flag=True, help="Only runs that wait, also for a retry.")
+@click.option("--waiting", is_flag=True, help="Only runs that wait, including retries.")
 @click.option("--future", is_flag=True, help="Only runs for a later time, soonest first.")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(
@@ -352,7 +352,9 @@ def _run_id_of(api: Api, given_id: str) -> str:
 
 @run.command("cancel")
 @_run_id
-@click.option("--job", "job_key", metavar="JOB", help="Cancel what this job is running.")
+@click.option(
+    "--job", "job_key", metavar="JOB", help="Cancel what this job is running or retrying."
+)
 @project_option
 @click.option(
     "--state",

@@ -69,8 +69,10 @@ def has_place(run: Run) -> bool:
 
 def waits(run: Run, now_us: int) -> bool:
     """Return whether a run waits, in the queue or on a node. Future runs are included."""
-    is_overdue_claim = run.state == "claimed" and run.due_us < now_us - UNMARKED_US
-    return run.state == "queued" or is_between_attempts(run) or is_overdue_claim
+    if run.state != "claimed":
+        return run.state == "queued"
+    may_start_from_us = max(run.due_us, run.claimed_us or 0)
+    return awaits_retry(run, now_us) or may_start_from_us < now_us - UNMARKED_US
 
 
 def ignores_stop(run: Run) -> bool:

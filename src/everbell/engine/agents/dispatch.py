@@ -131,6 +131,7 @@ class Dispatcher:
             # reports the run as returned, so that another machine can take it.
             to_stop += to_send
             to_send = []
+        to_stop += await self._orders.paused_retries(to_send)  # which frees their shared limits
         free_workers = max(message.workers - session.running, 0)
         due = _oldest_due(to_send, now_us, limit=free_workers)
         # The agent's next sync must have room for a report about each of its runs.

@@ -15,13 +15,14 @@ import msgspec
 from everbell.config.schema import Settings
 from everbell.core.attempts.preparation import Preparation, Prepared
 from everbell.core.defaults import job_defaults
+from everbell.core.waiting import must_queue_again
 from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.domain.cluster.formats import stored_form
 from everbell.domain.job import Job
 from everbell.domain.machines.accounts import ends_with_account
-from everbell.domain.records import Project
+from everbell.domain.records import Hold, Project
 from everbell.domain.run import Run
-from everbell.domain.runs.run_rules import holding
+from everbell.domain.runs.run_rules import awaits_retry, holding
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
@@ -93,8 +94,8 @@ class OrderWriter:
             if job is None or project is None:  # it was deleted
                 refused.append(run)
                 continue
-            is_paused_retry = run.attempt > 1 and holding(run, job, holds)
-            if run.cancel_requested or is_paused_retry or not may_be_sent(agent, job):
+            must_wait = run.attempt > 1 and await self._must_wait(run, job, holds)
+            if run.cancel_requested or must_wait or not may_be_sent(agent, job):
                 refused.append(run)
                 continue
             has_secrets = self._catalog.has_secrets(job)
@@ -108,6 +109,24 @@ class OrderWriter:
             if reply_bytes >= ORDER_BYTES:
                 break
         return orders, refused
+
+    async def _must_wait(self, retry: Run, job: Job, holds: Sequence[Hold]) -> bool:
+        if holding(retry, job, holds):
+            return True
+        # An order that is sent again has passed this check already.
+        return retry.state == "claimed" and await must_queue_again(self._store, retry, job)
+
+    async def paused_retries(self, unsent: Sequence[Run]) -> list[Run]:
+        """Return the retries that a hold pauses before they are due. Raises StoreError."""
+        now_us = self._clock.now_us()
+        waiting = [run for run in unsent if awaits_retry(run, now_us)]
+        holds = await self._store.list_holds() if waiting else []
+        paused = []
+        for run in waiting if holds else ():
+            job, _ = await self._catalog.read(run)
+            if job is not None and holding(run, job, holds):
+                paused.append(run)
+        return paused
 
     def _order(self, run: Run, job: Job, project: Project, work: Prepared) -> Order:
         """Return a prepared attempt in the form that an agent receives."""

@@ -357,12 +357,12 @@ BEGIN
         RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
             a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
             a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
-            r.crashes, r.parent, r.input, a.cpu, a.memory, r.waited_for
+            r.crashes, r.parent, r.input, a.cpu, a.memory, r.waited_for, r.interruptions
     )
     INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
         attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
         output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
-        cpu_ms, memory_bytes, waited_for)
+        cpu_ms, memory_bytes, waited_for, interruptions)
     SELECT * FROM gone;
     GET DIAGNOSTICS ended = ROW_COUNT;
     IF ended <> cardinality(p_slot) THEN
@@ -509,6 +509,7 @@ CREATE FUNCTION has_place_1(p_job jobs, p_run runs, p_now bigint) RETURNS boolea
     AS $$
 DECLARE
     is_first boolean := p_run.attempt = 1;
+    soon bigint := p_now + 1000000;  -- SOON_US
     -- The test message of an alert doesn't wait for the alert's other messages.
     is_test boolean := p_job.line = 1 AND p_run.cause = 'manual' AND p_run.parent = ''
         AND p_run.input IS NULL;
@@ -516,7 +517,7 @@ BEGIN
     IF p_job.max_active IS NOT NULL AND NOT is_test THEN
         IF p_job.max_active <= (SELECT count(*) FROM runs r
                 WHERE r.job_id = p_job.id AND r.state IN ('claimed', 'running')
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
             + (SELECT count(*) FROM runs r
                 WHERE is_first AND r.job_id = p_job.id AND r.state = 'queued' AND r.attempt > 1)
             + (SELECT count(*) FROM lingering g WHERE g.job_id = p_job.id
@@ -538,7 +539,7 @@ BEGIN
         <= (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
                 AND r.state IN ('claimed', 'running')
             WHERE u.project_id = l.project_id AND u.name = l.name
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
         + (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
                 AND r.state = 'queued' AND r.attempt > 1
             WHERE is_first AND u.project_id = l.project_id AND u.name = l.name
@@ -840,6 +841,7 @@ BEGIN
             -- The slot was withdrawn before its start, but it ran: store what really happened.
             f.next_due_us := NULL;
             run := was;
+            run.interruptions := 0;  -- a node of 1.4 sends none
         ELSE
             -- Repeated because the answer was lost, or the run has continued on another node.
             IF f.next_due_us IS NULL THEN
@@ -1175,7 +1177,7 @@ CREATE TABLE ended_runs (
     memory_bytes bigint,
     lane_hash bigint,
     waited_for text,
-    interruptions bigint
+    interruptions bigint DEFAULT 0 NOT NULL
 )
 PARTITION BY RANGE (slot_us);
 
@@ -1210,7 +1212,7 @@ CREATE TABLE ended_runs_rest (
     memory_bytes bigint,
     lane_hash bigint,
     waited_for text,
-    interruptions bigint
+    interruptions bigint DEFAULT 0 NOT NULL
 );
 
 CREATE TABLE expired_work (

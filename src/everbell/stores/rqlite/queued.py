@@ -56,7 +56,7 @@ _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
         WHERE j.max_active + {_ACTIVE_TESTS} < CASE
-            WHEN is_retry THEN {places.at_work_of_job("j.id", ":now")}
+            WHEN is_retry THEN {places.executing_of_job("j.id", ":now")}
             ELSE {places.taken_of_job("j.id")}
         END
     )
@@ -65,7 +65,7 @@ _FAIL_ABOVE_SHARED_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN job_limits l ON l.job_id = c.job
         WHERE {places.MAXIMUM} < CASE
-            WHEN is_retry THEN {places.at_work_of_limit(":now")} ELSE {places.TAKEN_OF_LIMIT}
+            WHEN is_retry THEN {places.executing_of_limit(":now")} ELSE {places.TAKEN_OF_LIMIT}
         END
     )
 """

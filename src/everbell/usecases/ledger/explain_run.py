@@ -159,8 +159,8 @@ class _Explainer:
         now, wait, _ = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
-        elif run is not None and is_unstarted(run) and wait not in {None, Wait.RETRY_AFTER}:
-            verdict = summarize(run, self._definition_of(run), wait)
+        elif run is not None and is_unstarted(run):
+            verdict = self._unstarted_verdict(run, now, wait) or verdict
         facts = [f"now: {now}"] if now not in verdict.detail else []
         hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
         if waiting := await blocked_by(self._store, self._job):
@@ -207,6 +207,12 @@ class _Explainer:
                 self._store, run, shows_machines=self._actor.project_id is None
             ),
         )
+
+    def _unstarted_verdict(self, run: Run, cause: str, wait: Wait | None) -> Summary | None:
+        """Return the verdict about a run with its present cause; None = its row says enough."""
+        if awaits_retry(run, self._now_us) and not run.cancel_requested:
+            return Summary(run.state, f": {cause}")  # which adds the last error, and a hold
+        return None if wait is None else summarize(run, self._definition_of(run), wait)
 
     async def _what_waits(self, slot: SlotOutcome | None, blocked: str) -> Explanation:
         """Return what keeps the job from running now, and what the slot waits or waited for."""

@@ -1,4 +1,4 @@
-"""Shows lists of runs, in which each run that waits says what for."""
+"""Shows lists of runs, with the cause of each run that waits."""
 
 from __future__ import annotations
 

@@ -17,6 +17,7 @@ from everbell.domain.ledger.why import (
     stored_wait,
 )
 from everbell.domain.pipelines.needs import is_waiting
+from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
@@ -73,7 +74,7 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
 
 
 class _ReadOnce:
-    """Stands for a store, and repeats the first answers of the reads in ``_READ_ONCE``."""
+    """Wraps a store, and repeats the first answers of the reads in ``_READ_ONCE``."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -117,15 +118,23 @@ class DueRuns:
 
 
 async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, str]:
-    """Return what the due runs of a list wait for. For all others, ``reason_text`` says enough."""
+    """Return what due runs and retries wait for. For other runs, ``reason_text`` says enough."""
+    now_us = services.clock.now_us()
     due_runs = DueRuns(services)
-    waiting = [run for run in runs if due_runs.includes(run)]
+    later_retries = [run for run in runs if awaits_retry(run, now_us) and not run.cancel_requested]
+    holds = await services.store.list_holds() if later_retries else []
+    waiting = [run for run in runs if due_runs.includes(run)] + (later_retries if holds else [])
     job_ids = list(dict.fromkeys(run.key.job_id for run in waiting))[:JOBS_MAX]
     jobs = {job.id: job for job in await services.store.get_jobs(job_ids)} if job_ids else {}
     causes = {}
     for run in waiting:
-        if job := jobs.get(run.key.job_id):
+        job = jobs.get(run.key.job_id)
+        if job is None:
+            continue
+        if due_runs.includes(run):
             causes[run.key] = (await due_runs.explain(run, job)).text
+        else:
+            causes[run.key] = _retry_text(run, job, holds)
     return causes
 
 
@@ -135,11 +144,18 @@ async def last_error(store: Store, run: Run) -> str:
     return next((attempt.error for attempt in earlier if attempt.state != "lost"), "")
 
 
+def _retry_text(run: Run, job: Job, holds: Sequence[Hold]) -> str:
+    """Return when a retry starts that isn't due yet, and the hold that pauses it."""
+    blocked = blocked_text(job, holding(run, job, holds), planned=False)
+    return f"{next_attempt_text(run)}, but {blocked}" if blocked else next_attempt_text(run)
+
+
 async def _start_text(store: Store, run: Run, job: Job) -> str:
     """Return when a run starts that isn't due yet."""
     if run.attempt > 1:
         error = await last_error(store, run)
-        return next_attempt_text(run) + (f"; last error: {error}" if error else "")
+        starts = _retry_text(run, job, await store.list_holds())
+        return f"{starts}; last error: {error}" if error else starts
     starts = f"starts at {time_text(run.due_us)}"
     blocked = blocked_text(job, await store.list_holds()) if is_later(run.key) else ""
     return f"{starts}, but {blocked}" if blocked else starts

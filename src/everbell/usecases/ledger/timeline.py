@@ -136,7 +136,7 @@ def _stretch(job: Job, it: RunCount) -> Stretch:
         reason=it.reason,
         waited_for=it.waited_for,
     )
-    why = "for its next attempt" if it.is_between_attempts else reason_text(first)
+    why = "waiting for the next attempt" if it.is_between_attempts else reason_text(first)
     return Stretch(it.mark, it.first_us, it.last_us, it.slots, why, first)
 
 

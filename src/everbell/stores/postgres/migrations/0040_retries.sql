@@ -2,7 +2,7 @@
 LOCK TABLE ledger;  -- the view before its tables, in the order in which readers lock them
 ALTER TABLE runs ADD COLUMN interruptions bigint NOT NULL DEFAULT 0;
 -- Functions move whole rows there, so it needs the column too.
-ALTER TABLE ended_runs ADD COLUMN interruptions bigint;
+ALTER TABLE ended_runs ADD COLUMN interruptions bigint NOT NULL DEFAULT 0;
 CREATE OR REPLACE VIEW ledger AS SELECT * FROM runs UNION ALL SELECT * FROM ended_runs;
 
 -- Queued retries keep their places (stores/places.py). Nodes of 1.4 don't count them when they plan,
@@ -65,6 +65,7 @@ CREATE FUNCTION has_place_1(p_job jobs, p_run runs, p_now bigint) RETURNS boolea
     AS $$
 DECLARE
     is_first boolean := p_run.attempt = 1;
+    soon bigint := p_now + 1000000;  -- SOON_US
     -- The test message of an alert doesn't wait for the alert's other messages.
     is_test boolean := p_job.line = 1 AND p_run.cause = 'manual' AND p_run.parent = ''
         AND p_run.input IS NULL;
@@ -72,7 +73,7 @@ BEGIN
     IF p_job.max_active IS NOT NULL AND NOT is_test THEN
         IF p_job.max_active <= (SELECT count(*) FROM runs r
                 WHERE r.job_id = p_job.id AND r.state IN ('claimed', 'running')
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
             + (SELECT count(*) FROM runs r
                 WHERE is_first AND r.job_id = p_job.id AND r.state = 'queued' AND r.attempt > 1)
             + (SELECT count(*) FROM lingering g WHERE g.job_id = p_job.id
@@ -94,7 +95,7 @@ BEGIN
         <= (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
                 AND r.state IN ('claimed', 'running')
             WHERE u.project_id = l.project_id AND u.name = l.name
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > p_now)))
+                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
         + (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
                 AND r.state = 'queued' AND r.attempt > 1
             WHERE is_first AND u.project_id = l.project_id AND u.name = l.name
@@ -194,6 +195,7 @@ BEGIN
             -- The slot was withdrawn before its start, but it ran: store what really happened.
             f.next_due_us := NULL;
             run := was;
+            run.interruptions := 0;  -- a node of 1.4 sends none
         ELSE
             -- Repeated because the answer was lost, or the run has continued on another node.
             IF f.next_due_us IS NULL THEN
@@ -310,5 +312,66 @@ BEGIN
         UPDATE counters SET value = value + 1 WHERE name = 'changes';
     END IF;
     RETURN count;
+END
+$$;
+
+-- As before, but the run keeps its number of interruptions.
+CREATE OR REPLACE FUNCTION finish_4(p_slot bigint[], p_job bigint[], p_trigger text[],
+    p_attempt bigint[], p_token bigint[], p_state text[], p_started bigint[], p_finished bigint[],
+    p_code bigint[], p_error text[], p_reason text[], p_bytes bigint[], p_truncated boolean[],
+    p_failures text[], p_park bigint[], p_cpu bigint[], p_memory bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET lock_timeout TO '20ms'
+    AS $$
+DECLARE
+    counted bigint[];
+    ended bigint;
+BEGIN
+    -- First, and by id, like all functions that wait for jobs. Few ends change a number of failures.
+    counted := ARRAY(SELECT a.job FROM unnest(p_job, p_failures) AS a (job, failures)
+        WHERE a.failures = 'count')
+        || ARRAY(SELECT id FROM jobs WHERE failures > 0 AND id = ANY (p_job));
+    IF counted <> '{}' THEN
+        PERFORM 1 FROM jobs WHERE id = ANY (counted) ORDER BY id FOR NO KEY UPDATE;
+    END IF;
+    WITH gone AS (
+        DELETE FROM runs r
+        USING unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_state, p_started, p_finished,
+            p_code, p_error, p_reason, p_bytes, p_truncated, p_cpu, p_memory)
+            AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, reason,
+            bytes, truncated, cpu, memory)
+        WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
+            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
+            AND r.token > 0 AND r.state || '' IN ('claimed', 'running') AND NOT r.cancel_requested
+        RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
+            a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
+            a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
+            r.crashes, r.parent, r.input, a.cpu, a.memory, r.waited_for, r.interruptions
+    )
+    INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
+        output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
+        cpu_ms, memory_bytes, waited_for, interruptions)
+    SELECT * FROM gone;
+    GET DIAGNOSTICS ended = ROW_COUNT;
+    IF ended <> cardinality(p_slot) THEN
+        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
+    END IF;
+    IF counted <> '{}' THEN
+        -- In the order of the ends: a success resets the failures before it.
+        UPDATE jobs j SET failures = n.failures + CASE WHEN n.reset > 0 THEN 0 ELSE j.failures END
+        FROM (SELECT a.job, max(a.reset) AS reset,
+                count(*) FILTER (WHERE a.failures = 'count' AND a.place > a.reset) AS failures
+            FROM (SELECT u.*, coalesce(max(place) FILTER (WHERE failures = 'reset')
+                    OVER (PARTITION BY job), 0) AS reset
+                FROM unnest(p_job, p_failures) WITH ORDINALITY AS u (job, failures, place)
+                WHERE u.failures <> 'keep' AND u.job = ANY (counted)) a
+            GROUP BY a.job) n
+        WHERE j.id = ANY (ARRAY[n.job]);
+        UPDATE jobs j SET parked = j.failures || ' failed runs in a row', updated_us = a.finished
+        FROM unnest(p_job, p_failures, p_park, p_finished) AS a (job, failures, park, finished)
+        WHERE j.id = ANY (ARRAY[a.job]) AND a.failures = 'count' AND a.park > 0
+            AND j.failures >= a.park AND j.parked = '';
+    END IF;
 END
 $$;
