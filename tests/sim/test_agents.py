@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.domain.run import Outcome
 from everbell.ports.store import RunFilter
-from support.contracts.making import NOW, add_job, hold
+from support.contracts.making import NOW, add_job, hold, new_run
 from support.effort import EFFORT
 from support.sim.agent_story import story
 from support.sim.scenario import draw, simulate
@@ -97,6 +97,18 @@ async def test_a_retry_waits_for_its_time_and_for_a_hold_that_pauses_retries(it)
     await it.store.release(first.id, "skip", NOW)
     await it.store.add_hold(replace(first, pause_retries=True))
     assert ((await it.after(200)).state, it.starts) == ("queued", [1, 2])
+
+
+@story
+async def test_a_paused_retry_leaves_its_agent_and_frees_its_shared_limit(it):
+    it.duration_s = 0
+    it.outcome = Outcome(state="failed", code=1)
+    await it.run_once(limits=("db",), retry=Retry(max=1, delay_s=900))
+    other = await add_job(it.store, "other", cursor=None, run_on="host=a0", limits=("db",))
+    await it.store.enqueue(new_run(other), NOW)
+    assert ((await it.after(60)).state, it.starts) == ("claimed", [1])
+    await it.store.add_hold(replace(hold("job", it.job.id), pause_retries=True))
+    assert ((await it.after(60)).state, it.starts) == ("queued", [1, 1])
 
 
 @story
