@@ -22,7 +22,16 @@ from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.run_loop import RunLoop
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.observer import Tracer
-from everbell.ports.store import Finish, Finished, JobFilter, Marked, OutputChunk, Page, Store
+from everbell.ports.store import (
+    Finish,
+    Finished,
+    JobFilter,
+    Marked,
+    OutputChunk,
+    Page,
+    RunFilter,
+    Store,
+)
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from support.sim.world import SimSink
 
@@ -95,6 +104,9 @@ class FakeStore:
 
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
         return [], 0
+
+    async def list_runs(self, where: RunFilter, limit: int) -> list[Run]:
+        return []
 
     async def list_holds(self) -> list[Hold]:
         return []
