@@ -222,7 +222,7 @@ def test_a_run_that_leaves_a_silent_agent_says_so():
     async def story(world):
         job = await world.job("job", OK)
         [run] = await world.request(job)
-        moved = replace(run, attempt=2, reason=Wait.AGENT_SILENT.reason)
+        moved = replace(run, attempt=2, crashes=1, reason=Wait.AGENT_SILENT.reason)
         assert Wait.AGENT_SILENT.waiting_text in summarize(moved, job.definition).text
 
     play(story)
