@@ -175,9 +175,10 @@ def test_no_run_is_lost_or_doubled_when_one_of_two_runners_is_killed(
     calls = Counter((run, attempt) for run, attempt, _ in shop.ran())
     assert [call for call, count in calls.items() if count > 1] == []
     assert "every slot is accounted for" in shop.everbell("verify")
-    # Not the latest run: it may have been taken over, and not have started again.
+    # Not a run that was taken over: it skips its check, or hasn't started again.
     runs = shop.everbell("run", "list", "--job", "broken-check", "--state", "succeeded", "--json")
-    said = shop.everbell("run", "logs", json.loads(runs)["data"][0]["id"])
+    checked = next(run for run in json.loads(runs)["data"] if run["attempt"] == 1)
+    said = shop.everbell("run", "logs", checked["id"])
     assert said.endswith("check failed, so the job runs: ValueError: no such table\nhello\n")
     log = (tmp_path / "log").read_text()
     assert "SCHEDULED_JOBS['no-module']: ModuleNotFoundError" in log
