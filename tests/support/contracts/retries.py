@@ -150,3 +150,5 @@ class RetriesContract:
             run = answer.run
             assert run == await store.get_run(run.key)
             assert (run.used_retries, run.crashes, run.waited_for) == (used_retries, 0, cause)
+        await store.finish([end(run, **start)], NOW)
+        assert (await store.get_run(run.key)).interruptions == 2
