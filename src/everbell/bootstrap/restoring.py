@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Collection
+from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
-from everbell.bootstrap.storage import open_checked
+from everbell.bootstrap.standalone import open_services
+from everbell.bootstrap.storage import open_checked, open_read_only
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConfigError, ConflictError, StoreError
 from everbell.ports.store import Store
 from everbell.stores.restoring import Restarts as Restarts  # noqa: PLC0414
 from everbell.telemetry.clock import SystemClock
-from everbell.usecases.database.restoring import skip_until
+from everbell.usecases.database import restoring
 from everbell.usecases.health.doctor import is_alive
 
 if TYPE_CHECKING:
@@ -31,11 +33,26 @@ async def _opened(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
         await store.close()
 
 
-async def skip_jobs(loaded: Loaded, secrets: Secrets, job_ids: Iterable[int]) -> None:
-    """Keep jobs from repeating or catching up any run. Raises StoreError."""
-    async with _opened(loaded, secrets) as store:
-        for job in await store.get_jobs(sorted(job_ids)):
-            await skip_until(store, job, SystemClock().now_us())
+async def prepare(
+    loaded: Loaded,
+    secrets: Secrets,
+    skipped_ids: Collection[int],
+    *,
+    held: bool,
+    warn: Callable[[str], None],
+) -> None:
+    """Skip jobs of a restored database, and hold everything if asked to. Raises StoreError."""
+    async with open_services(loaded, secrets) as services:
+        await restoring.prepare(replace(services, warn=warn), skipped_ids, held=held)
+
+
+async def commands_on_agents(loaded: Loaded) -> list[restoring.AgentCommand]:
+    """Return what agents run for the database that is replaced, if that can still be read."""
+    try:
+        async with open_read_only(loaded) as store:
+            return await restoring.commands_on_agents(store)
+    except (StoreError, ConfigError):
+        return []  # a damaged database is the usual reason for a restore
 
 
 async def examine_postgres(loaded: Loaded, secrets: Secrets) -> Restarts:

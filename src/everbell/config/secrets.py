@@ -226,19 +226,22 @@ def save_encryption_key(directory: str | Path, key: str) -> Secrets:
     return new
 
 
-def write_private(path: Path, data: bytes, *, replace: bool) -> None:
+def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool = True) -> None:
     """Write a file atomically that only its owner can read.
 
+    If it ``is_for_node``, root gives it to the user of the node in its directory.
     Raises FileExistsError if it exists and ``replace`` is not set, OSError if it can't be written.
     """
     temporary = path.with_name(f"{path.name}.{os.getpid()}.tmp")
     try:
-        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
+        temporary.unlink(missing_ok=True)  # an existing file would keep its owner and its mode
+        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(handle, "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        keep_owner(temporary, path)
+        if is_for_node:
+            keep_owner(temporary, path)
         if replace:
             temporary.replace(path)
         else:

@@ -10,7 +10,7 @@ import msgspec
 
 from everbell.domain.database.stored import decode
 from everbell.domain.job import Record
-from everbell.stores import rows
+from everbell.stores import places, rows
 
 UNKNOWN_TOKENS = 1 << 40
 """Added to the fencing token if the last token before the restore is unknown. No installation uses
@@ -40,9 +40,10 @@ SETTLE = (_BEGUN, _LEFT)
 backup. The nodes of the backup count as shut down, not as crashed."""
 ACTIVE_JOBS = (
     "SELECT id, name, definition FROM jobs JOIN definitions ON job_id = id"
-    f" WHERE id IN (SELECT r.job_id FROM runs r WHERE state IN {rows.ACTIVE_STATES}) ORDER BY id"
+    f" WHERE id IN (SELECT r.job_id FROM runs r WHERE state IN {rows.ACTIVE_STATES}"
+    f" UNION SELECT r.job_id FROM runs r WHERE {places.IS_QUEUED_RETRY}) ORDER BY id"
 )
-"""The jobs that had a claimed or running run when the backup was made."""
+"""The jobs that had a claimed or running run, or a waiting retry, when the backup was made."""
 LATE_JOBS = (
     "SELECT id, name, count(*) OVER () FROM jobs JOIN definitions ON job_id = id"
     " WHERE next_slot_us < {:d} AND enabled AND parked = '' AND quarantined = ''"
@@ -52,6 +53,11 @@ LATE_JOBS = (
 
 The third column is the number of all such jobs.
 """
+ALERTS = (
+    "SELECT name FROM jobs JOIN definitions ON job_id = id"
+    """ WHERE enabled AND definition LIKE '%"action":{"kind":"notify"%' ORDER BY id"""
+)
+"""The names of the enabled alerts."""
 
 
 class Restarts(Record, frozen=True):
@@ -64,16 +70,20 @@ class Restarts(Record, frozen=True):
       backup is neither repeated nor caught up.
     - ``late``: the first ``NAMED`` jobs that have missed a run since the backup.
     - ``late_count``: how many jobs have missed a run in total.
+    - ``alerts``: the names of the alerts, which send messages even under a hold.
     """
 
     makers: dict[int, str]
     active: dict[int, str]
     late: dict[int, str]
     late_count: int
+    alerts: tuple[str, ...] = ()
 
 
-def restarts(active: list[Any], late: Iterable[Any], command: str, noted_id: int = 0) -> Restarts:
-    """Build the record from the rows of ACTIVE_JOBS and LATE_JOBS.
+def restarts(
+    active: list[Any], late: Iterable[Any], alerts: Iterable[Any], command: str, noted_id: int = 0
+) -> Restarts:
+    """Build the record from the rows of ACTIVE_JOBS, LATE_JOBS and ALERTS.
 
     ``noted_id`` is the id of the job that made the backup, if the backup records it. Backups of
     earlier releases and of other programs don't. In that case ``noted_id`` is 0, and every active
@@ -92,4 +102,5 @@ def restarts(active: list[Any], late: Iterable[Any], command: str, noted_id: int
         active={row[0]: row[1] for row in active},
         late={row[0]: row[1] for row in late},
         late_count=late[0][2] if late else 0,
+        alerts=tuple(row[0] for row in alerts),
     )

@@ -39,7 +39,7 @@ class End(NamedTuple):
     then: ReleaseChoice
 
 
-async def add(
+async def add(  # noqa: PLR0913 - all but the first three are optional
     services: Services,
     actor: Actor,
     scope: HoldScope,
@@ -49,11 +49,13 @@ async def add(
     reason: str = "",
     end: End | None = None,
     pause_retries: bool = False,
+    since_us: int | None = None,
 ) -> Hold:
     """Hold everything, a project or a job, until ``end`` or until ``release``.
 
-    ``project`` is the project of a job given by name. Raises ForbiddenError, ValidationError,
-    NotFoundError, and ConflictError if this scope is held already.
+    ``project`` is the project of a job given by name. ``since_us``: the beginning of an earlier
+    hold that this one continues. Raises ForbiddenError, ValidationError, NotFoundError,
+    and ConflictError if this scope is held already.
     """
     actor.require("write")
     now_us = services.clock.now_us()
@@ -67,7 +69,7 @@ async def add(
         target_id=target_id,
         reason=reason,
         who=actor.name,
-        created_us=now_us,
+        created_us=now_us if since_us is None else since_us,
         until_us=None if end is None else end.until_us,
         then="skip" if end is None else end.then,
         pause_retries=pause_retries,

@@ -19,7 +19,6 @@ from everbell.cli.messages import UsageError, confirm, note, plain, say
 from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.server.config import open_api
-from everbell.client.errors import Conflict
 from everbell.config.loader import Loaded
 from everbell.config.secrets import (
     FILE_NAME,
@@ -39,6 +38,7 @@ from everbell.telemetry.clock import SystemClock, SystemEntropy
 if TYPE_CHECKING:
     from everbell.bootstrap.restoring import Restarts
     from everbell.bootstrap.storage import database_copies
+    from everbell.usecases.database.restoring import AgentCommand
 
 BACKUP: list[Column] = [
     ("BACKUP", "file"),
@@ -109,7 +109,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
             source, target, force=force, now_us=now_us, run_id=run_id, seal=seal
         )
     for copy, source in copies.items():
-        write_private(copy, source.read_bytes(), replace=force)
+        write_private(copy, source.read_bytes(), replace=force, is_for_node=False)
     shown: dict[str, Any] = {
         "file": str(target),
         "bytes": content.size_bytes,
@@ -185,6 +185,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     with progress("checking that no node is running"):
         restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
     _show_restarts(restarts, skip, held=held)
+    _show_effects_elsewhere(loaded, restarts, on_agents=())
     if dry_run:
         return
     confirm("Raise the fencing token and the next ids, and prepare the database?", yes=yes)
@@ -199,6 +200,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
 def _restore_file(
     file: str, *, held: bool, skip: Sequence[str], with_secrets: bool, dry_run: bool, yes: bool
 ) -> None:
+    from everbell.bootstrap import restoring
     from everbell.bootstrap.copies import restore_target
     from everbell.bootstrap.storage import database_copies
 
@@ -208,11 +210,14 @@ def _restore_file(
     now_us = SystemClock().now_us()
     with progress("checking the backup"):
         content = database_copies.examine(backup, now_us)
+        database_copies.refuse_in_use(backup)
     secrets = _secrets_for(loaded, backup, content.secret_check, given=with_secrets)
+    on_agents = asyncio.run(restoring.commands_on_agents(loaded)) if database.exists() else []
     released = database.release()
     old = _free_name(target, now_us)
     _show_plan(content, held=held)
     _show_restarts(content.restarts, skip, held=held)
+    _show_effects_elsewhere(loaded, content.restarts, on_agents)
     kept = database.exists()
     if kept:
         say(f"{database.name} will be kept as {old.name}")
@@ -309,7 +314,12 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
 def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> None:
     def names(jobs: dict[int, str]) -> list[str]:
         skipped = {*skip, *map(str, restarts.makers)}
-        return [f"`{plain(name)}`" for key, name in jobs.items() if not skipped & {name, str(key)}]
+        return [
+            f"`{plain(name)}`"
+            for key, name in jobs.items()
+            # The copy of a job for a machine has the name JOB@MACHINE.
+            if not skipped & {name, str(key), name.rpartition("@")[0]}
+        ]
 
     for name in restarts.makers.values():
         say(f"job `{plain(name)}` was making a backup: it won't be repeated or caught up")
@@ -318,11 +328,29 @@ def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> No
     if late := names(restarts.late):
         unnamed = restarts.late_count - len(restarts.late)
         say(f"jobs that may catch up: {', '.join(late)}" + f" and {unnamed:,} more" * (unnamed > 0))
-    say("keys, people, sessions and URLs return to their state in the backup, also revoked ones")
     if active or late:
         say("hint: if one of these jobs would overwrite a newer backup, add --skip JOB")
         if not held:
             say("hint: with --hold, nothing starts until you release it")
+
+
+def _show_effects_elsewhere(
+    loaded: Loaded, restarts: Restarts, on_agents: Sequence[AgentCommand]
+) -> None:
+    """Say what the restore does to other machines and to people, even with a hold."""
+    say("keys, agents, people, sessions and URLs return to their state in the backup,")
+    say("  also revoked ones")
+    say("agents stop their running commands, because the restored database doesn't know them")
+    for command in on_agents:
+        say(f"  job `{plain(command.job)}` is running on agent {plain(command.agent)}")
+    if on_agents:
+        say("hint: to let them finish, keep a node running and drain those agents first")
+    contacts = [f"alert `{plain(name)}`" for name in restarts.alerts]
+    if loaded.settings.notifications.heartbeat_url:
+        contacts.append("notifications.heartbeat_url")
+    if contacts:
+        say(f"even under a hold, a node uses {', '.join(contacts)}")
+        say("hint: if this is only a trial, switch that off before you start a node")
 
 
 def _with_file(loaded: Loaded, path: Path) -> Loaded:
@@ -335,17 +363,9 @@ def _open_once(
     loaded: Loaded, secrets: Secrets, restarts: Restarts, skip: Sequence[str], *, held: bool
 ) -> None:
     """Open the database as a node would, which upgrades its schema; skip jobs, and hold all."""
-    from everbell.bootstrap.restoring import skip_jobs
+    from everbell.bootstrap import restoring
 
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")
         skipped = {*restarts.makers, *(get_job(api, key, None)["id"] for key in skip)}
-        if held:
-            # A retry that waited in the backup may have succeeded since.
-            hold = {"scope": "all", "reason": "restored from a backup", "pause_retries": True}
-            try:
-                api.call("holds_create", body=hold)
-            except Conflict:
-                say("the backup has its own hold of everything; check that it pauses retries")
-    if skipped:
-        asyncio.run(skip_jobs(loaded, secrets, skipped))
+    asyncio.run(restoring.prepare(loaded, secrets, skipped, held=held, warn=note))

@@ -12,7 +12,8 @@ _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"
 async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     """Return the jobs that a node would start."""
     late = await sql.rows(restoring.LATE_JOBS.format(now_us))
-    return restoring.restarts(await sql.rows(restoring.ACTIVE_JOBS), late, _COMMAND)
+    active = await sql.rows(restoring.ACTIVE_JOBS)
+    return restoring.restarts(active, late, await sql.rows(restoring.ALERTS), _COMMAND)
 
 
 async def settle(sql: PostgresSql) -> None:

@@ -1,18 +1,101 @@
-"""Keeps a job of a restored database from repeating or catching up its runs."""
+"""The rules of restoring: what a restored database may start, and what the restore ends."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from typing import NamedTuple
+
 from msgspec.structs import replace
 
+from everbell.core.runs import may_list_slots
+from everbell.domain.agents.agents import is_session_id
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import skip_marks
 from everbell.domain.reasons import BY_HAND, Reason
+from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE
+from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store, Verdict
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
 
 _REASON = Reason(BY_HAND, "the database was restored").stored
 _BATCH = 10_000
+HOLD_REASON = "restored from a backup"
+
+
+class AgentCommand(NamedTuple):
+    """The names of a job that is running on an agent, and of that agent."""
+
+    job: str
+    agent: str
+
+
+async def commands_on_agents(store: Store) -> list[AgentCommand]:
+    """Return what agents run for a database, and will stop when it is replaced.
+
+    Raises StoreError.
+    """
+    running = await store.list_runs(RunFilter(states=("running",), future=None), _BATCH)
+    on_agents = [run for run in running if is_session_id(run.node)]
+    if not on_agents:
+        return []
+    agent_names = {node.id: node.name for node in await store.list_nodes()}
+    job_ids = sorted({run.key.job_id for run in on_agents})
+    job_names = {job.id: job.name for job in await store.get_jobs(job_ids)}
+    commands = {
+        AgentCommand(job_names[run.key.job_id], agent_names.get(run.node, run.node))
+        for run in on_agents
+        if run.key.job_id in job_names
+    }
+    return sorted(commands)
+
+
+async def prepare(services: Services, skipped_ids: Collection[int], *, held: bool) -> None:
+    """Skip some jobs of a restored database with their copies; if ``held``, hold everything.
+
+    No node may be using the database. Raises StoreError.
+    """
+    if held:
+        await _hold_everything(services)
+    for job in await services.store.get_jobs(sorted(skipped_ids)):
+        for job_or_copy in (job, *await jobs.copies(services, job)):
+            await skip_until(services.store, job_or_copy, services.clock.now_us())
+
+
+async def _hold_everything(services: Services) -> None:
+    """Add a hold that only a person ends. There can be only one hold of everything.
+
+    If the backup's own one has ended by now, it decides about its slots as it would have. Otherwise
+    the new hold continues it, and names it.
+    """
+    store = services.store
+    now_us = services.clock.now_us()
+    earlier = next((hold for hold in await store.list_holds() if hold.scope == "all"), None)
+    if earlier is not None and earlier.until_us is not None and earlier.until_us <= now_us:
+        lists_slots = await may_list_slots(store, now_us)
+        await store.release(earlier.id, earlier.then, earlier.until_us, lists_slots=lists_slots)
+        earlier = None
+    reason = HOLD_REASON
+    since_us = None
+    if earlier is not None:
+        # A release during the next hold decides about no slot, and `each` skips no queued run.
+        await store.release(earlier.id, "each", now_us)
+        since_us = min(earlier.created_us, now_us - 1)
+        reason = earlier.reason  # if the backup was made under the hold of an earlier restore
+    if earlier is not None and not earlier.reason.startswith(HOLD_REASON):
+        reason = f"{HOLD_REASON}, which had {_hold_text(earlier)}"
+        services.warn(f"the hold continues {_hold_text(earlier)}; releasing it ends both")
+    # A retry that waited in the backup may have succeeded since.
+    await holds.add(services, LOCAL, "all", reason=reason, pause_retries=True, since_us=since_us)
+
+
+def _hold_text(hold: Hold) -> str:
+    until = "" if hold.until_us is None else f" until {time_text(hold.until_us)}"
+    reason = f" ({hold.reason})" if hold.reason else ""
+    return f"a hold of everything by {hold.who}{until}{reason}"
 
 
 async def skip_until(store: Store, job: Job, now_us: int) -> None:
