@@ -15,11 +15,11 @@ from support.postgres_server import PostgresServer, server_user
 
 
 @contextlib.contextmanager
-def pgbouncer(server: PostgresServer, *settings: str) -> Iterator[str]:
-    """Yield the URL of a new database behind a pooler with these lines of configuration."""
+def pgbouncer(server: PostgresServer, *settings: str, database: str = "") -> Iterator[str]:
+    """Yield the URL of a database, by default a new one, behind a pooler with these settings."""
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     assert program, "PgBouncer is not installed; run `make test-setup`"
-    port, database = free_port(), server.new_database()
+    port, database = free_port(), database or server.new_database()
     config = server.directory / f"pgbouncer-{port}.ini"
     lines = (
         "[databases]",

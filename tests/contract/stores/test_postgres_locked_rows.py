@@ -266,7 +266,7 @@ async def test_the_server_undoes_the_change_of_a_node_that_stops_in_the_middle(
 ) -> None:
     """The node does not try it again when it continues: it would happen at a time long over."""
     monkeypatch.setitem(connection._SESSION, "idle_in_transaction_session_timeout", "20")
-    pool = Pool(connection.Target(url), None, 1)
+    pool = Pool(connection.Target(url), 1)
     idle = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"
 
     async def change(sql: PostgresSql) -> None:

@@ -59,6 +59,21 @@ async def test_both_sides_show_who_they_are(secure: tuple[PostgresServer, Path])
     await store.close()
 
 
+async def test_each_new_connection_reads_the_certificate_again(secure, tmp_path):
+    server, directory = secure
+    for name in ("ca.pem", "node.pem", "node.key"):
+        shutil.copy(directory / name, tmp_path)
+    store = await PostgresStore.open(_url(server), tls=_files(tmp_path))
+    try:
+        (tmp_path / "node.pem").write_text("half of a renewal")
+        with pytest.raises(OSError, match=r"database\.tls"):
+            await store._pool.extra()
+        shutil.copy(directory / "node.pem", tmp_path)
+        (await store._pool.extra()).terminate()
+    finally:
+        await store.close()
+
+
 @pytest.mark.parametrize("what", ["authority", "name", "plain"])
 async def test_a_server_that_is_not_the_one_is_refused(
     secure: tuple[PostgresServer, Path], what: str

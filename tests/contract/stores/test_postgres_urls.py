@@ -10,6 +10,7 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.checkup import check_up
 from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.migration_session import MigrationSession
+from everbell.stores.postgres.url import for_driver
 from everbell.testing.virtual import SimClock
 from support.pgbouncer import pgbouncer
 
@@ -27,7 +28,7 @@ OPENERS = [PostgresStore.open, MigrationSession.open, lambda url: check_up(url, 
     ],
 )
 async def test_parameters_of_other_clients_are_accepted(postgres_server, query):
-    con = await connect(Target(f"{postgres_server.url()}?work_mem=7MB&{query}"), None)
+    con = await connect(Target(f"{postgres_server.url()}?work_mem=7MB&{query}"))
     shown = [await con.fetchval(f"SHOW {name}") for name in ("search_path", "work_mem")]
     await con.close()
     assert shown == ["everbell", "7MB"]
@@ -98,3 +99,17 @@ async def test_a_pooler_without_free_connections_is_explained(postgres_server, m
             await PostgresStore.open(url)
         await other.close()
         assert "pool_size" in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("url", "ignored"),
+    [
+        ("//db1/cron?port=6432", ["port"]),
+        ("//localhost/cron?host=/cloudsql/x", ["host"]),
+        ("//db1/?dbname=cron", ["dbname"]),
+        ("//me:old@db1?user=you&password=new", ["user", "password"]),
+        ("//me@/cron?host=db1&port=6432&password=new", []),
+    ],
+)
+def test_a_parameter_that_the_driver_ignores_is_named(url, ignored):
+    assert for_driver(f"postgresql:{url}").ignored_parameters() == ignored

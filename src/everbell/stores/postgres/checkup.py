@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ssl
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,7 +13,7 @@ from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.ports.clock import Clock
 from everbell.stores.checkup import examine
 from everbell.stores.postgres import ownership
-from everbell.stores.postgres.connection import QUICK_S, Target, Tls, connect, context
+from everbell.stores.postgres.connection import QUICK_S, Target, Tls, connect
 from everbell.stores.postgres.errors import translate, translate_refusal
 from everbell.stores.postgres.hosts import Hosts
 from everbell.stores.postgres.pool import FAILURES
@@ -26,9 +25,8 @@ from everbell.stores.postgres.url import DriverUrl, for_driver
 async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
     """Check a database. Raises ConfigError, StoreCorrupt, StoreUnavailable."""
     target = Target(url, tls, name="doctor")
-    trust = context(tls) if tls is not None else None
     try:
-        con = await connect(target, trust)
+        con = await connect(target)
     except FAILURES as error:
         raise translate_refusal(error, target.where) from error
     try:
@@ -37,10 +35,10 @@ async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
         raise translate(error, target.where, unknown=False) from error
     finally:
         con.terminate()
-    return replace(checkup, primaries=await _count_primaries(target, trust))
+    return replace(checkup, primaries=await _count_primaries(target))
 
 
-async def _count_primaries(target: Target, trust: ssl.SSLContext | None) -> int:
+async def _count_primaries(target: Target) -> int:
     """Return how many different servers in the URL accept writes."""
     hosts = for_driver(target.url).for_each_host()
     if len(hosts) == 1:
@@ -48,7 +46,7 @@ async def _count_primaries(target: Target, trust: ssl.SSLContext | None) -> int:
 
     async def start_time(host: DriverUrl) -> object:
         with contextlib.suppress(*FAILURES):
-            con = await connect(target, trust, is_first=False, hosts=Hosts(host))
+            con = await connect(target, is_first=False, hosts=Hosts(host))
             try:
                 return await con.fetchval("SELECT pg_postmaster_start_time()", timeout=QUICK_S)
             finally:

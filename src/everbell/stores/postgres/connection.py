@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import logging
 import socket
 import ssl
-from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -14,8 +15,11 @@ import asyncpg
 
 from everbell.domain.errors import ConfigError, DatabaseOutdated
 from everbell.stores.postgres.errors import NoSession
-from everbell.stores.postgres.hosts import Hosts, hosts_of
+from everbell.stores.postgres.hosts import Hosts, Login, hosts_of
+from everbell.stores.postgres.primary import fetch_row, read_timeline, require_writable
 from everbell.stores.postgres.url import DriverUrl, for_driver, unusable
+
+log = logging.getLogger(__name__)
 
 SCHEMA = "everbell"
 CALL_S = 60.0
@@ -121,7 +125,6 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]  # the driver has n
 
 async def connect(
     target: Target,
-    trust: ssl.SSLContext | None,
     *,
     is_first: bool = True,
     hosts: Hosts | None = None,
@@ -132,10 +135,9 @@ async def connect(
     ``hosts``: those to try; None = all in the URL.
     """
     url = for_driver(target.url)
-    if is_first and trust is None:
-        url.check_files()
-    if trust is None and url.trusts_system:
-        trust = await asyncio.to_thread(_system_context, url)
+    if is_first:
+        _warn_about_ignored_parameters(target.url)
+    trust = await _trust(target, url, is_first=is_first)
     # 0 would mean no limit.
     lock_timeout_ms = max(int(target.lock_timeout_s * 1000), 1)
     settings = {**_SESSION, "lock_timeout": str(lock_timeout_ms)}
@@ -144,7 +146,9 @@ async def connect(
     # The server cuts longer names, with a notice.
     name = f"everbell {target.name:.49}".strip()
     hosts = hosts or hosts_of(target.url)
-    log_in = partial(hosts.connect, partial(_log_in, trust=trust, name=name))
+    log_in = functools.partial(
+        hosts.connect, functools.partial(_log_in, trust=trust, name=name, hosts=hosts)
+    )
     try:
         con = await log_in()
     except ValueError as error:
@@ -171,7 +175,33 @@ async def connect(
     return con
 
 
-async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> Any:
+@functools.cache  # so that a process says it once
+def _warn_about_ignored_parameters(url: str) -> None:
+    for name in for_driver(url).ignored_parameters():
+        text = "the parameter `%s` of database.url is ignored; write it in front of the `?` instead"
+        log.warning(text, name)
+
+
+async def _trust(target: Target, url: DriverUrl, *, is_first: bool) -> ssl.SSLContext | None:
+    """Return the context for one connection; None = the driver makes it from the URL.
+
+    The files are read each time, because certificates are renewed while nodes run.
+    """
+    if target.tls is not None:
+        try:
+            return await asyncio.to_thread(context, target.tls)
+        except ConfigError as error:
+            if is_first:
+                raise
+            # A renewal may have replaced only one of the files so far. The caller tries again.
+            raise OSError(error.message) from error
+    if is_first:
+        url.check_files()
+    return await asyncio.to_thread(_system_context, url) if url.trusts_system else None
+
+
+async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str, hosts: Hosts) -> Login:
+    """Connect to one host. Raises the driver's errors, also if the host only reads."""
     more: dict[str, Any] = {} if trust is None else {"ssl": trust}
     con = await asyncpg.connect(
         url.text,
@@ -179,14 +209,24 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> An
         timeout=url.timeout_s,
         command_timeout=CALL_S + 5,
         server_settings={"application_name": name},
-        target_session_attrs=asyncpg.connect_utils.SessionAttribute.read_write,
+        target_session_attrs=asyncpg.connect_utils.SessionAttribute.any,  # see `require_writable`
         max_cached_statement_lifetime=0,
         statement_cache_size=200,
         **more,
     )
     # The driver has no option for this.
     _enable_keepalive(con._transport.get_extra_info("socket"))  # noqa: SLF001
-    return con
+    try:
+        async with asyncio.timeout(QUICK_S):
+            await require_writable(con)
+            return Login(con, await read_timeline(con) if hosts.are_several else None)
+    except BaseException as error:
+        con.terminate()
+        if isinstance(error, TimeoutError):
+            raise NoSession from error
+        if isinstance(error, asyncpg.InterfaceError):  # a pooler has closed the connection
+            raise ConnectionResetError(str(error)) from error
+        raise
 
 
 def _system_context(url: DriverUrl) -> ssl.SSLContext:
@@ -208,9 +248,8 @@ def _system_context(url: DriverUrl) -> ssl.SSLContext:
 
 async def _backend(con: Any) -> int:
     """Return the id of the server's process. A pooler gives another one at the login."""
-    # Without a name, the statement doesn't stay behind in a shared session.
-    statement = await con.prepare("SELECT pg_backend_pid()", name="")
-    return int(await statement.fetchval())
+    [backend] = await fetch_row(con, "SELECT pg_backend_pid()")
+    return int(backend)
 
 
 async def _require_own_session(con: Any, other: Any, where: str) -> None:

@@ -116,6 +116,16 @@ class NoSession(TimeoutError):
     """The login succeeded, but the first statement got no reply."""
 
 
+class OldPrimary(OSError):
+    """A host accepts writes, but this process has used a server that was promoted after it."""
+
+    def __init__(self, address: str, timeline: int, highest_timeline: int) -> None:
+        super().__init__(
+            f"{address} is an old primary: it has timeline {timeline}, and this process has"
+            f" already used timeline {highest_timeline}"
+        )
+
+
 def is_unsent(error: BaseException | None) -> bool:
     """Return whether the driver refused the statement, so nothing was sent to the server."""
     refused = isinstance(error, asyncpg.InterfaceError | asyncpg.InternalClientError)
@@ -180,6 +190,9 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
 
 def translate_refusal(error: BaseException, where: str) -> StoreError | UserError:
     """Return our error for one that occurred while connecting, which says nothing about tables."""
+    if isinstance(error, OldPrimary):
+        hint = "start the new primary; to return to the old one on purpose, restart this process"
+        return StoreUnavailable(f"the primary of {where} doesn't answer; {error}", hint=hint)
     if isinstance(error, NoSession):
         hint = "if database.url names a pooler, raise its pool_size; otherwise see the server's log"
         return StoreUnavailable(f"the database doesn't reply after the login: {where}", hint=hint)

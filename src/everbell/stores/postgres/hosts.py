@@ -1,6 +1,7 @@
-"""The order in which this process tries the hosts of a URL.
+"""Chooses among the hosts of a URL, so that this process never returns to an old primary.
 
-The driver has one time limit for all hosts, so a silent host would hide those after it.
+Each host is tried separately. The driver has one time limit for all hosts, so a silent host would
+hide those after it. ``primary`` defines timelines and old primaries.
 """
 
 from __future__ import annotations
@@ -8,34 +9,53 @@ from __future__ import annotations
 import asyncio
 import functools
 import ssl
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
 
 import asyncpg
 
+from everbell.stores.postgres.errors import OldPrimary
+from everbell.stores.postgres.primary import Timeline
 from everbell.stores.postgres.url import DriverUrl, for_driver
 
+FURTHER_HOSTS_S = 0.5
+"""How long a new process waits for the other hosts, once a host has accepted writes."""
 _ONLY_READS = asyncpg.TargetServerAttributeNotMatched
 _NOT_THIS_HOST = (OSError, asyncpg.PostgresError, _ONLY_READS)
 """Another host may still be the primary. OSError includes TimeoutError."""
 
 
-class Hosts:
-    """The last good host comes first, and one that was silent comes last.
+class Login(NamedTuple):
+    """A connection to a host that accepts writes. ``timeline`` None = it is unknown."""
 
-    A host that refuses keeps its place, because trying it takes no time.
+    connection: Any
+    timeline: Timeline | None
+
+
+LogIn = Callable[[DriverUrl], Awaitable[Login]]
+
+
+class Hosts:
+    """A new process asks all hosts at once. Afterwards, it tries them one by one.
+
+    The last good host comes first, and one that was silent comes last. A host that refuses keeps
+    its place, because trying it takes no time.
     """
 
     def __init__(self, url: DriverUrl) -> None:
         self._order = url.for_each_host()
+        self.are_several = len(self._order) > 1
         self._last_good: DriverUrl | None = None
+        self._highest_timeline_of_system: dict[int, int] = {}
 
-    async def connect(self, log_in: Callable[[DriverUrl], Awaitable[Any]]) -> Any:
-        """Return a connection to the first host that accepts writes. Raises the driver's errors."""
-        errors: list[Exception] = []
+    async def connect(self, log_in: LogIn) -> Any:
+        """Return a connection to the primary. Raises the driver's errors, and OldPrimary."""
+        if self.are_several and self._last_good is None:
+            return await self._connect_to_newest(log_in)
+        errors: list[BaseException] = []
         for host in self._order:
             try:
-                connection = await log_in(host)
+                return self._accept(host, await log_in(host))
             except asyncio.CancelledError:
                 self._try_last(host)  # a heartbeat gives up sooner than the limit for a host
                 raise
@@ -43,11 +63,38 @@ class Hosts:
                 errors.append(error)
                 if isinstance(error, TimeoutError):
                     self._try_last(host)
-            else:
-                self._last_good = host
-                self._order = [host, *self._others(host)]
-                return connection
         raise _most_telling(errors)
+
+    async def _connect_to_newest(self, log_in: LogIn) -> Any:
+        """Return a connection to the host with the highest timeline, or else to the first one."""
+        hosts = self._order
+        tasks: list[asyncio.Future[Login]] = [asyncio.ensure_future(log_in(host)) for host in hosts]
+        chosen = None
+        try:
+            await _wait_for_answers(set(tasks))
+            succeeded = [task for task in tasks if _has_succeeded(task)]
+            if not succeeded:
+                raise _most_telling([task.exception() or OSError() for task in tasks])
+            chosen = _newest(succeeded)
+            return self._accept(hosts[tasks.index(chosen)], chosen.result())
+        finally:
+            for task in tasks:
+                if task is not chosen:
+                    task.cancel()
+                    task.add_done_callback(_close)
+
+    def _accept(self, host: DriverUrl, login: Login) -> Any:
+        """Return the connection, and remember its host. Closes it and raises OldPrimary instead."""
+        if login.timeline is not None:
+            system, number = login.timeline
+            highest = self._highest_timeline_of_system.get(system, number)
+            if number < highest:
+                login.connection.terminate()
+                raise OldPrimary(host.address, number, highest)
+            self._highest_timeline_of_system[system] = number
+        self._last_good = host
+        self._order = [host, *self._others(host)]
+        return login.connection
 
     def on_silence(self) -> None:
         """Note that the open connections get no answer."""
@@ -67,8 +114,40 @@ def hosts_of(url: str) -> Hosts:
     return Hosts(for_driver(url))
 
 
-def _most_telling(errors: list[Exception]) -> Exception:
+async def _wait_for_answers(tasks: set[asyncio.Future[Login]]) -> None:
+    """Wait until all logins have ended, but only ``FURTHER_HOSTS_S`` after one has succeeded."""
+    pending = tasks
+    while pending and not any(map(_has_succeeded, tasks)):
+        _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+    if pending:
+        await asyncio.wait(pending, timeout=FURTHER_HOSTS_S)
+
+
+def _has_succeeded(task: asyncio.Future[Login]) -> bool:
+    return task.done() and not task.cancelled() and task.exception() is None
+
+
+def _close(task: asyncio.Future[Login]) -> None:
+    if _has_succeeded(task):
+        task.result().connection.terminate()
+
+
+def _newest(logins: Sequence[asyncio.Future[Login]]) -> asyncio.Future[Login]:
+    """Return the first login, unless another one of the same system has a higher timeline."""
+    newest = logins[0]
+    for login in logins[1:]:
+        highest = newest.result().timeline
+        other = login.result().timeline
+        if highest and other and other.system == highest.system and other.number > highest.number:
+            newest = login
+    return newest
+
+
+def _most_telling(errors: list[BaseException]) -> BaseException:
     """Return the error to report if no host was good. A refused login or certificate says most."""
+    for error in errors:
+        if isinstance(error, OldPrimary) or not isinstance(error, _NOT_THIS_HOST):
+            return error
     refusals = [
         error for error in errors if isinstance(error, asyncpg.PostgresError | ssl.SSLError)
     ]

@@ -22,7 +22,7 @@ from everbell.domain.database.migration import (
     encode_move,
 )
 from everbell.domain.errors import StoreCorrupt
-from everbell.stores.postgres.connection import SCHEMA, Target, Tls, connect, context
+from everbell.stores.postgres.connection import SCHEMA, Target, Tls, connect
 from everbell.stores.postgres.errors import is_lost, translate, translate_refusal
 from everbell.stores.postgres.schema import check_schema, migrations
 
@@ -79,7 +79,7 @@ class MigrationSession:
         """
         target = Target(url, tls, busy_timeout_s)
         try:
-            con = await connect(target, context(tls) if tls is not None else None)
+            con = await connect(target)
         except _FAILURES as error:
             raise translate_refusal(error, target.where) from error
         return cls(con, target.where, *more)

@@ -8,7 +8,6 @@ pool then reports that to the main pool, and later the recovery.
 from __future__ import annotations
 
 import asyncio
-import ssl
 from typing import Any
 
 import asyncpg
@@ -44,12 +43,10 @@ class Pool:
     def __init__(
         self,
         target: Target,
-        ssl_context: ssl.SSLContext | None,
         size: int,
         main: Pool | None = None,
     ) -> None:
         self.target = target
-        self._ssl_context = ssl_context
         self._main = main
         self._is_first = main is None
         self.size = size
@@ -125,11 +122,11 @@ class Pool:
 
     def single(self) -> Pool:
         """Return the pool for heartbeats, which has one connection."""
-        return Pool(self.target, self._ssl_context, 1, self)
+        return Pool(self.target, 1, self)
 
     async def extra(self) -> Any:
         """Return a new connection outside of the pool. Raises errors of the driver."""
-        con = await connect(self.target, self._ssl_context, is_first=self._is_first)
+        con = await connect(self.target, is_first=self._is_first)
         self._is_first = False
         return con
 

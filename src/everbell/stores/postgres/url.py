@@ -56,6 +56,26 @@ class DriverUrl(NamedTuple):
         """The whole URL."""
         return f"{self.base}?{urlencode(self.parameters)}" if self.parameters else self.base
 
+    @property
+    def address(self) -> str:
+        """Its hosts and ports, without the login."""
+        authority = self.base.partition("://")[2].partition("/")[0]
+        in_parameters = filter(None, map(self.parameters.get, ("host", "port")))
+        return authority.rpartition("@")[2] or ":".join(in_parameters)
+
+    def ignored_parameters(self) -> list[str]:
+        """Return the parameters that the driver ignores, because the URL has that part too.
+
+        For libpq, the parameter would count instead.
+        """
+        authority, slash, _ = self.base.partition("://")[2].partition("/")
+        login, _, addresses = authority.rpartition("@")
+        user, _, password = login.partition(":")
+        # Even an empty path is the name of a database, and an address implies the default port.
+        parts = {"user": user, "password": password, "host": addresses, "port": addresses}
+        parts |= {"dbname": slash, "database": slash}
+        return [name for name, part in parts.items() if part and name in self.parameters]
+
     def for_each_host(self) -> list[DriverUrl]:
         """Return one URL for each of its hosts, in their order.
 

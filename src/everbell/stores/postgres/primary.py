@@ -1,0 +1,56 @@
+"""Finds out whether a connection leads to the primary, and to which one.
+
+Each promotion of a standby begins a new *timeline*, which has a higher number. So of two servers
+that both accept writes, the one with the lower number is an *old primary*.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import asyncpg
+
+_ACCEPTS_WRITES = """
+    SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off'
+"""
+# The name of a file of the write-ahead log begins with its timeline, as eight hexadecimal digits.
+_TIMELINE = """
+    SELECT system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8)
+    FROM pg_control_system()
+"""
+
+
+class Timeline(NamedTuple):
+    """A server's timeline. Only those of one ``system``, a primary and its copies, compare."""
+
+    system: int
+    number: int
+
+
+async def fetch_row(con: Any, query: str) -> Any:
+    """Return the row of a query, on a connection that may be a session shared by a pooler."""
+    # Without a name, the statement doesn't stay behind in that session.
+    statement = await con.prepare(query, name="")
+    return await statement.fetchrow()
+
+
+async def require_writable(con: Any) -> None:
+    """Raise the driver's TargetServerAttributeNotMatched unless the server accepts writes.
+
+    The login doesn't tell: a pooler answers it with what its server once said, even a dead one.
+    """
+    [accepts_writes] = await fetch_row(con, _ACCEPTS_WRITES)
+    if not accepts_writes:
+        message = "the server only reads"
+        raise asyncpg.TargetServerAttributeNotMatched(message)
+
+
+async def read_timeline(con: Any) -> Timeline | None:
+    """Return the timeline of a primary; None = it doesn't say, as some managed services don't."""
+    try:
+        system, digits = await fetch_row(con, _TIMELINE)
+    except (asyncpg.PostgresConnectionError, asyncpg.OperatorInterventionError):
+        raise  # the server has not refused the query, but has gone
+    except asyncpg.PostgresError:
+        return None
+    return Timeline(system, int(digits, 16))

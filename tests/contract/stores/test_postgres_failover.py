@@ -1,0 +1,54 @@
+"""Connections follow a promotion, also through poolers, and never return to the old primary."""
+
+import contextlib
+
+import pytest
+
+from everbell.domain.errors import StoreUnavailable
+from everbell.stores.postgres.connection import Target, connect
+from everbell.stores.postgres.hosts import hosts_of
+from everbell.stores.postgres.pool import Pool
+from support.pgbouncer import pgbouncer
+from support.postgres_server import PostgresServer
+
+pytestmark = [pytest.mark.slow, pytest.mark.server]
+
+
+async def port_reached(url):
+    con = await connect(Target(url))
+    try:
+        return await con.fetchval("SELECT inet_server_port()")
+    finally:
+        con.terminate()
+
+
+async def test_the_promoted_standby_is_used_from_then_on():
+    with contextlib.ExitStack() as stack:
+        primary = PostgresServer()
+        stack.callback(primary.close)
+        primary.sql("CREATE ROLE cron LOGIN")  # an ordinary role may read the timeline
+        standby = PostgresServer(primary=primary.url())
+        stack.callback(standby.close)
+        poolers = [
+            stack.enter_context(pgbouncer(server, database="postgres"))
+            for server in (primary, standby)
+        ]
+        addresses = [url.partition("@")[2].partition("/")[0] for url in poolers]
+        pooled = f"postgresql://postgres@{','.join(addresses)}/postgres"
+        direct = f"postgresql://cron@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
+        assert await port_reached(direct) == await port_reached(pooled) == primary.port
+
+        primary.stop()
+        standby.promote()
+        assert await port_reached(direct) == await port_reached(pooled) == standby.port
+
+        primary.start()
+        hosts_of.cache_clear()  # as in a new process
+        assert await port_reached(direct) == standby.port
+
+        standby.stop()
+        with pytest.raises(StoreUnavailable, match="is an old primary") as refused:
+            await Pool(Target(direct), 1).take()
+        assert "restart" in refused.value.hint
+        hosts_of.cache_clear()
+        assert await port_reached(direct) == primary.port
