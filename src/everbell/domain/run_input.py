@@ -9,10 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, LimitError, ValidationError
-from everbell.domain.job import Definition, HttpAction, Record
+from everbell.domain.job import ContainerAction, Definition, HttpAction, Record
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.machines.containers import OWNER_PREFIX
 from everbell.domain.run import State
 
 MAX_BYTES = 262_144
@@ -144,6 +145,17 @@ def _why_no_data(definition: Definition, data: Any) -> str:
     return ""
 
 
+def _fixed_command(definition: Definition) -> str:
+    """Return words for a job that takes no arguments and no variables; "" = it takes them."""
+    action = definition.action
+    if getattr(action, "argv", None) == ():  # a container that is only started
+        return "a job that has no command"
+    # Such a job runs only in a container whose labels have exactly its command.
+    if isinstance(action, ContainerAction) and definition.owner.startswith(OWNER_PREFIX):
+        return "a job from the labels of a container"
+    return ""
+
+
 def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
     """Yield the parameters that the job's action doesn't accept, by pointer."""
     kind = kind_of(definition.action)
@@ -151,11 +163,10 @@ def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldPro
         if getattr(given, name) and name not in kind.parameters:
             hint = "give " + " or ".join(("data", *kind.parameters))
             yield FieldProblem(f"/{name}", f"can't be used with {kind.name} jobs", hint=hint)
-    if getattr(definition.action, "argv", None) == ():  # a container that is only started
+    if fixed := _fixed_command(definition):
         for name in ("args", "env"):
             if getattr(given, name):
-                message = "can't be used with a job that has no command"
-                yield FieldProblem(f"/{name}", message, hint="remove them")
+                yield FieldProblem(f"/{name}", f"can't be used with {fixed}", hint="remove them")
     elif given.args and len(delivery_of(definition, given).unread) == len(given.args):
         why = "the job's shell line is more than one plain program, and doesn't read them"
         yield FieldProblem("/args", f"would not reach the program: {why}", hint=_HOW_TO_READ)

@@ -67,6 +67,7 @@ class AttemptRunner:
         finisher: Finisher,
         inflight: InFlight,
         events: RunEvents,
+        labels: tuple[str, ...],
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
@@ -81,6 +82,7 @@ class AttemptRunner:
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
         self._events = events
+        self._labels = labels
         self._observer = dependencies.observer
         self._tracer = dependencies.tracer
 
@@ -100,12 +102,16 @@ class AttemptRunner:
         has_secrets = self._catalog.has_secrets(job)
         if reads_database(run, job, has_secrets=has_secrets):
             prepare = until_available(self._clock, run, self._preparation.prepare)
-            prepared = await prepare(run, job, project, has_secrets=has_secrets)
+            prepared = await prepare(
+                run, job, project, has_secrets=has_secrets, labels=self._labels
+            )
             await self._wait_for_turn()
             if not await self.may_continue(attempt):
                 return Outcome(state="cancelled")
         else:
-            prepared = await self._preparation.prepare(run, job, project, has_secrets=False)
+            prepared = await self._preparation.prepare(
+                run, job, project, has_secrets=False, labels=self._labels
+            )
         if prepared.unmet is not None:  # the jobs in its ``needs`` haven't succeeded
             return prepared.unmet
         if prepared.refusal is not None:  # it can't be prepared, which counts as an attempt

@@ -186,6 +186,7 @@ class RunLoop(Service):
             finisher=self.finisher,
             inflight=self.inflight,
             events=events,
+            labels=labels,
         )
         self.claims = Claims(
             clock,

@@ -179,6 +179,12 @@ async def _forget_sessions(services: Services, name: str, nodes: Iterable[Node])
     return bool(sessions)
 
 
+async def machine_names(store: Store) -> set[str]:
+    """Return the names of all machines that weren't removed, even if they are off or invited."""
+    hosts = {node.host for node in await store.list_nodes()}
+    return hosts | {credential.name for credential in await _credentials(store)}
+
+
 async def _credentials(store: Store) -> list[Credential]:
     found, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
     return [it for it in found if not it.archived]

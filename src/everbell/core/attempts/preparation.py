@@ -8,7 +8,7 @@ then performs the ``Prepared`` attempt itself, or sends it to an agent.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 from everbell.core.attempts.outcomes import refused
@@ -22,6 +22,7 @@ from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.machines.machines import label_wanted
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
 from everbell.domain.run import PLANNED, Outcome, Run
@@ -34,8 +35,9 @@ class Prepared(NamedTuple):
     """What an attempt runs. ``check`` None = it has none this time.
 
     ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how
-    the attempt fails, because a secret or the run's input can't be used. With either, nothing may
-    be run. ``secrets`` are the values that were filled in, and ``redaction`` hides them in output.
+    the attempt fails, because a secret or the run's input can't be used, or the machine has lost
+    the job's label. With either, nothing may be run. ``secrets`` are the values that were filled
+    in, and ``redaction`` hides them in output.
 
     ``work_id`` is the id of the first run of the same work, such as the failed run that this one
     retries. It is empty for a planned run, which is always the first.
@@ -59,6 +61,7 @@ def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
     definition = job.definition
     return (
         has_secrets
+        or bool(job.copy_of)
         or definition.needs is not None
         or run.trigger not in PLANNED
         or kind_of(definition.action).sends_messages
@@ -73,10 +76,18 @@ class Preparation:
         self._secrets = SecretReader(store, keys)
         self._defaults = defaults
 
-    async def prepare(self, run: Run, job: Job, project: Project, *, has_secrets: bool) -> Prepared:
-        """Return what an attempt runs, or why it must not. Only reads; raises StoreError."""
+    async def prepare(
+        self, run: Run, job: Job, project: Project, *, has_secrets: bool, labels: Collection[str]
+    ) -> Prepared:
+        """Return what an attempt runs, or why it must not. Only reads; raises StoreError.
+
+        ``labels`` are those of the machine that would run it.
+        """
         definition = job.definition
         timeout_s = timeout_of(definition, self._defaults)
+        if lost_label := await self._lost_label(job, labels):
+            why = f"its machine no longer has the label `{lost_label}`"
+            return Prepared(definition.action, timeout_s, refusal=refused(why))
         # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
         #    marked as running has passed this, before the reply to its agent was lost.
         must_check_needs = definition.needs is not None and run.state != "running"
@@ -114,6 +125,19 @@ class Preparation:
             leftovers=definition.leftovers or "wait",
             work_id=work_id,
         )
+
+    async def _lost_label(self, job: Job, labels: Collection[str]) -> str:
+        """Return the label that a machine lacks to run its copy of a job; "" = none.
+
+        A copy is bound only to a host name, which a machine with other labels may have by now.
+        """
+        if not job.copy_of:
+            return ""
+        for original in await self._store.get_jobs([job.copy_of]):
+            label = label_wanted(original.definition.run_on)
+            if label and label not in labels:
+                return label
+        return ""
 
     async def _why_outdated(
         self, run: Run, job: Job, filled: Definition, run_input: RunInput

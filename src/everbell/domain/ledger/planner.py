@@ -204,7 +204,7 @@ def _choose(
     overdue = rest[: bisect_left(rest, now_us - limits.grace_us)]
     fresh = rest[len(overdue) :]
     has_fresh_past = bool(fresh) and fresh[0] <= now_us
-    run = _caught_up(misfire, overdue, now_us, superseded=has_fresh_past)
+    run = caught_up_slots(misfire, overdue, now_us, superseded=has_fresh_past)
     fires += [_Fire(slot, "catch_up", misfire.policy == "latest") for slot in run]
     fires += [_Fire(slot, "schedule") for slot in fresh]
     marks += _marks(_without(overdue, run), "missed", "misfire", ranges=limits.ranges)
@@ -251,7 +251,10 @@ def _released(choice: str, held: list[int]) -> list[int]:
     return held[-1:] if choice == "once" else []
 
 
-def _caught_up(misfire: Misfire, overdue: list[int], now_us: int, *, superseded: bool) -> list[int]:
+def caught_up_slots(
+    misfire: Misfire, overdue: list[int], now_us: int, *, superseded: bool
+) -> list[int]:
+    """Return the overdue slots that still run. ``superseded``: a newer slot runs on time."""
     inside = [slot for slot in overdue if slot >= now_us - int(misfire.window_s * US)]
     if misfire.policy == "all":
         return inside[-misfire.max_catch_up :] if misfire.max_catch_up > 0 else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter
 from everbell.usecases import holds
 from everbell.usecases.context import Services
+from everbell.usecases.machines.machines import update_copies
 from everbell.usecases.runs import runs
 
 log = logging.getLogger(__name__)
@@ -61,8 +62,7 @@ async def start_jobs(
     The run's key comes from the boot, so a second node or a crash midway queues none twice.
     """
     last = directory / FILE_NAME
-    tagged = all_jobs(services.store, JobFilter(tag=AT_BOOT))
-    own = [job async for job in tagged if matches(job.definition.run_on, labels)]
+    own = await _own_jobs(services, lambda job: matches(job.definition.run_on, labels))
     if not own or _is_recorded(last, boot):
         return
     await _queue(services, own, boot)
@@ -87,16 +87,38 @@ async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s
         if 0 <= now_us - seen_us < BOOT_GAP_US:
             return
         _, at_us, _ = msgspec.json.decode(await store.meta(name, new, overwrite=True))
-    tagged = all_jobs(store, JobFilter(tag=AT_BOOT))
-    own = [it async for it in tagged if agent_runs(agent.node_labels, it.definition, it.project_id)]
+    labels = agent.node_labels
+    own = await _own_jobs(services, lambda job: agent_runs(labels, job.definition, job.project_id))
     await _queue(services, own, Boot(boot_id, at_us))
 
 
-async def _queue(services: Services, own: Iterable[Job], boot: Boot) -> None:
+async def _own_jobs(services: Services, is_own: Callable[[Job], bool]) -> list[Job]:
+    """Return a machine's jobs with the tag, including its copies of jobs for each machine."""
+
+    async def read() -> list[Job]:
+        tagged = all_jobs(services.store, JobFilter(tag=AT_BOOT))
+        return [job async for job in tagged if is_own(job)]
+
+    own = await read()
+    wanted = {job.id for job in own if job.definition.on_each and job.enabled}
+    copied = {job.copy_of for job in own if job.enabled}
+    if wanted <= copied:
+        return own
+    # A new machine reports its boot only once, and before the poll has created its copies.
+    await update_copies(services)
+    return await read()
+
+
+async def _queue(services: Services, own: Sequence[Job], boot: Boot) -> None:
     held = await services.store.list_holds()
+    own_by_id = {job.id: job for job in own}
     for job in own:
-        it = job.definition
-        if not runs_at_boot(it) or it.on_each or job.created_us > boot.at_us:
+        if not runs_at_boot(job.definition) or job.definition.on_each:
+            continue
+        # The copy for a new machine is newer than the boot, so the age of its original counts.
+        # The original isn't among the machine's jobs if the machine has lost the label.
+        original = own_by_id.get(job.copy_of or job.id)
+        if original is None or original.created_us > boot.at_us:
             continue
         if not job.enabled or job.parked or holds.held_by(job, held):
             log.info("job %r doesn't run at this boot: it is disabled, parked or on hold", job.name)

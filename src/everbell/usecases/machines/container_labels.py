@@ -24,6 +24,7 @@ from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, Containe
 from everbell.domain.records import SCOPES, Project
 from everbell.ports.store import JobFilter, Store
 from everbell.shapes.job import Draft, to_draft
+from everbell.usecases.agents import machine_names
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply
 from everbell.usecases.jobs import job_warnings, jobs
@@ -122,6 +123,7 @@ async def _update(
     named = [(project.id, name) for name in claims if name.isprintable()]
     found = await services.store.named_jobs(named) if named else []
     stored = {job.name: job for job in found if job.project_id == project.id}
+    abandoned = await _abandoned(services.store, stored.values(), owner)
     problems = []
     if listed.ofelia and listed.is_ofelia_running:
         problems.append(Problem("Ofelia is running too, so jobs may run twice", "stop it"))
@@ -134,7 +136,7 @@ async def _update(
                 problems.append(Problem(text, "correct its labels, or disable it"))
             continue
         try:
-            _check_name(it, claims[it.name], job, owner)
+            _check_name(it, claims[it.name], job, owner, is_abandoned=it.name in abandoned)
             await _store(services, project, it.body | {"run_on": bound, "owner": owner}, job)
             problems += it.notes
         except UserError as error:
@@ -148,6 +150,19 @@ async def _update(
         if job.enabled and report.at_us - missing[job.id] >= GONE_US:
             await _disable(services, job)
     return replace(report, problems=tuple(dict.fromkeys(problems)), missing=missing)
+
+
+async def _abandoned(store: Store, found: Iterable[Job], owner: str) -> set[str]:
+    """Return the names of those jobs that come from the labels of a removed machine."""
+    hosts_by_job = {
+        job.name: job.definition.owner.removeprefix(OWNER_PREFIX)
+        for job in found
+        if job.definition.owner.startswith(OWNER_PREFIX) and job.definition.owner != owner
+    }
+    if not hosts_by_job:
+        return set()
+    machines = await machine_names(store)
+    return {name for name, host in hosts_by_job.items() if host not in machines}
 
 
 def _target(job: Job) -> str:
@@ -165,13 +180,25 @@ def _may_have(item: Labeled | Refused, job: Job) -> bool:
 
 
 def _check_name(
-    item: Labeled, claims: list[Labeled | Refused], stored: Job | None, owner: str
+    item: Labeled,
+    claims: list[Labeled | Refused],
+    stored: Job | None,
+    owner: str,
+    *,
+    is_abandoned: bool,
 ) -> None:
-    """Raise ConflictError unless a label has the sole right to its job's name."""
+    """Raise ConflictError unless a label has the sole right to its job's name.
+
+    ``is_abandoned``: the stored job is that of a removed machine, so another one may take it over.
+    """
+    theirs = stored.definition.owner if stored else ""
+    is_foreign = theirs != owner and not is_abandoned
     # Anyone can name an owner, but only someone with all rights can store a job in a container.
-    if stored and ((theirs := stored.definition.owner) != owner or not _target(stored)):
+    if stored and (is_foreign or not _target(stored)):
         whose = f"belongs to {theirs}" if theirs not in {"", owner} else "exists already"
         hint = "rename one of them, or use another project for this machine's labels"
+        if is_foreign and theirs.startswith(OWNER_PREFIX):
+            hint += "; if this machine replaces that one, remove that agent or node"
         raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
     if stored and not _may_have(item, stored):
         hint = f"rename the label; if the job has moved, edit it to run in {item.target}"
@@ -196,6 +223,7 @@ async def _store(
         project=project.id,
         days=1,
         is_part=True,
+        take_over=stored is not None and stored.definition.owner != body["owner"],
     )
     await apply.apply(services, LABELS, request)
     if stored is None:

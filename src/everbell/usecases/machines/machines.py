@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from uuid import UUID, uuid5
 
 import msgspec
@@ -23,7 +23,7 @@ from everbell.domain.errors import (
     UserError,
     ValidationError,
 )
-from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.job import US, CommandAction, Definition, Job
 from everbell.domain.jobs.edits import restarted, without_pins
 from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
@@ -36,10 +36,14 @@ from everbell.shapes.job import Draft
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import MACHINES, Services
 from everbell.usecases.jobs import jobs
+from everbell.usecases.machines import retiring
 
 log = logging.getLogger(__name__)
 
 PERIOD_S = 2.0
+CATCH_UP_US = 600 * US
+"""For this long after a copy was enabled, any node completes its catch-up. The node that enabled it
+may have failed midway, or be of a release that doesn't catch up."""
 
 
 async def keep_copies(
@@ -66,7 +70,7 @@ async def update_copies(
 ) -> list[tuple[Job, str, UserError]]:
     """Create, change, disable and delete copies; return those that can't be created, and why.
 
-    The copy for a machine that was removed, or has lost its label, is disabled; its runs are kept.
+    The copy for a machine that was removed, or has lost its label, is retired; see ``retiring``.
     A poll passes the same ``settled`` each time, which gets the versions of the updated jobs.
     """
     bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
@@ -89,22 +93,57 @@ async def update_copies(
         for host, definition in wanted_copies(template, machines).items():
             copy = left.pop((template.id, definition.run_on), None)
             try:
-                await _update(services, template, definition, copy, host)
+                updated = await _update(services, template, definition, copy, host)
+                if _may_have_returned(updated, settled or {}, services.clock.now_us()):
+                    await retiring.catch_up(services, template, updated)
             except (ConflictError, NotFoundError) as error:
                 # Another node has updated it, or another job has this name.
                 log.debug("%s: %s", definition.name, error.message)
             except UserError as error:
                 refused.append((template, definition.name, error))
+    await _end_runs(services, templates, [it for it in left.values() if it.copy_of in templates])
     for copy in left.values():
         with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
             if copy.copy_of not in templates:
                 await jobs.delete(services, MACHINES, copy.id)
             elif copy.enabled:
-                await jobs.set_enabled(services, MACHINES, copy.id, enabled=False)
+                is_removed = _host_of(copy) not in latest
+                await retiring.retire(
+                    services, templates[copy.copy_of], copy, is_removed=is_removed
+                )
     if settled is not None:
         settled.clear()
         settled.update(versions)
     return refused
+
+
+def _host_of(copy: Job) -> str:
+    return host_in([copy.definition.run_on])
+
+
+def _may_have_returned(copy: Job, settled: Mapping[int, int], now_us: int) -> bool:
+    """Return whether a copy has a recent change, not yet handled here, that may have enabled it."""
+    is_changed = copy.version > 1 and settled.get(copy.id) != copy.version
+    return copy.enabled and is_changed and now_us - copy.updated_us < CATCH_UP_US
+
+
+async def _end_runs(
+    services: Services, templates: Mapping[int, Job], copies: Sequence[Job]
+) -> None:
+    """End the queued runs of those copies whose machines are gone."""
+    queued = await retiring.due_runs(services.store, copies, services.clock.now_us())
+    if not queued:
+        return
+    # Read all nodes, and only now: the caller may have left out a machine that is merely off, and
+    # a machine may have returned since.
+    latest = _machines(await services.store.list_nodes())
+    for copy in copies:
+        template = templates[copy.copy_of]
+        node = latest.get(_host_of(copy))
+        if node is None or not node_runs(node, template.definition, template.project_id):
+            own_runs = [run for run in queued if run.key.job_id == copy.id]
+            with contextlib.suppress(NotFoundError):  # the copy has just been deleted
+                await retiring.end_runs(services, copy, own_runs)
 
 
 async def _nodes_for(store: Store, bound: Iterable[Job], *, is_settled: bool) -> list[Node]:
@@ -134,7 +173,8 @@ def wanted_copies(template: Job, machines: Mapping[str, Iterable[str]]) -> dict[
 
 async def _update(
     services: Services, template: Job, definition: Definition, copy: Job | None, host: str
-) -> None:
+) -> Job:
+    """Create or change a copy if necessary, and return it."""
     if copy is not None:
         # A copy that runs once has its own start.
         if (without_pins(copy.definition), copy.enabled) != (
@@ -142,8 +182,8 @@ async def _update(
             template.enabled,
         ):
             draft = Draft(definition=definition, enabled=template.enabled)
-            await jobs.change(services, MACHINES, copy.id, lambda _: draft)
-        return
+            return await jobs.change(services, MACHINES, copy.id, lambda _: draft)
+        return copy
     # Every node uses the same uuid, so that only one can store the job.
     uuid, now_us = str(uuid5(UUID(template.uuid), host)), services.clock.now_us()
     first, invalid = schedule_problem(definition, uuid, now_us, now_us)
@@ -160,6 +200,7 @@ async def _update(
     store = audited_store(services, MACHINES, "job.create")
     [stored] = await store.add_jobs([new], now_us, services.settings.api.max_jobs)
     services.hints.changed(Change(jobs=(stored.id,)))
+    return stored
 
 
 def _machines(nodes: Iterable[Node]) -> dict[str, Node]:

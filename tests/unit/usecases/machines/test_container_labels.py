@@ -13,14 +13,17 @@ from everbell.core.machines import watch_labels
 from everbell.domain.errors import StoreUnavailable, UserError
 from everbell.domain.job import US, ContainerAction, Expect, compile_schedule
 from everbell.domain.machines.containers import Container, ContainerList
+from everbell.domain.run_input import RunInput
 from everbell.domain.secrets.references import has_references
 from everbell.ports.store import JobFilter
 from everbell.shapes.job import to_draft
+from everbell.usecases import agents
 from everbell.usecases.alerts import health_alerts
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor, job_health
 from everbell.usecases.jobs import jobs
 from everbell.usecases.machines import container_labels
+from everbell.usecases.runs import runs
 from support.contracts.making import node
 
 VACUUM = {"everbell.vacuum.schedule": "0 3 * * *", "everbell.vacuum.command": "vacuumdb --all"}
@@ -393,3 +396,28 @@ async def test_a_new_job_with_a_pipe_is_logged_once(services, caplog):
     for _ in range(2):
         await update(services, db(labels))
     assert caplog.text.count("has a pipe") == 1
+
+
+@pytest.mark.parametrize("given", [RunInput(args=("x",)), RunInput(env={"A": "b"})])
+async def test_a_job_from_labels_refuses_parameters_that_change_its_command(services, given):
+    stored, _ = await update(services, db(VACUUM))
+    with pytest.raises(UserError) as refused:
+        await runs.trigger(services, stored["shop-db-vacuum"], given=given)
+    assert "from the labels of a container" in refused.value.problems[0].message
+
+
+async def test_another_machine_takes_over_the_jobs_of_a_removed_one(services):
+    before, _ = await update(services, db(VACUUM))
+    await services.store.remove_node("h", services.clock.now_us())
+    after, problems = await update(services, db(VACUUM), host="b")
+    job = after["shop-db-vacuum"]
+    assert job.id == before["shop-db-vacuum"].id
+    assert (job.definition.run_on, job.definition.owner, problems) == ("host=b", "containers:b", "")
+
+
+async def test_an_agent_that_is_being_added_again_keeps_its_jobs(services):
+    await update(services, db(VACUUM))
+    await services.store.remove_node("h", services.clock.now_us())
+    await agents.add(services, LOCAL, "h")
+    _, problems = await update(services, db(VACUUM), host="b")
+    assert "belongs to containers:h" in problems

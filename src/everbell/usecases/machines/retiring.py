@@ -1,0 +1,215 @@
+"""Retires the copy of a job for a machine that is gone, and catches up if the machine returns.
+
+A machine is *gone* for a job with ``run_on: each`` if it was removed, or has lost the job's label.
+The *template* is that job. A retired copy is disabled, so that nothing waits for its slots. The
+slots that it passes over get backfills when the machine returns, by the misfire policy.
+
+Every node calls these functions, so each step may be repeated. All of them raise StoreError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+from everbell.core.runs import may_list_slots
+from everbell.domain.job import US, Job, compile_schedule
+from everbell.domain.jobs.edits import reschedules
+from everbell.domain.ledger.decision import Decision, SlotDecision
+from everbell.domain.ledger.planner import QUEUE_MAX, caught_up_slots
+from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
+from everbell.domain.runs.keys import backfill_id, is_later
+from everbell.domain.runs.work import listing_of
+from everbell.domain.schedule.base import DAY_S
+from everbell.ports.observer import Change
+from everbell.ports.store import Finish, RunFilter, Store
+from everbell.ports.work import WorkFilter
+from everbell.usecases.context import MACHINES, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs.runs import with_wait
+
+MACHINE_GONE = "its machine was removed, or no longer has the label of the job"
+"""The error of a run that was still waiting for its machine."""
+RUNS_READ = 5000
+NO_NODE = ""
+"""The node of a claim that is only made to end the run. If this process dies in between, the run is
+recovered like that of a dead node."""
+
+
+async def due_runs(store: Store, copies: Sequence[Job], now_us: int) -> list[Run]:
+    """Return the queued runs of these copies, except those requested for a later time."""
+    if not copies:
+        return []
+    job_ids = tuple(copy.id for copy in copies)
+    where = RunFilter(job_ids=job_ids, states=("queued",), future=False, now_us=now_us)
+    return await store.list_runs(where, RUNS_READ)
+
+
+async def end_runs(services: Services, copy: Job, queued: Sequence[Run]) -> None:
+    """Fail the queued runs of a copy whose machine is gone. A held run waits for its release."""
+    store = services.store
+    now_us = services.clock.now_us()
+    for run in queued:
+        is_first_attempt = run.attempt == 1
+        if is_first_attempt and run.trigger in PLANNED and not copy.definition.is_one_time:
+            continue  # disabling the copy skips it, and ``catch_up`` considers its slot again
+        if is_first_attempt and is_later(run.key) and not copy.enabled:
+            # The store lets no node claim this run of a disabled job, so it can't fail.
+            await store.request_cancel(run.key, now_us, MACHINE_GONE)
+            continue
+        # Only a claimed run can fail, and only a failed run is listed as failed work.
+        labels = (copy.definition.run_on,)
+        for claimed in await store.take_queued(NO_NODE, now_us, 1, [run.key], labels=labels):
+            failure = Finish(
+                run=claimed,
+                state="failed",
+                started_us=None,
+                finished_us=now_us,
+                error=MACHINE_GONE,
+                reason="refused",
+                listing=listing_of(claimed, copy.definition, "failed"),
+            )
+            await store.finish([failure], now_us)
+
+
+async def retire(services: Services, template: Job, copy: Job, *, is_removed: bool) -> None:
+    """Disable an enabled copy whose machine is gone, as soon as no one-time work is ahead.
+
+    Until then the machine may return in time. If it doesn't, the work is listed as failed.
+    ``is_removed`` False: the machine is still there, but has lost the label.
+    """
+    # After a person has given the template other times or machines, the copy's slot is outdated.
+    is_current = copy.updated_us >= await _planned_since_us(services.store, template)
+    if template.enabled and is_current:
+        if copy.definition.is_one_time and not await _give_up_slot(services, copy):
+            return
+        # A machine that is still there would get, and refuse, each slot of a recurring job.
+        has_slots_to_refuse = not is_removed and copy.next_slot_us is not None
+        if not has_slots_to_refuse and await _has_later_run(services.store, copy):
+            return
+    await jobs.set_enabled(services, MACHINES, copy.id, enabled=False)
+
+
+async def _has_later_run(store: Store, copy: Job) -> bool:
+    where = RunFilter(job_id=copy.id, states=("queued",), future=None)
+    return any(is_later(run.key) for run in await store.list_runs(where, RUNS_READ))
+
+
+async def _give_up_slot(services: Services, copy: Job) -> bool:
+    """Record the slot of a one-time copy as missed, if it is due. Return whether it is over."""
+    store = services.store
+    now_us = services.clock.now_us()
+    slot_us = copy.next_slot_us
+    if slot_us is None:
+        # Disabling would skip a queued slot without listing it, so ``end_runs`` must be first.
+        unfinished = RunFilter(job_id=copy.id, states=UNFINISHED, future=None)
+        return not await store.list_runs(unfinished, 1)
+    if slot_us > now_us:
+        return False
+    decision = Decision(
+        job_id=copy.id,
+        project_id=copy.project_id,
+        version=copy.version,
+        cursor_us=slot_us,
+        next_slot_us=None,
+        marks=(SlotDecision(slot_us=slot_us, state="missed", reason="misfire"),),
+        lists_marks=await may_list_slots(store, now_us),
+    )
+    [decided] = await store.decide(NO_NODE, [decision], now_us)
+    return decided.outcome == "done"
+
+
+async def _planned_since_us(store: Store, template: Job) -> int:
+    """Return since when a template has had its present times, machines and ``enabled``."""
+    since_us = template.created_us
+    for old, new in pairwise(await store.job_versions(template.id)):
+        if old.enabled != new.enabled or reschedules(old.definition, new.definition):
+            since_us = new.since_us
+    return since_us
+
+
+async def catch_up(services: Services, template: Job, copy: Job) -> None:
+    """Queue the slots that the misfire policy chooses, if a copy's last change has enabled it."""
+    store = services.store
+    versions = await store.job_versions(copy.id)
+    if [version.enabled for version in versions[-2:]] != [False, True]:
+        return
+    returned_us = versions[-1].since_us
+    triggers = (*sorted(PLANNED), "backfill")
+    where = RunFilter(job_id=copy.id, triggers=triggers, to_us=returned_us, future=None)
+    rows = await store.list_runs(where, RUNS_READ)
+    # Older slots may have run, although their rows are no longer in the history.
+    history_us = int(services.settings.engine.history_days * DAY_S * US)
+    after_us = max(
+        copy.created_us,
+        await _planned_since_us(store, template),
+        returned_us - history_us,
+        _last_decided_us(copy, rows),
+    )
+    passed = _latest_slots(copy, after_us, returned_us)
+    for slot_us in caught_up_slots(copy.definition.misfire, passed, returned_us, superseded=False):
+        rows_of_slot = [row for row in rows if row.key.slot_us == slot_us]
+        if await _is_open(store, copy, rows_of_slot):
+            await _queue_backfill(services, copy, slot_us, rows_of_slot)
+
+
+def _was_passed_over(copy: Job, run: Run) -> bool:
+    """Return whether a run never began because its machine was gone."""
+    if run.attempt > 1:
+        return False
+    is_skipped = (run.state, run.reason) == ("skipped", "disabled")
+    is_missed = run.state == "missed" and copy.definition.is_one_time
+    return is_skipped or is_missed or run.error == MACHINE_GONE
+
+
+def _last_decided_us(copy: Job, rows: Sequence[Run]) -> int:
+    """Return the last slot that was decided while the machine was there; 0 = there is none."""
+    # A person can skip or backfill a single slot, which says nothing about the slots before it.
+    planned = [row for row in rows if row.trigger in PLANNED and row.skip_note is None]
+    decided = [row for row in planned if not _was_passed_over(copy, row)]
+    return max((row.until_us or row.key.slot_us for row in decided), default=0)
+
+
+def _latest_slots(copy: Job, after_us: int, until_us: int) -> list[int]:
+    """Return as many of the last slots in a period as may be caught up, oldest first."""
+    schedule = compile_schedule(copy.definition, copy.uuid, copy.created_us)
+    if schedule is None:
+        return []
+    most = min(copy.definition.misfire.max_catch_up, QUEUE_MAX)
+    slots: list[int] = []
+    slot_us = schedule.previous_us(until_us + 1)
+    while slot_us is not None and slot_us > after_us and len(slots) < most:
+        slots.append(slot_us)
+        slot_us = schedule.previous_us(slot_us)
+    return slots[::-1]
+
+
+async def _is_open(store: Store, copy: Job, rows_of_slot: Sequence[Run]) -> bool:
+    """Return whether the work of a slot is still to be done, and no run is doing it."""
+    if not all(_was_passed_over(copy, row) for row in rows_of_slot):
+        return False
+    given_up = [row for row in rows_of_slot if row.state != "skipped"]
+    if not (copy.definition.is_one_time and given_up):
+        return True
+    # It was listed as failed work, which a person may have dismissed or retried since.
+    work = RunKey(given_up[0].key.slot_us, copy.id)
+    return (await store.count_failed(WorkFilter(keys=(work,)))).failed > 0
+
+
+async def _queue_backfill(
+    services: Services, copy: Job, slot_us: int, rows_of_slot: Sequence[Run]
+) -> None:
+    now_us = services.clock.now_us()
+    # Nodes that do this at the same time count the same number, so the store keeps one run.
+    number = 1 + sum(row.trigger == "backfill" for row in rows_of_slot)
+    new = NewRun(
+        key=RunKey(slot_us, copy.id, backfill_id(number)),
+        project_id=copy.project_id,
+        version=copy.version,
+        trigger="backfill",
+        due_us=now_us,
+        work=RunKey(slot_us, copy.id),
+        reason="caught up after its machine returned",
+    )
+    await services.store.enqueue(await with_wait(services.store, copy, new), now_us)
+    services.hints.changed(Change())
