@@ -7,9 +7,12 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
+from everbell.bootstrap import node_start
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
 from everbell.domain.errors import DiskFull, StoreUnavailable
+from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
 from everbell.usecases.context import LOCAL
@@ -149,5 +152,39 @@ def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(sign, monkeypa
             assert world.about_node[-1][1]["node"]["is_over"]
         await world.clock.sleep(1)
         assert not file.exists()
+
+    play(story)
+
+
+def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(monkeypatch):
+    async def story(world):
+        calls, problems = [], []
+
+        async def call_monitor(*_):
+            calls.append(world.clock.now_us())
+
+        monkeypatch.setattr(node_start, "call_monitor", call_monitor)
+        settings = world.services.settings
+        notifications = replace(settings.notifications, heartbeat_url="https://monitor.example")
+        python = SimpleNamespace(problems=lambda: problems)
+        services = dataclasses.replace(
+            world.services,
+            settings=replace(settings, notifications=notifications),
+            own_problems=partial(own_problems, world.node, "db1", DatabaseDisk(None), python),
+        )
+        await alert(world, "ops", "alert")
+        watches = node_start.start_watches(world.node, services)
+        problems.append(ServerProblem("cannot_start_python", "db1"))
+        await world.clock.sleep(130)
+        assert calls == []
+        problems.clear()
+        await world.clock.sleep(130)
+        assert calls
+        assert heard(world, "alert") == [
+            "Everbell node db1 can't start its own Python",
+            "Everbell node db1 can start its own Python again",
+        ]
+        for watch in watches:
+            watch.cancel()
 
     play(story)

@@ -14,6 +14,7 @@ from everbell import __version__
 from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
 from everbell.bootstrap.own_problems import own_problems
+from everbell.bootstrap.own_python import OwnPython
 from everbell.config.addresses import is_shared
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -124,6 +125,8 @@ def assemble(
         transports=lines,
     )
     engine = NodeEngine(settings, world, identity)
+    # A simulated machine starts no processes.
+    python = OwnPython(identity.name, clock.monotonic) if machine is None else None
     services = Services(
         store=requests,
         clock=DatabaseClock(engine.clock),
@@ -138,7 +141,7 @@ def assemble(
         identity=identity_provider(settings, clock),
         agent_desk=AgentDesk(engine.dispatcher, store),
         own_problems=partial(
-            own_problems, engine, identity.name, DatabaseDisk(disk, identity.name)
+            own_problems, engine, identity.name, DatabaseDisk(disk, identity.name), python
         ),
     )
     return AssembledNode(engine, services, instruments, offload)

@@ -53,9 +53,15 @@ def start_watches(
     loop = asyncio.get_running_loop()
     url = services.settings.notifications.heartbeat_url
     ping = partial(call_monitor, url, services.settings.callbacks) if url else None
+
+    def is_healthy() -> bool:
+        # Without Python, the node can't send chat messages, so only the monitor can report it.
+        codes = {problem.code for problem in services.own_problems()}
+        return not not_ready_reason(engine) and "cannot_start_python" not in codes
+
     watches = [
         loop.create_task(keep_copies(services, engine.rest.ended)),
-        loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
+        loop.create_task(watch_alerts(services, is_healthy, ping)),
     ]
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))

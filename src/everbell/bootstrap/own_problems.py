@@ -1,4 +1,4 @@
-"""Finds the problems of this node and missing roles, and reports them to alerts directly.
+"""Finds the problems of this node, missing roles and clones, and reports them to alerts directly.
 
 Other messages are stored runs, so they need a database that can be written, and a worker.
 """
@@ -10,7 +10,9 @@ import contextlib
 import logging
 from typing import NamedTuple
 
+from everbell.bootstrap.own_python import OwnPython
 from everbell.core.alerts.alerts import read_alerts
+from everbell.core.clones import second_instances
 from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.alerts.alerts import has_event, quiet_at
 from everbell.domain.errors import DiskFull, NotFoundError, RefusedError, StoreError
@@ -40,7 +42,9 @@ READ_S, RETRY_S, TIMEOUT_S = 60.0, 60.0, 30.0
 ADDRESSES_MAX, SENDING_MAX = 1000, 8
 
 
-def own_problems(engine: NodeEngine, name: str, disk: DatabaseDisk) -> list[ServerProblem]:
+def own_problems(
+    engine: NodeEngine, name: str, disk: DatabaseDisk, python: OwnPython | None = None
+) -> list[ServerProblem]:
     """Return what is wrong with a node now, the worst problem first."""
     lasted_s, detail = engine.heartbeat.lease_age_s(), "the database doesn't answer"
     # A heartbeat needs no new space, so it may succeed while runs can't be stored.
@@ -49,9 +53,19 @@ def own_problems(engine: NodeEngine, name: str, disk: DatabaseDisk) -> list[Serv
             since_s, error = writer.outage
             lasted_s = max(lasted_s, engine.clock.monotonic() - since_s)
             detail = "; ".join(filter(None, (error.message, error.hint)))
+    problems = disk.problems()
+    if python is not None:
+        problems = [*python.problems(), *problems]
     if lasted_s <= engine.settings.node.lease:
-        return disk.problems()
-    return [ServerProblem("cannot_write", name, detail, lasted_s), *disk.problems()]
+        return problems
+    return [ServerProblem("cannot_write", name, detail, lasted_s), *problems]
+
+
+class _ProblemKey(NamedTuple):
+    """Identifies a problem while it lasts. Several agents can have the same kind of problem."""
+
+    code: ServerCode
+    node: str
 
 
 class _Recipient(NamedTuple):
@@ -74,15 +88,15 @@ class OwnAlerts:
     ) -> None:
         self._reserve = reserve
         self._wakeup = Wakeup(engine.clock)
-        self._reports: dict[tuple[str, ServerCode], asyncio.Task[None]] = {}
+        self._reports: dict[tuple[str, _ProblemKey], asyncio.Task[None]] = {}
         self._engine = engine
         self._services = services
         self._clock = engine.clock
         self._notify = notify
         self._secrets = SecretReader(engine.dependencies.store, services.keys_of_values)
         self._recipients: dict[str, _Recipient] = {}
-        self._problems: dict[ServerCode, ServerProblem] = {}
-        self._role_problems: list[ServerProblem] = []
+        self._problems: dict[_ProblemKey, ServerProblem] = {}
+        self._cluster_problems: list[ServerProblem] = []
         self._turns = asyncio.Semaphore(SENDING_MAX)
         self._last_message_us = 0
         # A node gets a new id when it rejoins, but a recovery must have the name of its problem.
@@ -90,29 +104,30 @@ class OwnAlerts:
 
     async def watch(self) -> None:
         """Check the node until cancelled."""
-        suspected: set[ServerCode] = set()
+        suspected: set[_ProblemKey] = set()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_recipients())  # apart, because a read may hang
-            tasks.create_task(self._keep_role_problems())
+            tasks.create_task(self._keep_cluster_problems())
             if self._reserve is not None:
                 tasks.create_task(self._keep_reserve(self._reserve))
             while True:
                 await self._wakeup.wait(CHECK_S)
-                current = [*self._services.own_problems(), *self._role_problems]
+                found = [*self._services.own_problems(), *self._cluster_problems]
+                current = {_ProblemKey(problem.code, problem.node): problem for problem in found}
                 # Two checks must agree: a process that was paused hasn't tried to write yet.
                 self._problems = {
-                    problem.code: problem
-                    for problem in current
-                    if (problem.code in suspected or problem.code == "low_disk")
+                    key: problem
+                    for key, problem in current.items()
+                    if (key in suspected or problem.code == "low_disk")
                     and (problem.code != "cannot_write" or problem.lasted_s >= OUTAGE_S)
                 }
-                suspected = {problem.code for problem in current}
+                suspected = set(current)
                 reports = {key: task for key, task in self._reports.items() if not task.done()}
                 self._reports = reports
-                for code in self._problems:
+                for key in self._problems:
                     for address in self._recipients:
-                        if (address, code) not in reports:
-                            reports[address, code] = tasks.create_task(self._report(address, code))
+                        if (address, key) not in reports:
+                            reports[address, key] = tasks.create_task(self._report(address, key))
 
     async def _keep_reserve(self, reserve: Reserve) -> None:
         engine = self._engine
@@ -132,7 +147,7 @@ class OwnAlerts:
 
     def _report_again(self, code: ServerCode) -> None:
         """Send a message now, even if one about the problem has arrived or waits for a retry."""
-        for key in [key for key in self._reports if key[1] == code]:
+        for key in [key for key in self._reports if key[1].code == code]:
             self._reports.pop(key).cancel()
         self._wakeup.set()
 
@@ -142,7 +157,7 @@ class OwnAlerts:
                 self._recipients = await self._read_recipients()
             await self._clock.sleep(READ_S)
 
-    async def _keep_role_problems(self) -> None:
+    async def _keep_cluster_problems(self) -> None:
         store = self._engine.dependencies.store
         heartbeat = self._engine.heartbeat
         while True:
@@ -150,7 +165,11 @@ class OwnAlerts:
             if heartbeat.last_sent is not None and heartbeat.lease_checks_reliable():
                 with contextlib.suppress(StoreError):
                     name = heartbeat.last_sent.name
-                    self._role_problems = await role_problems(store, self._clock.now_us(), name)
+                    now_us = self._clock.now_us()
+                    problems = await role_problems(store, now_us, name)
+                    if self._engine.agents.has_sessions:  # saves a query on servers without agents
+                        problems += await second_instances(store, now_us)
+                    self._cluster_problems = problems
             await self._clock.sleep(CHECK_S)
 
     async def _read_recipients(self) -> dict[str, _Recipient]:
@@ -171,10 +190,10 @@ class OwnAlerts:
                     recipients.setdefault(address, recipient)
         return recipients
 
-    async def _report(self, address: str, code: ServerCode) -> None:
+    async def _report(self, address: str, key: _ProblemKey) -> None:
         """Follow one problem to its end. An address that never heard of it gets no recovery."""
         message_us = self._new_message_us()
-        while problem := self._problems.get(code):
+        while problem := self._problems.get(key):
             if await self._send(address, problem, message_us, is_over=False):
                 break
             await self._clock.sleep(RETRY_S)
@@ -183,7 +202,7 @@ class OwnAlerts:
         message_us = 0
         while True:
             await self._clock.sleep(RETRY_S if message_us else CHECK_S)
-            if code not in self._problems:
+            if key not in self._problems:
                 message_us = message_us or self._new_message_us()
                 if await self._send(address, problem, message_us, is_over=True):
                     return
@@ -218,7 +237,8 @@ class OwnAlerts:
             old_webhook_secret=old_secret,
         )
         if project.name != DEFAULT_PROJECT:  # its people may not know the server's files and hosts
-            problem = ServerProblem(problem.code, self._public_name)
+            is_about_agent = problem.code == "second_instance"
+            problem = ServerProblem(problem.code, "" if is_about_agent else self._public_name)
         async with self._turns:
             outcome = await self._notify.send_now(work, about_node(problem, is_over=is_over))
         if outcome.state != "succeeded":  # the error may contain a secret address

@@ -40,6 +40,9 @@ FOREVER_US = 253_402_300_799_000_000
 ATTENTION = Topic("attention")
 """Its keys are the ids of jobs that may need attention; values are empty, or their records."""
 
+REFUSED_INSTANCES = Topic("refused instances")
+"""Its keys are the ids of agents; each value is the latest ``agents.clones.Refusal``."""
+
 
 def topic(prefix: Prefix | AlertOn, *parts: int | str) -> Topic:
     """Return a topic. An event of alerts, with alert id and run id, says that it was reported."""

@@ -6,13 +6,23 @@ from typing import Literal
 
 from everbell.domain.job import Record
 
-ServerCode = Literal["cannot_write", "low_disk", "offline", "no_scheduler", "no_worker"]
+ServerCode = Literal[
+    "cannot_write",
+    "low_disk",
+    "cannot_start_python",
+    "offline",
+    "second_instance",
+    "no_scheduler",
+    "no_worker",
+]
 NO_ROLE: dict[str, ServerCode] = {"scheduler": "no_scheduler", "worker": "no_worker"}
 """The roles that jobs need, and the problem if no node has one."""
 _TROUBLES: dict[ServerCode, str] = {
     "cannot_write": "can't write to the database",
     "low_disk": "is running out of disk space",
+    "cannot_start_python": "can't start its own Python",
     "offline": "is offline",
+    "second_instance": "has a second instance",
     "no_scheduler": "has no node with the role scheduler",
     "no_worker": "has no node with the role worker",
 }
@@ -44,6 +54,9 @@ class ServerProblem(Record, frozen=True):
         """The problem as a headline."""
         if self.is_of_cluster:
             return f"The cluster {self.trouble}"
+        if self.code == "second_instance":
+            agent = f"Agent {self.node}" if self.node else "An agent"
+            return f"{agent} {self.trouble}"
         unnamed = "A machine" if self.code == "offline" else "The server"
         return f"{self.node or unnamed} {self.trouble}"
 

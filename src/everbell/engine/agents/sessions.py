@@ -6,18 +6,22 @@ agent. It is a row among the nodes, with a lease like theirs, and it is *online*
 An agent may have only one online session. An *instance* is one directory on one machine, from
 which an agent runs. It numbers its starts, so a restart can replace the previous session at once.
 A *clone* is a copy of an instance, as on a machine that was copied. It looks like a restart, but
-must not replace its original.
+must not replace its original. A process that isn't admitted is recorded, so that the server can
+report a second instance (``domain.agents.clones``).
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
+from everbell.core.clones import record_refusal
 from everbell.domain.agents.agents import Agent, Session, is_online, latest_sessions
-from everbell.domain.errors import ConflictError, StoreConflict, StoreUnavailable
+from everbell.domain.agents.clones import Refusal
+from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
 from everbell.domain.job import US
 from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic
@@ -27,6 +31,8 @@ from everbell.ports.store import Store
 
 SESSIONS_MAX = 10
 """Ended sessions that are kept for each agent. It can start this many in a minute."""
+REFUSAL_PERIOD_US = 30 * US
+"""A process that waits syncs often, so a node stores its refusal only once in this time."""
 
 
 class AgentSessions:
@@ -49,6 +55,13 @@ class AgentSessions:
         self._on_taking = on_taking
         self._sessions: dict[str, dict[str, Node]] = {}
         """The known sessions, by the name of the agent and then by their id."""
+        self._refusals: dict[int, Refusal] = {}
+        """The refusal that this node stored last, by the id of the agent."""
+
+    @property
+    def has_sessions(self) -> bool:
+        """Whether the latest list of nodes has a session of any agent."""
+        return bool(self._sessions)
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the sessions among the nodes."""
@@ -171,19 +184,35 @@ class AgentSessions:
             was_first = not is_new and (node.started_us, node.id) < (other.started_us, other.id)
             if was_first:
                 return
+            await self._record_refusal(node, other)
             raise ConflictError(problem, hint=stop_hint)
 
         # This session still syncs although its instance has started again. A directory has one
         # process at a time, so one of the two is a clone. Remember that this agent has clones.
         if other_session.start > session.start:
             await self._store.remember(clone_topic, "", b"", node.heartbeat_us)
+            # From the same address, this may be a late request of the process before a restart.
+            if node.address != other.address:
+                await self._record_refusal(node, other)
             raise ConflictError(problem, hint=stop_hint)
 
         # This session is the later start. It replaces the other one, unless it may be its clone.
         # Only silence distinguishes a machine that has crashed from one that was copied.
         if is_new and (has_booted or await self._store.recall([clone_topic])):
             hint = f"after a crash, that ends with agents.lease; if this is a clone, {advice}"
+            await self._record_refusal(node, other)
             raise StoreConflict(problem, hint=hint)
+
+    async def _record_refusal(self, refused: Node, admitted: Node) -> None:
+        """Store that the session ``refused`` can't continue because ``admitted`` is online."""
+        agent_id, now_us = Session.of(refused).agent_id, refused.heartbeat_us
+        last = self._refusals.get(agent_id)
+        if last and last.session_id == admitted.id and now_us - last.last_us < REFUSAL_PERIOD_US:
+            return
+        refusal = Refusal(admitted.id, refused.address, first_us=now_us, last_us=now_us)
+        with contextlib.suppress(StoreError):  # the agent must still learn why it is refused
+            await record_refusal(self._store, agent_id, refusal)
+            self._refusals[agent_id] = refusal
 
     async def _end_replaced(self, node: Node, others: list[Node]) -> None:
         """End the sessions that this one replaces, so that their runs no longer wait for them."""

@@ -130,6 +130,13 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
         "this node starts no jobs, and sends no other messages", "can write to the database again"
     ),
     "low_disk": _NodeWording("", "has enough disk space again"),
+    "cannot_start_python": _NodeWording(
+        "this node sends no chat messages, and runs no functions in subprocesses",
+        "can start its own Python again",
+    ),
+    "second_instance": _NodeWording(
+        "the agent's jobs may run on the wrong machine", "no longer has a second instance"
+    ),
     "no_scheduler": _NodeWording("no planned run starts", "no longer lacks a scheduler"),
     "no_worker": _NodeWording(
         "only agents run jobs, and no other messages are sent",
@@ -225,9 +232,14 @@ class Message(NamedTuple):
 
 
 def about_node(problem: ServerProblem, *, is_over: bool) -> Message:
-    """Return the message that a node sends about itself, or about a role that no node has."""
+    """Return the message that a node sends about itself, an agent, or a role that no node has."""
     wording = _NODE_WORDING[problem.code]
-    subject = "Everbell's cluster" if problem.is_of_cluster else f"Everbell node {problem.node}"
+    if problem.is_of_cluster:
+        subject = "Everbell's cluster"
+    elif problem.code == "second_instance":
+        subject = f"Everbell agent {problem.node}" if problem.node else "An Everbell agent"
+    else:
+        subject = f"Everbell node {problem.node}"
     news = NodeNews(problem.node, problem.code, is_over)
     if is_over:
         title = f"{subject} {wording.recovery}"

@@ -9,6 +9,7 @@ from datetime import date
 from typing import NamedTuple
 
 from everbell.config.schema import Settings
+from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
@@ -140,6 +141,9 @@ def check_nodes(
         return
     else:
         yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
+    for problem in problems:
+        if problem.code == "cannot_start_python":
+            yield Finding(BAD, "nodes", problem.title, problem.detail)
     for role in missing_roles(nodes, now_us):
         text = f"no node has the role {role}, so {WITHOUT_ROLE[role]}"
         has_agent = any(is_alive(agent, now_us) for agent in agents.values())
@@ -162,11 +166,13 @@ def check_nodes(
 async def check_work(
     store: Store, now_us: int, rules: Sequence[str] = (), history_days: float = math.inf
 ) -> list[Finding]:
-    """Find jobs that fail or can't start, long runs, broken references, holidays and alerts.
+    """Find jobs that fail or can't start, long runs, clones, broken references and alerts.
 
     ``rules`` are the access rules, whose people count like keys.
     """
     found = await _attention(store, now_us)
+    for problem in await second_instances(store, now_us):
+        found.append(Finding(WARN, "agents", f"{problem.node} {problem.trouble}", problem.detail))
     if changed := await other_user(store):
         text = f"{len(changed)} imported jobs don't run as the user of their crontab"
         hint = "choose the user: `everbell job edit NAME --user root`"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, node_runs
 from everbell.domain.health.server import ServerProblem
@@ -25,8 +26,10 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
     own, now_us = services.own_problems(), services.clock.now_us()
     if all(problem.code != "cannot_write" for problem in own):  # else live nodes look dead
         own = [*await role_problems(services.store, now_us), *own]
+        own += await second_instances(services.store, now_us)
     if actor.project_id is not None:
-        own = [ServerProblem(problem.code, "") for problem in own]
+        codes = dict.fromkeys(problem.code for problem in own)
+        own = [ServerProblem(code, "") for code in codes]
     nodes = await services.store.list_nodes()
     online = [node for node in nodes if is_online(node, now_us)]
     machines = {_machine(node): node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}

@@ -1,0 +1,47 @@
+"""Decides whether a process that the server didn't admit is a second instance of an agent. Pure.
+
+The successor of a crashed agent is turned away too, until the old lease expires. The difference
+is that only a second instance leaves the admitted session in contact.
+"""
+
+from __future__ import annotations
+
+from everbell.domain.agents.agents import is_online
+from everbell.domain.health.server import ServerProblem
+from everbell.domain.job import US, Record
+from everbell.domain.records import Node
+from everbell.domain.times import time_text
+
+REPORTED_US = 900 * US
+"""How long a second instance is reported after its last attempt to connect."""
+LATE_SYNC_US = 15 * US
+"""The last request of a process that has crashed may still arrive during this time."""
+
+
+class Refusal(Record, frozen=True):
+    """The process at ``address`` was refused or had to wait, because another session was online.
+
+    ``session_id`` is that session. ``first_us`` and ``last_us`` are the times of the first and the
+    latest attempt. Nodes of several releases read this record, so never rename a field.
+    """
+
+    session_id: str
+    address: str
+    first_us: int
+    last_us: int
+
+
+def second_instance(refusal: Refusal, session: Node, now_us: int) -> ServerProblem | None:
+    """Return a problem if ``session`` has stayed in contact since it caused ``refusal``."""
+    has_continued = session.heartbeat_us > refusal.first_us + LATE_SYNC_US
+    # An agent that shuts down continues to sync while its successor is already waiting.
+    is_shutting_down = session.state == "draining" and not session.drained
+    if not has_continued or is_shutting_down or not is_online(session, now_us):
+        return None
+    detail = (
+        f"the instance at {session.address or 'an unknown address'} runs the jobs, and another at"
+        f" {refusal.address or 'an unknown address'} tried to connect at"
+        f" {time_text(refusal.last_us)}; stop the wrong one, and give each machine its own"
+        " `everbell agent add`"
+    )
+    return ServerProblem("second_instance", session.name, detail)
