@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import select
 import socket
 import ssl
@@ -13,7 +14,7 @@ from concurrent.futures import Future
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Generic, TypeVar
-from urllib.parse import unquote, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 import msgspec
@@ -33,11 +34,14 @@ from everbell.ports.agents import (
     Sync,
 )
 
+log = logging.getLogger(__name__)
+
 T = TypeVar("T")
 TIMEOUT_S = 15.0
 MAX_REPLY_BYTES = 268_435_456
 _REFUSALS = frozenset({400, 403, 406, 413})
 """What proxies and firewalls answer to a request that is too large, or looks like an attack."""
+_PROXY_HINT = "write it like http://proxy.example.com:3128"
 
 
 class _Envelope(msgspec.Struct, Generic[T]):
@@ -67,6 +71,28 @@ def check_url(url: str, *, allow_http: bool) -> None:
         )
 
 
+def _proxy_for(host: str) -> SplitResult | None:
+    """Return the proxy for HTTPS requests to a host; None = none. Raises ConfigError.
+
+    The agent speaks plain HTTP to a proxy, whatever the scheme of its URL. Some proxies work with
+    that, so another scheme is refused only if it would expose a password.
+    """
+    address = getproxies().get("https")
+    if not address or proxy_bypass(host):
+        return None
+    try:
+        proxy = urlsplit(address if "//" in address else f"//{address}")
+    except ValueError:
+        raise ConfigError("HTTPS_PROXY is not a valid URL", hint=_PROXY_HINT) from None
+    if proxy.scheme not in {"", "http"}:
+        problem = f"HTTPS_PROXY begins with {proxy.scheme}://, but an agent only uses HTTP proxies"
+        if proxy.password:
+            message = f"{problem}, so the proxy's password would be sent unencrypted"
+            raise ConfigError(message, hint=f"if that is acceptable, {_PROXY_HINT}")
+        log.warning("%s; connecting to the proxy with plain HTTP", problem)
+    return proxy
+
+
 class HttpLink:
     """Implements ``ports.agents.ServerLink``. Each request blocks a thread, not the event loop.
 
@@ -75,9 +101,11 @@ class HttpLink:
     """
 
     def __init__(self, url: str, key: str, secret: str, user_agent: str) -> None:
+        """Open no connection yet. Raises ConfigError if the proxy can't be used."""
         self._url = url.rstrip("/")
         self._parts = urlsplit(self._url)
         self._tls = ssl.create_default_context() if self._parts.scheme == "https" else None
+        self._proxy = None if self._tls is None else _proxy_for(self._parts.hostname or "")
         self._headers = {"x-api-key": key, "x-secret-key": secret, "user-agent": user_agent}
         self._idle: list[HTTPConnection] = []
 
@@ -114,10 +142,9 @@ class HttpLink:
         host, timeout = self._parts.hostname or "", MAX_WAIT_S + TIMEOUT_S
         if self._tls is None:
             return HTTPConnection(host, self._parts.port or 80, timeout=timeout)
-        port, address = self._parts.port or 443, getproxies().get("https")
-        if not address or proxy_bypass(host):
+        port, proxy = self._parts.port or 443, self._proxy
+        if proxy is None:
             return HTTPSConnection(host, port, timeout=timeout, context=self._tls)
-        proxy = urlsplit(address if "//" in address else f"//{address}")
         login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
         made = HTTPSConnection(
             proxy.hostname or "", proxy.port or 80, timeout=timeout, context=self._tls
