@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 from everbell.config.schema import Execution
 from everbell.domain.attempts.shebang import BYTE_ORDER_MARK
@@ -67,7 +68,8 @@ class CommandExecutor:
         except (RefusedError, ValidationError) as error:
             return Outcome(state="failed", error=error.message, retryable=False)
         except OSError as error:
-            message = f"can't create a temporary file: {error.strerror or error}"
+            place = f" in {Path(error.filename).parent}" if error.filename else ""
+            message = f"can't create a temporary file{place}: {error.strerror or error}"
             return Outcome(state="failed", error=message)
 
     async def close(self) -> None:

@@ -83,8 +83,7 @@ class ProcessRunner:
             try:
                 launch = self._launcher.start(self._order(spawn, work), sink, marks)
             except OSError as error:
-                own = f"the node's {error.filename}" if error.filename else ""
-                return _not_started(spawn, "start", error.errno or errno.EINVAL, own)
+                return _not_requested(spawn, error)
             except ValueError:  # text that the system's encoding lacks
                 return _not_started(spawn, "start", errno.EILSEQ)
             deadline = Deadline(cancel, timeout_s, self._later)
@@ -193,6 +192,26 @@ def _signal_name(number: int) -> str:
         return signal.Signals(number).name
     except ValueError:
         return f"signal {number}"
+
+
+def _not_requested(spawn: Spawn, error: OSError) -> Outcome:
+    """Return the outcome if the node itself failed, before the launcher got the order."""
+    if spawn.cwd is None and (problem := _own_directory_problem()):
+        return Outcome(state="failed", error=problem, retryable=False)
+    own = f"the node's {error.filename}" if error.filename else ""
+    return _not_started(spawn, "start", error.errno or errno.EINVAL, own)
+
+
+def _own_directory_problem() -> str:
+    """Return an error message if the node's working directory was deleted; "" = it exists."""
+    try:
+        Path.cwd()
+    except FileNotFoundError:
+        subject = "the node's working directory"
+        with contextlib.suppress(OSError):  # only Linux still knows the name
+            subject += " " + str(Path("/proc/self/cwd").readlink()).removesuffix(" (deleted)")
+        return f"{subject} was deleted; restart the node in a directory that exists"
+    return ""
 
 
 def _not_started(spawn: Spawn, step: str, number: int, program: str = "") -> Outcome:
