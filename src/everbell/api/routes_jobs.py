@@ -52,6 +52,7 @@ from everbell.usecases.jobs import (
     referrers,
     text_search,
 )
+from everbell.usecases.jobs.waiting_retries import waiting_retry_notes
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
@@ -371,9 +372,8 @@ async def disable_job(call: Call) -> Response:
     """Disable a job."""
     job = await _found(call)
     expected = if_match(call.request)
-    return await job_answer(
-        call, await jobs.set_enabled(call.services, call.actor, job.id, False, expected)
-    )
+    disabled = await jobs.set_enabled(call.services, call.actor, job.id, False, expected)
+    return await job_answer(call, disabled, await waiting_retry_notes(call.services, disabled))
 
 
 @Endpoint(

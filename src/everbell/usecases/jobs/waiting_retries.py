@@ -1,0 +1,29 @@
+"""Warns that the retries of a job continue after the job is disabled."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from everbell.domain.job import Job
+from everbell.domain.runs.run_rules import waits
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Services
+
+_RUNS_MAX = 1000
+
+
+async def waiting_retry_notes(services: Services, job: Job) -> tuple[str, ...]:
+    """Return a note if runs of the job wait for their next attempt. Raises StoreError."""
+    now_us = services.clock.now_us()
+    where = RunFilter(job_id=job.id, future=None).only_with_place()
+    runs = await services.store.list_runs(where, _RUNS_MAX)
+    count = sum(run.attempt > 1 and waits(run, now_us) for run in runs)
+    if not count:
+        return ()
+    at_least = "at least " if len(runs) == _RUNS_MAX else ""
+    subject = "1 run is" if count == 1 else f"{count:,} runs are"
+    note = (
+        f"{at_least}{subject} waiting for a retry, and retries continue while a job is disabled;"
+        f" to cancel retries and running runs: everbell run cancel --job {quote(job.name)}"
+    )
+    return (note,)
