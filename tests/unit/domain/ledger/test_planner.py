@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 
 import msgspec
@@ -463,3 +464,24 @@ def test_new_rules_of_a_zone_run_nothing_twice(text, updated):
         assert ran == wanted
     else:  # slots that have moved before the stored time run once, at that time
         assert ran == [before.next_us(T0), *after.slots_us(before.next_us(T0), 10, end_us)]
+
+
+@pytest.mark.parametrize("updated", ["Etc/GMT-5", "Etc/GMT-7"])
+def test_two_nodes_whose_zone_rules_differ_by_an_hour_run_a_daily_job_once(updated):
+    old_rules = parse_schedule("0 9 * * *", "Etc/GMT-6")
+    new_rules = parse_schedule("0 9 * * *", updated)
+    day_us = 86_400 * US
+    midnight_us = T0 - T0 % day_us  # in UTC, the slots are between 02:00 and 04:00
+    end_us = midnight_us + 4 * day_us
+    # Either node may make any decision, so try every order in which they can take turns.
+    for nodes in itertools.product((old_rules, new_rules), repeat=9):
+        now_us = cursor_us = nodes[0].next_us(midnight_us)
+        days = []
+        for schedule in nodes[1:]:
+            if cursor_us >= end_us:
+                break
+            now_us = max(now_us, cursor_us)
+            decision = plan(due(cursor_us), definition(), schedule, now_us, LIMITS).decision
+            days += [(claim.slot_us - midnight_us) // day_us for claim in decision.claims]
+            cursor_us = decision.next_slot_us
+        assert days == [0, 1, 2, 3]
