@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
@@ -12,12 +12,21 @@ from everbell.stores.sqlite import SqliteStore
 from support.effort import EFFORT
 from support.memory_store import MemoryStore
 from support.postgres_server import PostgresServer
-from support.rqlite_cluster import RqliteCluster
+from support.rqlite_cluster import RqliteCluster, statistics_script
 
 # The whole suite on three nodes takes a minute of CPU time, so only `make test-deep` runs that.
-NAMES = ["postgres", "rqlite", *(["rqlite_three"] if EFFORT > 1 else [])]
+# It also runs all tests with statistics; `test_rqlite_statistics` has those for `make test`.
+NAMES = ["postgres", "rqlite", *(["rqlite_three", "rqlite_analyzed"] if EFFORT > 1 else [])]
 SERVERS = [pytest.param(name, marks=pytest.mark.server) for name in NAMES]
 FILE = pytest.param("sqlite", marks=pytest.mark.slow)
+
+
+@pytest.fixture(scope="module")
+def rqlite_analyzed() -> Iterator[RqliteCluster]:
+    """A separate rqlite node for tests with statistics, so that these reach no other tests."""
+    cluster = RqliteCluster()
+    yield cluster
+    cluster.close()
 
 
 @pytest.fixture(params=["memory", FILE, "sqlite-inline", *SERVERS])
@@ -38,6 +47,8 @@ async def store(request: pytest.FixtureRequest) -> AsyncIterator[Store]:
         cluster: RqliteCluster = request.getfixturevalue(name)
         cluster.empty()
         opened = await cluster.open_store()
+        if request.param == "rqlite_analyzed":
+            cluster.execute(statistics_script(jobs=5, runs=30, queued_runs=1))
     elif request.param == "sqlite-inline":
         opened = SqliteStore.in_memory()
     else:

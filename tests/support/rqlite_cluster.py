@@ -48,6 +48,28 @@ async def open_store(url: str, patience_s: float = 30.0) -> RqliteStore:
     return await RqliteStore.open(client)
 
 
+def statistics_script(*, jobs: int, runs: int, queued_runs: int) -> str:
+    """Return SQL that gives an empty database the statistics of one with so many rows."""
+
+    def numbers(count: int) -> str:
+        return f"(SELECT key + 1 AS n FROM json_each('{[0] * count}'))"
+
+    return f"""
+        INSERT INTO projects (id, uuid, name, description, created_us, updated_us)
+            VALUES (1, '', '', '', 0, 0);
+        INSERT INTO jobs
+            (uuid, project_id, name, folded_name, version, enabled, created_us, updated_us)
+            SELECT n, 1, n, n, 1, 1, 1, 1 FROM {numbers(jobs)};
+        INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, due_us)
+            SELECT n, 1 + n % {jobs}, '', 1, 1,
+                iif(n <= {queued_runs}, 'queued', iif(n = 2, 'running', 'succeeded')),
+                'schedule', n
+            FROM {numbers(runs)};
+        ANALYZE;
+        DELETE FROM runs; DELETE FROM jobs; DELETE FROM projects; DELETE FROM sqlite_sequence
+    """
+
+
 class RqliteNode:
     """One process, and its directory."""
 
@@ -155,10 +177,17 @@ class RqliteCluster:
             tables = [name for (name,) in found["results"][0].get("values", ())]
             if not tables:
                 return
+            # `test_rqlite_statistics` creates and drops the tables with statistics.
+            tables = [name for name in tables if not name.startswith("sqlite_stat")]
             deletes = [f"DELETE FROM {name}" for name in reversed(tables) if name not in _KEPT]
             self._reset = "; ".join((*deletes, "DELETE FROM sqlite_sequence",
                 "UPDATE fence SET token = 0", _NO_ASSIGNMENT))  # fmt: skip
         self._send("/db/execute?transaction", self._reset)
+
+    def execute(self, script: str) -> None:
+        """Run SQL statements in one transaction."""
+        answer = self.nodes[0].ask("/db/execute?transaction", [script])
+        assert b"error" not in answer, answer
 
     def _send(self, path: str, sql: str) -> Any:
         """Return the answer to a statement; it is sent again during an election."""

@@ -223,6 +223,16 @@ async def test_flags_and_warnings_depend_on_the_version(
     assert {"-raft-timeout", "-raft-heartbeat-timeout"} & {*alone.server.options()} == {flag}
 
 
+@pytest.mark.parametrize(
+    ("version", "has_flag"), [("8.29.5", False), ("8.30.0", True), ("10.0.0", True)]
+)
+async def test_statistics_are_switched_off_in_versions_that_collect_them(
+    alone: Place, version: str, *, has_flag: bool
+) -> None:
+    await start_script(alone, f"echo rqlited v{version} linux amd64")
+    assert ("-auto-optimize-int 0h" in " ".join(alone.server.options())) == has_flag
+
+
 async def test_a_refused_flag_is_named(alone: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "RESTART_MIN_S", 0.01)
     await start_script(alone, f'[ "$1" = -version ] || set -- -renamed; exec {PROGRAM} "$@"')

@@ -15,6 +15,7 @@ from everbell.stores.failed_work import failures_json, listed_marks
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
+from everbell.stores.rqlite.updates import JOBS, update
 from everbell.stores.sqlite.claims import BLOCKED, DONE, OVERLAPS, STALE
 from everbell.stores.sqlite.failures import listing_statement
 
@@ -117,17 +118,20 @@ _JUDGE = f"""
     )
     WHERE id = :batch
 """
-_QUARANTINE = f"""
-    UPDATE jobs SET quarantined = d.quarantine, updated_us = :now
-    FROM {_DECISIONS} d
-    WHERE jobs.id = d.job
-    AND d.quarantine <> ''
-    -- The decision was not stale.
-    AND d.place IN (
-        SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)
-        WHERE batches.id = :batch AND value = 'done'
-    )
-"""
+_QUARANTINE = update(
+    JOBS,
+    items=f"{_DECISIONS} d",
+    where="""
+        jobs.id = d.job
+        AND d.quarantine <> ''
+        -- The decision was not stale.
+        AND d.place IN (
+            SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)
+            WHERE batches.id = :batch AND value = 'done'
+        )
+    """,
+    changes={"quarantined": "d.quarantine", "updated_us": ":now"},
+)
 _INSERT_MARKS = f"""
     INSERT INTO runs (
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
@@ -159,12 +163,15 @@ _RECORD_LOST_CLAIMS = f"""
     )
     WHERE id = :batch
 """
-_MOVE_CURSORS = f"""
-    UPDATE jobs
-    SET next_slot_us = d.new_cursor, ranged_until_us = max(ranged_until_us, d.ranged_until)
-    FROM {_DECISIONS} d
-    WHERE jobs.id = d.job AND d.place NOT IN {REFUSED_PLACES}
-"""
+_MOVE_CURSORS = update(
+    JOBS,
+    items=f"{_DECISIONS} d",
+    where=f"jobs.id = d.job AND d.place NOT IN {REFUSED_PLACES}",
+    changes={
+        "next_slot_us": "d.new_cursor",
+        "ranged_until_us": "max(ranged_until_us, d.ranged_until)",
+    },
+)
 _LIST_FAILED_WORK = listing_statement(":listed", renews=False)
 _BY_OUTCOME = {"stale": STALE, "blocked": BLOCKED, "overlaps": OVERLAPS, "done": DONE}
 

@@ -14,6 +14,7 @@ from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
+from everbell.stores.rqlite.updates import JOBS, RUNS, update
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.failures import listing_statement
 
@@ -57,11 +58,12 @@ _JUDGE_STARTS = _judge(_STARTS, "true")
 _JUDGE_STARTS_AND_JOBS = _judge(
     _STARTS, f"EXISTS (SELECT 1 FROM jobs WHERE id = runs.job_id AND {conditions.TAKEABLE})"
 )
-_START = f"""
-    UPDATE runs SET state = 'running', started_us = a.started
-    FROM {_STARTS} a
-    WHERE {_HAS_FENCE} AND a.place NOT IN {REFUSED_PLACES}
-"""
+_START = update(
+    RUNS,
+    items=f"{_STARTS} a",
+    where=f"{_HAS_FENCE} AND a.place NOT IN {REFUSED_PLACES}",
+    changes={"state": "'running'", "started_us": "a.started"},
+)
 
 
 async def mark_running(
@@ -138,17 +140,19 @@ _RESET_FAILURES = f"""
 """
 # These two are the rule of `run_rules.after_end`.
 _PARKS = "jobs.parked = '' AND a.park_after > 0 AND jobs.failures + 1 >= a.park_after"
-_COUNT_FAILURES = f"""
-    UPDATE jobs SET
-        failures = jobs.failures + 1,
-        parked = CASE WHEN {_PARKS}
-            THEN (jobs.failures + 1) || ' failed runs in a row' ELSE jobs.parked END,
-        updated_us = CASE WHEN {_PARKS} THEN a.finished ELSE jobs.updated_us END
-    FROM {_ENDS} a
-    WHERE a.place NOT IN {REFUSED_PLACES}
-    AND jobs.id = a.job
-    AND a.failures = 'count'
-"""
+_COUNT_FAILURES = update(
+    JOBS,
+    items=f"{_ENDS} a",
+    where=f"a.place NOT IN {REFUSED_PLACES} AND jobs.id = a.job AND a.failures = 'count'",
+    changes={
+        "failures": "jobs.failures + 1",
+        "parked": f"""
+            CASE WHEN {_PARKS}
+            THEN (jobs.failures + 1) || ' failed runs in a row' ELSE jobs.parked END
+        """,
+        "updated_us": f"CASE WHEN {_PARKS} THEN a.finished ELSE jobs.updated_us END",
+    },
+)
 _QUEUE_FOLLOWERS = f"""
     INSERT INTO runs (
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
@@ -174,29 +178,43 @@ _KEEP_ATTEMPTS = f"""
     WHERE a.place NOT IN {REFUSED_PLACES}
     AND a.next_due IS NOT NULL
 """
-_CLAIM_RETRIES = f"""
-    UPDATE runs SET
-        state = 'claimed', attempt = attempt + 1, due_us = a.next_due,
-        token = {FIRST_TOKEN} + a.place, claimed_us = :now,
-        interruptions = interruptions + a.is_interruption, waited_for = a.cause_of_wait,
-        started_us = NULL, finished_us = NULL, code = NULL, error = '',
-        output_bytes = 0, truncated = 0
-    FROM {_ENDS} a
-    WHERE a.place NOT IN {REFUSED_PLACES}
-    AND a.next_due IS NOT NULL
-    AND {_HAS_FENCE}
-"""
-_END_RUNS = f"""
-    UPDATE runs SET
-        state = a.state, started_us = a.started, finished_us = a.finished,
-        code = a.code, error = a.error, reason = a.reason,
-        output_bytes = a.output_size, truncated = a.truncated,
-        cpu_ms = a.cpu, memory_bytes = a.memory
-    FROM {_ENDS} a
-    WHERE a.place NOT IN {REFUSED_PLACES}
-    AND a.next_due IS NULL
-    AND {_HAS_FENCE}
-"""
+_CLAIM_RETRIES = update(
+    RUNS,
+    items=f"{_ENDS} a",
+    where=f"a.place NOT IN {REFUSED_PLACES} AND a.next_due IS NOT NULL AND {_HAS_FENCE}",
+    changes={
+        "state": "'claimed'",
+        "attempt": "attempt + 1",
+        "due_us": "a.next_due",
+        "token": f"{FIRST_TOKEN} + a.place",
+        "claimed_us": ":now",
+        "interruptions": "interruptions + a.is_interruption",
+        "waited_for": "a.cause_of_wait",
+        "started_us": "NULL",
+        "finished_us": "NULL",
+        "code": "NULL",
+        "error": "''",
+        "output_bytes": "0",
+        "truncated": "0",
+    },
+)
+_END_RUNS = update(
+    RUNS,
+    items=f"{_ENDS} a",
+    where=f"a.place NOT IN {REFUSED_PLACES} AND a.next_due IS NULL AND {_HAS_FENCE}",
+    changes={
+        "state": "a.state",
+        "started_us": "a.started",
+        "finished_us": "a.finished",
+        "code": "a.code",
+        "error": "a.error",
+        "reason": "a.reason",
+        "output_bytes": "a.output_size",
+        "truncated": "a.truncated",
+        "cpu_ms": "a.cpu",
+        "memory_bytes": "a.memory",
+    },
+)
 _LIST_FAILED_WORK = listing_statement(":failures", renews=True)
 
 

@@ -14,6 +14,7 @@ from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD
+from everbell.stores.rqlite.updates import RUNS, update
 from everbell.stores.selection import Key
 from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
 
@@ -28,18 +29,23 @@ class _Chosen(Item, frozen=True, kw_only=True):
 
 
 _CHOSEN = _Chosen.table("chosen")
-_CLAIM = f"""
-    UPDATE runs SET
-        state = 'claimed', node = :node, claimed_us = :now,
-        token = {FIRST_TOKEN} + c.place,
-        version = (SELECT version FROM jobs WHERE id = job_id)
-    FROM {_CHOSEN} c
-    WHERE slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
-    AND state = 'queued'
-    AND EXISTS (
-        SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE} AND {MATCHES_LABELS}
-    )
-"""
+_CLAIM = update(
+    RUNS,
+    items=f"{_CHOSEN} c",
+    where=f"""
+        slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
+        AND state = 'queued'
+        -- Not EXISTS, which SQLite may turn into a join that scans the jobs.
+        AND (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE} AND {MATCHES_LABELS})
+    """,
+    changes={
+        "state": "'claimed'",
+        "node": ":node",
+        "claimed_us": ":now",
+        "token": f"{FIRST_TOKEN} + c.place",
+        "version": "(SELECT version FROM jobs WHERE id = job_id)",
+    },
+)
 _FAIL_UNLESS_ALL_CLAIMED = f"{GUARD} changes() <> :count"
 # The test message of an alert needs no place.
 _CHOSEN_RUNS = f"""(

@@ -7,7 +7,10 @@ that repeats the writes and is always rolled back.
 
 At the end, one transaction (a *batch*) contains all writes and a *guard* for each read. A guard is
 a statement that fails if the read would return something else by then. If a guard fails, nothing is
-stored, and the operation starts again without any known results.
+stored, and the operation starts again without any known results. A guard ignores the order of rows.
+
+Each member of the cluster runs the batch on its own copy, with its own query plans. So a statement
+with a LIMIT needs an ORDER BY without ties, unless it makes no difference which rows it finds.
 
 ``Client.query`` explains the read levels ``none``, ``weak`` and ``strong``.
 """
@@ -187,14 +190,18 @@ def _guards_of_rows(step: _Step, result: Result) -> list[Statement]:
             condition += f" OR last_insert_rowid() <> {rows[0][0]}"
         return [[GUARD + condition]]
     # The guard runs the query again, turns all its rows into one text, and compares that text.
+    # Each member of the cluster evaluates the guard, and its statistics may give the rows another
+    # order. So both sides sort them: Python by code points, SQLite by UTF-8, which is the same.
     names = [f"c{place}" for place in range(len(result.columns))]
     text = " || ',' || ".join(f"quote({name})" for name in names)
     sql, *values = step.statement
     places = [int(place) for place in re.findall(r"\?(\d+)", sql)]
-    seen = ";".join(",".join(map(_quoted, row)) for row in result.rows())
+    seen = ";".join(sorted(",".join(map(_quoted, row)) for row in result.rows()))
+    # An ORDER BY inside group_concat needs SQLite 3.44. It keeps the order of a subquery too.
+    sorted_rows = f"SELECT {text} AS row_text FROM current_rows ORDER BY row_text"
     condition = (
         f"(WITH current_rows ({', '.join(names)}) AS ({sql})"
-        f" SELECT coalesce(group_concat({text}, ';'), '') FROM current_rows) <> ?"
+        f" SELECT coalesce(group_concat(row_text, ';'), '') FROM ({sorted_rows})) <> ?"
     )
     if places:  # the query numbers its parameters, so the last `?` gets the next number
         condition += str(max(places) + 1)

@@ -18,7 +18,7 @@ from everbell.domain.database.upgrade import (
 )
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
 from everbell.stores.rqlite.client import Client
-from everbell.stores.rqlite.replay import GUARD
+from everbell.stores.rqlite.replay import GUARD, UNDO
 from everbell.stores.rqlite.statements import Statement
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, LIVE_NODES, migrations
@@ -36,6 +36,7 @@ CREATE TABLE IF NOT EXISTS batches
 CREATE TRIGGER IF NOT EXISTS forget_batches AFTER INSERT ON batches
     BEGIN DELETE FROM batches WHERE number <= new.number - {BATCHES_KEPT}; END;
 """
+_STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
 _STATE = f"""
     SELECT
         (SELECT user_version FROM pragma_user_version),
@@ -84,6 +85,19 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
         if number > version:
             pragmas = f"PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {number}"
             await _execute(client, [[_migration_guard(number)], [f"{sql};{pragmas}"]])
+
+
+async def remove_statistics(client: Client) -> None:
+    """Remove the statistics that members have collected for the query planner, if there are any.
+
+    Without a new collection, they would describe the same old database forever. The statements are
+    always sent, because a follower may have statistics although the leader has none. Their results
+    are ignored, because statistics only cost time. Raises StoreUnavailable.
+    """
+    await client.execute([[f"DROP TABLE IF EXISTS {table}"] for table in _STATISTICS_TABLES])
+    # SQLite keeps statistics in memory until it reads the schema again. It does that after it has
+    # rolled back a change of the schema.
+    await client.transact([["CREATE TABLE never_stored (value)"], UNDO], stores=False)
 
 
 def _migration_guard(number: int) -> str:

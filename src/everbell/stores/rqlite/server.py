@@ -158,6 +158,9 @@ class Server:
             "node-key": key,
             "node-ca-cert": ca,
         }
+        if self._version >= versions.COLLECTS_STATISTICS:
+            # Statistics from a moment with a short queue lead to slow plans when the queue is long.
+            flags["auto-optimize-int"] = "0h"
         if not tls.cert:
             flags["node-verify-server-name"] = NAME
         if len(settings.members) > 1:

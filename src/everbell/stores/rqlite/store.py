@@ -31,7 +31,7 @@ from everbell.stores.rqlite.batches import Changed
 from everbell.stores.rqlite.client import CHANGES, Client
 from everbell.stores.rqlite.decisions import decide
 from everbell.stores.rqlite.replay import TRIES, Replay
-from everbell.stores.rqlite.schema import prepare
+from everbell.stores.rqlite.schema import prepare, remove_statistics
 from everbell.stores.selection import Key
 from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
 from everbell.stores.sqlite.errors import translated
@@ -86,6 +86,9 @@ class RqliteStore(SqlStore):
         """
         try:
             await prepare(client, create=create, upgrade=upgrade)
+            # Without `upgrade`, the caller only reads.
+            if has_members and upgrade is not None:
+                await remove_statistics(client)
             await client.leader()  # so that the first change of leader is noticed
         except BaseException:
             await client.close()

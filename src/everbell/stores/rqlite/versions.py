@@ -7,6 +7,8 @@ import re
 Version = tuple[int, ...]
 
 SUPPORTED = range(8, 11)
+COLLECTS_STATISTICS = (8, 30)
+"""From this version on, each member runs ``PRAGMA optimize`` daily, unless a flag stops that."""
 SAFE_SNAPSHOTS = (8, 30, 5)
 """Older versions need ``disk.request_full_snapshot``."""
 SYNCED_SNAPSHOTS = (9, 3, 20)

@@ -36,17 +36,23 @@ _EXTEND_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHER
 
 
 def skip_statement(job_ids: str, now: str = ":now") -> str:
-    """Return the statement of ``skip_of_disabled``; both arguments are SQL expressions."""
+    """Return the statement of ``skip_of_disabled``.
+
+    ``job_ids`` is a query with the column ``job``, and ``now`` is an SQL expression.
+    """
     return f"""
-        UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = {now}
-        WHERE job_id IN (SELECT id FROM jobs WHERE id IN ({job_ids}) AND enabled = 0)
+        UPDATE runs INDEXED BY runs_waiting
+        SET state = 'skipped', reason = 'disabled', finished_us = {now}
+        WHERE job_id IN (
+            SELECT job FROM ({job_ids}) WHERE (SELECT enabled FROM jobs WHERE id = job) = 0
+        )
         AND state = 'queued'
         -- Later attempts and manual runs stay queued.
         AND attempt = 1 AND cause <> 'manual'
     """
 
 
-_SKIP_OF_DISABLED = skip_statement(job_ids="?2", now="?1")
+_SKIP_OF_DISABLED = skip_statement(job_ids="SELECT ?2 AS job", now="?1")
 
 
 class JobOfSlot(NamedTuple):
