@@ -150,8 +150,16 @@ def join(members: tuple[str, ...], address: str, port: int | None) -> int:
 @click.argument("name")
 def remove(name: str) -> None:
     """Remove a node that no longer exists, by its id, or all nodes with this name."""
-    connect(state(), changes=True).call("nodes_remove", name)
-    say(f"node {name} removed")
+    api = connect(state(), changes=True)
+    nodes = api.call("nodes_list")["data"]
+    named = [node for node in nodes if name in {node["name"], node["id"]}]
+    api.call("nodes_remove", name)
+    agent = next((node["name"] for node in named if "agent" in node["roles"]), None)
+    if agent is None:
+        say(f"node {name} removed")
+    else:
+        say(f"{agent} is an agent, so it stays listed as offline")
+        say(f"hint: to remove it for good: everbell agent remove {quote(agent)}")
 
 
 @click.group(cls=LazyGroup)

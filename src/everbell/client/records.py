@@ -1247,8 +1247,9 @@ class Status(Record, frozen=True, kw_only=True):
 class ServerProblem(Record, frozen=True, kw_only=True):
     """A problem of a node, an agent or the cluster.
 
-    ``code``: ``cannot_write``, ``low_disk``, ``offline``, ``no_scheduler`` or ``no_worker``.
-    ``node`` is empty for the last two, and for a credential of one project.
+    ``code``: ``cannot_write``, ``low_disk``, ``cannot_start_python``, ``offline``,
+    ``second_instance`` (of an agent), ``no_scheduler`` or ``no_worker``. ``node`` is empty for
+    the last two, and for a credential of one project.
     """
 
     code: str = ""

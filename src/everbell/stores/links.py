@@ -74,7 +74,8 @@ async def stand_ins(sql: Sql, works: Sequence[RunKey]) -> list[tuple[RunKey, Run
         FROM {dialect.given(KEY_COLUMNS)}
         {dialect.lookup("run_links", "l", links_to(GIVEN))}
         {join_run(dialect, Key.of("l"))}
-        ORDER BY {IS_DONE} DESC, {IS_UNFINISHED} DESC, r.finished_us DESC
+        ORDER BY {IS_DONE} DESC, {IS_UNFINISHED} DESC, r.finished_us DESC,
+            r.slot_us, r.job_id, r.trigger_id  -- no ties, so each member of rqlite finds the same
         LIMIT {STAND_INS_MAX}
     """
     return [(rows.key(row), rows.run(row[3:])) for row in await sql.rows(query, keys_json(works))]

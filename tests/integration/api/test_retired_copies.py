@@ -173,8 +173,8 @@ async def test_a_new_node_gets_its_first_boot_if_the_job_is_older(
     assert len(await all_runs(server)) == count
 
 
-async def test_removing_an_agent_as_a_node_names_the_right_command(server):
+async def test_the_route_that_removes_nodes_still_accepts_an_agent(server):
     await added(server)
     server.clock.us += HOUR
     got = await server.local.delete("/nodes/web1")
-    assert (got.status, "everbell agent remove web1" in got.text) == (409, True)
+    assert got.status == 204

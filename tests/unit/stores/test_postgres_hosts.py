@@ -10,7 +10,7 @@ from everbell.stores.postgres.errors import OldPrimary
 from everbell.stores.postgres.hosts import FURTHER_HOSTS_S, Hosts, Login
 from everbell.stores.postgres.primary import Timeline
 from everbell.stores.postgres.url import for_driver
-from everbell.testing.virtual import VirtualLoop
+from everbell.testing.virtual import SimClock, VirtualLoop
 
 STANDBY = asyncpg.TargetServerAttributeNotMatched("it only reads")
 
@@ -80,14 +80,14 @@ def connected(hosts, **servers):
         if url.address not in servers:
             raise ConnectionRefusedError
         system, number, seconds = servers[url.address]
-        await asyncio.sleep(seconds)
+        await SimClock(0).sleep(seconds)
         connections[url.address] = Mock(address=url.address)
         return Login(connections[url.address], number and Timeline(system, number))
 
     async def connect():
         chosen = await hosts.connect(log_in)
         seconds = asyncio.get_running_loop().time()
-        await asyncio.sleep(60)
+        await SimClock(0).sleep(60)
         still_open = [name for name, con in connections.items() if not con.terminate.called]
         assert still_open == [chosen.address]
         return chosen.address, seconds

@@ -202,7 +202,7 @@ async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
 async def remove(services: Services, actor: Actor, key: str) -> None:
     """Remove a dead node by id, or all dead nodes of a name.
 
-    Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive or an agent.
+    Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive.
     """
     actor.require("admin")
     actor.require_all_projects("remove a node")
@@ -210,10 +210,6 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
     chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]
     if not chosen:
         raise missing("node", key)
-    agent = next((it for it in chosen if it.is_agent), None)
-    if agent is not None:
-        hint = f"use `everbell agent remove {agent.name}`"
-        raise ConflictError(f"{agent.name} is an agent, not a node", hint=hint)
     living = next((it for it in chosen if it.state not in _GONE), None)
     if living is not None:
         message = f"node {living.name} is {living.state}; only dead nodes can be removed"
