@@ -22,7 +22,14 @@ from msgspec.structs import asdict
 
 from everbell.domain.job import Definition, Job, JobVersion, Record
 from everbell.domain.jobs.order import JobOrder
-from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
+from everbell.domain.ledger.decision import (
+    Claim,
+    Decision,
+    DueJob,
+    Release,
+    SlotDecision,
+    UndecidedSlots,
+)
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.ledger.rewind import AheadJob, Rewind
 from everbell.domain.ledger.sums import RunSums
@@ -226,6 +233,10 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
 
     async def add_hold(self, hold: Hold) -> Hold:
         """Hold a scope (``id`` is ignored). Raises ConflictError if it is held already."""
+        ...
+
+    async def list_releases(self, job_id: int) -> list[Release]:
+        """Return the releases of holds on a job that are still kept, in the order of their ends."""
         ...
 
     async def list_holds(self) -> list[Hold]:

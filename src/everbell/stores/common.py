@@ -125,6 +125,7 @@ class CommonStore(ABC):
     job_versions = _reads(jobs.job_versions)
     add_hold = _writes(holds.add_hold, affects_claims=True)
     list_holds = _reads(holds.list_holds)
+    list_releases = _reads(holds.list_releases)
     release = _writes(holds.release, affects_claims=True)
     set_limit = _writes(limits.set_limit)
     delete_limit = _writes(limits.delete_limit)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Any
 
 from everbell.domain.errors import already_held, no_such
+from everbell.domain.ledger.decision import Release
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import add_failures
@@ -71,6 +72,16 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
 async def list_holds(sql: Sql) -> list[Hold]:
     """See DefinitionStore.list_holds."""
     return [_hold(row) for row in await sql.rows(f"SELECT {_COLUMNS} FROM holds ORDER BY id")]
+
+
+async def list_releases(sql: Sql, job_id: int) -> list[Release]:
+    """See DefinitionStore.list_releases."""
+    query = f"""
+        SELECT from_us, until_us, choice, set_back_us
+        FROM jobs JOIN releases ON {conditions.IN_SCOPE}
+        WHERE jobs.id = $1 ORDER BY until_us, releases.id
+    """
+    return [Release(*row) for row in await sql.rows(query, job_id)]
 
 
 async def release(

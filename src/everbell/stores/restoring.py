@@ -58,6 +58,11 @@ ALERTS = (
     """ WHERE enabled AND definition LIKE '%"action":{"kind":"notify"%' ORDER BY id"""
 )
 """The names of the enabled alerts."""
+COPIES = (
+    "SELECT copy_id, id, name FROM jobs JOIN definitions ON job_id = id"
+    " JOIN (SELECT id AS copy_id, copy_of AS original FROM jobs) c ON c.original = id"
+)
+"""The id of each machine's copy of a job, with the id and the name of that job."""
 
 
 class Restarts(Record, frozen=True):
@@ -71,6 +76,7 @@ class Restarts(Record, frozen=True):
     - ``late``: the first ``NAMED`` jobs that have missed a run since the backup.
     - ``late_count``: how many jobs have missed a run in total.
     - ``alerts``: the names of the alerts, which send messages even under a hold.
+    - ``originals``: for each copy of a job, the id and the name of that job, both as texts.
     """
 
     makers: dict[int, str]
@@ -78,12 +84,19 @@ class Restarts(Record, frozen=True):
     late: dict[int, str]
     late_count: int
     alerts: tuple[str, ...] = ()
+    originals: dict[int, set[str]] = msgspec.field(default_factory=dict)
 
 
 def restarts(
-    active: list[Any], late: Iterable[Any], alerts: Iterable[Any], command: str, noted_id: int = 0
+    active: list[Any],
+    late: Iterable[Any],
+    alerts: Iterable[Any],
+    command: str,
+    noted_id: int = 0,
+    *,
+    copies: Iterable[Any],
 ) -> Restarts:
-    """Build the record from the rows of ACTIVE_JOBS, LATE_JOBS and ALERTS.
+    """Build the record from the rows of ACTIVE_JOBS, LATE_JOBS, ALERTS and COPIES.
 
     ``noted_id`` is the id of the job that made the backup, if the backup records it. Backups of
     earlier releases and of other programs don't. In that case ``noted_id`` is 0, and every active
@@ -103,4 +116,5 @@ def restarts(
         late={row[0]: row[1] for row in late},
         late_count=late[0][2] if late else 0,
         alerts=tuple(row[0] for row in alerts),
+        originals={copy_id: {str(job_id), name} for copy_id, job_id, name in copies},
     )

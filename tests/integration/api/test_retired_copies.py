@@ -8,6 +8,8 @@ from everbell.domain.job import US
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Verdict
 from everbell.ports.work import WorkFilter
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
 from everbell.usecases.machines import boot
 from everbell.usecases.machines.machines import update_copies
 from support.agent_calls import DONE, TRUE, joined, report, with_node
@@ -178,3 +180,17 @@ async def test_the_route_that_removes_nodes_still_accepts_an_agent(server):
     server.clock.us += HOUR
     got = await server.local.delete("/nodes/web1")
     assert got.status == 204
+
+
+@pytest.mark.parametrize(("choice", "count"), [("skip", 0), ("once", 1), ("each", 3)])
+async def test_a_machine_that_returns_runs_no_slot_that_a_release_has_dropped(
+    server, choice, count
+):
+    await copy_on_web1(server, schedule="@every 1h", misfire={"policy": "all"})
+    await remove(server)
+    hold = await holds.add(server.services, LOCAL, "all")
+    server.clock.us += 3 * HOUR + US
+    await holds.release(server.services, LOCAL, hold.id, choice)
+    await added(server)
+    await update_copies(server.services)
+    assert len(await all_runs(server)) == count

@@ -13,6 +13,7 @@ from support.contracts.making import (
     claimed,
     decision,
     definition,
+    hold,
     mark,
     new_run,
     node,
@@ -29,6 +30,20 @@ async def take(store, room=None):
 
 
 class WaitingContract:
+    async def test_the_releases_of_a_job_are_listed_by_their_ends(self, store):
+        job, other = [await add_job(store, name) for name in "ab"]
+        for scope, target_id, choice, end_us in (
+            ("all", 0, "once", NOW + 2),
+            ("job", job.id, "skip", NOW + 1),
+            ("job", other.id, "each", NOW + 3),
+        ):
+            await store.release((await store.add_hold(hold(scope, target_id))).id, choice, end_us)
+        releases = await store.list_releases(job.id)
+        assert [(release.until_us, release.choice) for release in releases] == [
+            (NOW + 1, "skip"),
+            (NOW + 2, "once"),
+        ]
+
     async def test_jobs_behind_a_burst_can_be_read_first(self, store):
         await add_job(store, "burst")
         later = await add_job(store, "later", cursor=NOW + 1)

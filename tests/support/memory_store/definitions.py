@@ -384,6 +384,11 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         data.own_changes += 1
         return added
 
+    async def list_releases(self, job_id: int) -> list[Release]:
+        """See DefinitionStore."""
+        from_the_beginning = replace(self._data.jobs[job_id], next_slot_us=0)
+        return list(self._data.releases_of(from_the_beginning))
+
     async def list_holds(self) -> list[Hold]:
         """See DefinitionStore."""
         return list(self._data.holds.values())

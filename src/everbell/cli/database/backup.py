@@ -303,6 +303,9 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
         then = _POLICIES.get(policy, f"misfire `{policy}` decides")
         then = "you decide when you release the hold" if held else f"when a node starts, {then}"
         say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
+    if choice := content.ended_hold_choice:
+        say(f"  its hold of everything has ended: `{choice}` applies to the runs that this held,")
+        say("    whatever you choose later")
     if content.restarts.active.keys() - content.restarts.makers.keys():
         say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
     if content.requested:
@@ -317,8 +320,7 @@ def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> No
         return [
             f"`{plain(name)}`"
             for key, name in jobs.items()
-            # The copy of a job for a machine has the name JOB@MACHINE.
-            if not skipped & {name, str(key), name.rpartition("@")[0]}
+            if not skipped & {name, str(key), *restarts.originals.get(key, ())}
         ]
 
     for name in restarts.makers.values():

@@ -100,7 +100,7 @@ class OrderWriter:
                 continue
             has_secrets = self._catalog.has_secrets(job)
             work = await self._preparation.prepare(
-                run, job, project, has_secrets=has_secrets, labels=agent.labels
+                run, job, project, has_secrets=has_secrets, labels=agent.node_labels
             )
             if work.unmet is not None:  # the jobs in its ``needs`` haven't succeeded
                 await self._results.end_without_agent(run, job, work.unmet)

@@ -13,7 +13,11 @@ async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     """Return the jobs that a node would start."""
     late = await sql.rows(restoring.LATE_JOBS.format(now_us))
     active = await sql.rows(restoring.ACTIVE_JOBS)
-    return restoring.restarts(active, late, await sql.rows(restoring.ALERTS), _COMMAND)
+    alerts = await sql.rows(restoring.ALERTS)
+    # The dump of an early release has no copies.
+    has_copies = await sql.value("SELECT to_regclass('everbell.jobs_copies') IS NOT NULL")
+    copies = await sql.rows(restoring.COPIES) if has_copies else []
+    return restoring.restarts(active, late, alerts, _COMMAND, copies=copies)
 
 
 async def settle(sql: PostgresSql) -> None:

@@ -41,6 +41,7 @@ def test_only_a_person_ends_the_hold_whatever_hold_the_backup_has(ready, monkeyp
             (began_us, ends_us, "once")
         ]
         assert since_us > ends_us
+        assert "has ended: `once` applies" in ready.err
     else:
         assert since_us == began_us
         assert "new disk" in reason
@@ -50,7 +51,7 @@ def test_only_a_person_ends_the_hold_whatever_hold_the_backup_has(ready, monkeyp
 def test_a_database_that_is_in_use_is_refused(ready, monkeypatch, tmp_path):
     original = Path("everbell.db").absolute()
     with closing(apsw.Connection(str(original))) as node:
-        node.execute("SELECT count(*) FROM jobs").fetchall()
+        node.execute("UPDATE fence SET token = token + 1")
         elsewhere = tmp_path / "elsewhere"
         elsewhere.mkdir()
         (elsewhere / ".everbell").write_bytes(Path(".everbell").read_bytes())
@@ -66,10 +67,11 @@ def test_skip_covers_the_copies_of_a_job(ready, monkeypatch):
     for name in ("each", "each@web1", "other"):
         assert ready("job", "create", name.replace("@", "-"), "--every", "1m", "--", "true") == 0
     sql("UPDATE jobs SET copy_of = 1, name = 'each@web1' WHERE id = 2")
+    sql("UPDATE jobs SET name = 'each@home' WHERE id = 3")  # which isn't a copy
     assert ready("backup", "copy.db") == 0
     let_pass(monkeypatch, 600)
     assert ready("restore", "copy.db", "--skip", "each", "--yes") == 0, ready.err
-    assert "jobs that may catch up: `other`\n" in ready.err
+    assert "jobs that may catch up: `each@home`\n" in ready.err
     assert sql("SELECT id FROM jobs WHERE next_slot_us < ?", SystemClock().now_us()) == [(3,)]
 
 
