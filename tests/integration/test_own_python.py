@@ -64,3 +64,16 @@ def test_a_check_that_hangs_blocks_no_caller_and_is_not_repeated():
     assert started.acquire(timeout=10)
     assert not started.acquire(blocking=False)
     released.set()
+
+
+def test_a_module_of_the_application_raises_no_alarm(link, monkeypatch, tmp_path):
+    (tmp_path / "enum.py").touch()
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    assert OwnPython("n1", lambda: 0.0)._start_error() == ""
+
+
+def test_a_python_without_a_program_is_not_checked(monkeypatch):
+    monkeypatch.setattr("everbell.bootstrap.own_python.python_program", lambda: None)
+    python = OwnPython("n1", lambda: 0.0)
+    python.check()
+    assert python.problems() == []

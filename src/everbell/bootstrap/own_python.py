@@ -6,7 +6,6 @@ The node itself continues, but chat messages and functions in subprocesses need 
 from __future__ import annotations
 
 import logging
-import os
 import subprocess
 import sys
 import threading
@@ -35,7 +34,7 @@ class OwnPython:
     def __init__(self, node: str, monotonic: Callable[[], float]) -> None:
         self._node = node
         self._monotonic = monotonic
-        self._program = python_program()
+        self._program = python_program() or ""  # a web server may embed Python without a program
         self._working_files = self._file_versions()
         self._error = ""
         self._checked_s = monotonic()
@@ -60,6 +59,8 @@ class OwnPython:
 
     def check(self) -> None:
         """Find out whether Python can be started. This blocks."""
+        if not self._program:
+            return
         files = self._file_versions()
         try:
             error = "" if files == self._working_files else self._start_error()
@@ -92,11 +93,11 @@ class OwnPython:
             for entry in sys.path
             if entry and not any(Path(entry).is_relative_to(prefix) for prefix in prefixes)
         ]
-        added += filter(None, [os.environ.get("PYTHONPATH")])
+        # At the end of the path, so that a module of the application hides none of Python's own.
+        code = "import sys; sys.path += sys.argv[1:]; import everbell.domain.job"
         try:
             ended = subprocess.run(
-                (self._program, "-P", "-c", "import everbell.domain.job"),
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(added)},
+                (self._program, "-P", "-c", code, *added),
                 cwd="/",
                 stdin=subprocess.DEVNULL,
                 capture_output=True,

@@ -16,6 +16,8 @@ REPORTED_US = 900 * US
 """How long a second instance is reported after its last attempt to connect."""
 LATE_SYNC_US = 15 * US
 """The last request of a process that has crashed may still arrive during this time."""
+SHUTDOWN_US = 120 * US
+"""Much longer than the usual ``execution.shutdown_grace``."""
 
 
 class Refusal(Record, frozen=True):
@@ -35,7 +37,9 @@ def second_instance(refusal: Refusal, session: Node, now_us: int) -> ServerProbl
     """Return a problem if ``session`` has stayed in contact since it caused ``refusal``."""
     has_continued = session.heartbeat_us > refusal.first_us + LATE_SYNC_US
     # An agent that shuts down continues to sync while its successor is already waiting.
-    is_shutting_down = session.state == "draining" and not session.drained
+    # The state of a drained agent doesn't show whether it shuts down, so that gets some time.
+    may_still_leave = session.heartbeat_us <= refusal.first_us + SHUTDOWN_US
+    is_shutting_down = session.state == "draining" and (not session.drained or may_still_leave)
     if not has_continued or is_shutting_down or not is_online(session, now_us):
         return None
     detail = (
