@@ -142,7 +142,8 @@ class HttpLink:
         host, timeout = self._parts.hostname or "", MAX_WAIT_S + TIMEOUT_S
         if self._tls is None:
             return HTTPConnection(host, self._parts.port or 80, timeout=timeout)
-        port, proxy = self._parts.port or 443, self._proxy
+        port = self._parts.port or 443
+        proxy = self._proxy
         if proxy is None:
             return HTTPSConnection(host, port, timeout=timeout, context=self._tls)
         login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()

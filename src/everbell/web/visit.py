@@ -225,7 +225,9 @@ class Needs:
 
     async def require_control(self, visit: Visit) -> None:
         """Raise ForbiddenError unless the person controls the job, or NotFoundError."""
-        services, actor, name = visit.services, visit.actor, self._control_of
+        services = visit.services
+        actor = visit.actor
+        name = self._control_of
         if key := name and (visit.request.path_params.get(name) or visit.text(name)):
             job = await jobs.get(services, actor, key)
             if not await control.controlled(services, actor, [job]):
