@@ -92,8 +92,8 @@ class Services:
 class Actor(Record, frozen=True, kw_only=True):
     """The user or program that makes a request. ``project_id`` None = all projects.
 
-    ``address`` and ``request_id`` are for the audit log. ``secret_hash`` is that of the secret that
-    it sent, so that an open stream can end with that secret.
+    ``address`` and ``request_id`` are for the audit log. ``secret_hash`` is that of the API
+    secret that it sent or signed in with, so that its streams and links can end with that secret.
     """
 
     name: str

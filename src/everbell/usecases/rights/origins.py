@@ -33,7 +33,10 @@ async def of_actor(services: Services, actor: Actor) -> Origin:
         return Origin()
     own = await services.store.get_credential(actor.credential_id)
     if own.kind == "key":
-        return Origin(key=own.id, secret_hash=own.secret_hash)
+        # During a grace time, the secret that the actor presented may not be the key's newest.
+        # An actor that a program has built presented none.
+        secret_hash = actor.secret_hash or own.secret_hash
+        return Origin(key=own.id, secret_hash=secret_hash)
     if own.kind == "person":
         return Origin(issuer=PASSWORD, key=own.id, secret_hash=own.old_hash)
     return msgspec.json.decode(own.origin, type=Origin)

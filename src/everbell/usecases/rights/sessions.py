@@ -117,7 +117,9 @@ async def _person(services: Services, it: Credential) -> Actor | None:
     key, now_us = await services.store.get_credential(origin.key), services.clock.now_us()
     if not credentials.accepts(key, origin.secret_hash, now_us):
         return None
-    return replace(credentials.actor_of(services, key), name=it.name)
+    key_actor = credentials.actor_of(services, key)
+    # A link or a stream that the session starts must end with the same secret.
+    return replace(key_actor, name=it.name, secret_hash=origin.secret_hash)
 
 
 async def _with_password(services: Services, origin: Origin) -> Actor | None:
@@ -223,7 +225,7 @@ async def start_with_key(services: Services, caller: Actor, key: str, secret: st
     """
     person = await credentials.authenticate(services, key, secret)
     person.require("read")
-    origin = Origin(key=person.credential_id, secret_hash=hash_secret(services.secret_key, secret))
+    origin = await origins.of_actor(services, person)
     return await _add(services, _from(caller, person), "session", origin)
 
 
