@@ -30,6 +30,7 @@ from everbell.usecases.holds import End
 from everbell.usecases.idempotency import KeyedRequest
 
 T = TypeVar("T", bound=msgspec.Struct)
+REPLAYED = {"idempotent-replayed": "true"}
 DEFAULT_LIMIT = 50
 MAX_OFFSET = 1_000_000
 _LOST_PLUS = re.compile(r"(T[\d:.]+) (\d\d:?\d\d)\Z")
@@ -305,6 +306,25 @@ def raw_answer(body: bytes, status: int = 200, headers: dict[str, str] | None = 
         headers={"cache-control": "no-store", **(headers or {})},
         media_type="application/json",
     )
+
+
+class Created(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of a new record that the headers of its response repeat."""
+
+    id: int
+    version: int = 0
+
+
+class _CreatedEnvelope(msgspec.Struct, frozen=True, kw_only=True):
+    data: Created
+
+
+def created_in(body: bytes) -> Created:
+    """Return the record in the response that created it.
+
+    Only the body of a response is stored for a replay, so its headers are derived from this.
+    """
+    return msgspec.json.decode(body, type=_CreatedEnvelope).data
 
 
 def no_content(notes: Sequence[str] = ()) -> Response:

@@ -11,10 +11,12 @@ from starlette.responses import Response
 from everbell.api.call import (
     NAMED,
     PROJECT,
+    REPLAYED,
     Call,
     Endpoint,
     Param,
     answer,
+    created_in,
     encode,
     etag,
     if_match,
@@ -56,9 +58,6 @@ from everbell.usecases.jobs.waiting_retries import waiting_retry_notes
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
-
-REPLAYED = {"idempotent-replayed": "true"}
-
 
 _ONE = (PROJECT,)
 _BOOLEAN = {"type": "boolean"}
@@ -135,7 +134,7 @@ async def create_jobs(call: Call) -> Response:
     plan = await idempotency.plan(call.services, call.actor, keyed, raw, len(drafts))
     earlier = await idempotency.answered(call.services, plan)
     if earlier is not None:
-        return raw_answer(earlier, 201, REPLAYED)
+        return _created_response(call, earlier, is_array=many, is_replay=True)
     is_earlier = earlier_routes.is_own(call.request.url.path)
     try:
         stored, again = await _create(call, drafts, plan)
@@ -145,10 +144,8 @@ async def create_jobs(call: Call) -> Response:
     notes += await job_warnings.of_jobs(call.services, call.actor, stored)
     notes += job_warnings.of_new(job.definition for job in stored)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    place = f"/api/v1/jobs/{stored[0].id}" if stored else ""
     if is_earlier and not many:
-        more, place = earlier_routes.created(stored[0].id)
-        extra |= more
+        extra |= earlier_routes.created_fields(stored[0].id)
     sent = _readable(call, shown, stored)
     encoded = encode(sent if many else sent[0], **extra)
     if plan.key:
@@ -156,10 +153,20 @@ async def create_jobs(call: Call) -> Response:
         kept = _readable(call, [views.masked_job(one) for one in shown], stored)
         answer_again = encode(kept if many else kept[0], **extra)
         await idempotency.record(call.services, plan, answer_again)
-    headers = dict(REPLAYED) if again else {}
-    if not many:
-        headers |= {"location": place, **etag(stored[0].version)}
-    return raw_answer(encoded, 201, headers)
+    return _created_response(call, encoded, is_array=many, is_replay=again)
+
+
+def _created_response(call: Call, body: bytes, *, is_array: bool, is_replay: bool) -> Response:
+    """Return the response with the new jobs in ``body``. Only a single job has headers."""
+    headers = dict(REPLAYED) if is_replay else {}
+    if not is_array:
+        job = created_in(body)
+        if earlier_routes.is_own(call.request.url.path):
+            headers["location"] = earlier_routes.location(job.id)
+        else:
+            headers["location"] = f"/api/v1/jobs/{job.id}"
+        headers |= etag(job.version)
+    return raw_answer(body, 201, headers)
 
 
 def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
@@ -505,15 +512,15 @@ async def _changed(call: Call, *, merge: bool) -> Response:
     body = await call.json()
     expected = if_match(call.request)
     job = await _found(call)
-    shown = (await views.jobs(call.services, call.actor, [job]))[0]
-
-    def edit(current: Job) -> Draft:
-        zone = call.services.settings.server.timezone
-        draft = to_change(body, current, shown, merge=merge, zone=zone)
-        whole = with_hidden_choices(draft.definition, current.definition, call.format)
-        return replace(draft, definition=whole)
-
-    changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
+    changed = await patches.change(
+        call.services,
+        call.actor,
+        job,
+        body,
+        merge=merge,
+        expected=expected,
+        caller_format=call.format,
+    )
     is_renamed = changed.name != job.name
     renamed = await referrers.rename_notes(call.services, call.actor, changed) if is_renamed else []
     today = day_of(call.services.clock.now_us())

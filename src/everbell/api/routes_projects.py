@@ -9,9 +9,11 @@ from starlette.responses import Response
 
 from everbell import compat
 from everbell.api.call import (
+    REPLAYED,
     Call,
     Endpoint,
     answer,
+    created_in,
     encode,
     no_content,
     raw_answer,
@@ -39,8 +41,6 @@ from everbell.usecases.context import VersionMismatch
 from everbell.usecases.projects import projects, signing
 from everbell.usecases.rights import credentials
 
-REPLAYED = {"idempotent-replayed": "true"}
-
 
 @Endpoint(
     "POST /projects",
@@ -61,13 +61,19 @@ async def create_project(call: Call) -> Response:
     )
     earlier = await idempotency.answered(call.services, plan)
     if earlier is not None:
-        return raw_answer(earlier, 201, REPLAYED)
+        return _created_response(earlier, is_replay=True)
     made, again = await _make(call, given, plan)
     notes = name_warnings(made.name)
     body = encode(views.project(made), **({"notes": notes} if notes else {}))
     await idempotency.record(call.services, plan, body)
-    headers = {"location": f"/api/v1/projects/{made.id}"}
-    return raw_answer(body, 201, {**headers, **(REPLAYED if again else {})})
+    return _created_response(body, is_replay=again)
+
+
+def _created_response(body: bytes, *, is_replay: bool) -> Response:
+    headers = {"location": f"/api/v1/projects/{created_in(body).id}"}
+    if is_replay:
+        headers |= REPLAYED
+    return raw_answer(body, 201, headers)
 
 
 async def _make(call: Call, given: ProjectIn, plan: idempotency.Plan) -> tuple[Project, bool]:

@@ -13,9 +13,8 @@ from typing import Any
 import msgspec
 from starlette.responses import Response
 
-from everbell.api.call import Call, answer
+from everbell.api.call import REPLAYED, Call, answer
 from everbell.api.job_urls import JobEndpoint, find_job
-from everbell.api.routes_jobs import REPLAYED
 from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import EverbellError, LimitError
 from everbell.domain.form_text import form_fields

@@ -46,10 +46,14 @@ def form_fields(raw: bytes, headers: Mapping[str, str]) -> dict[str, Any] | None
     return fields if "frequency" in fields else None
 
 
-def created(job_id: int) -> tuple[dict[str, Any], str]:
-    """Return the other fields of the response for a new job, and the job's location."""
-    info = f"Record has been successfully created with id {job_id}"
-    return {"info": info}, f"/scheduler/jobs/{job_id}"
+def created_fields(job_id: int) -> dict[str, Any]:
+    """Return the other fields of the response for a new job."""
+    return {"info": f"Record has been successfully created with id {job_id}"}
+
+
+def location(job_id: int) -> str:
+    """Return the path of a job in these routes."""
+    return f"/scheduler/jobs/{job_id}"
 
 
 def name_taken(error: ConflictError) -> ValidationError:
