@@ -10,6 +10,7 @@ import click
 from everbell.cli.base import State
 from everbell.cli.messages import UsageError, note
 from everbell.domain.errors import NotFoundError
+from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -69,8 +70,8 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     if len(named) == 1:
         return dict(named[0])
     if len(named) > 1:
-        owners = " or ".join(f"--project {one['project']}" for one in named)
-        raise UsageError(f"several projects have a job named `{key}`", hint=f"add {owners}")
+        flags = " or".join(project_flag(job["project"], names_default=True) for job in named)
+        raise UsageError(f"several projects have a job named `{key}`", hint=f"add{flags}")
     from everbell.client.errors import NotFound
 
     if "/" not in key:
@@ -82,7 +83,7 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     names = list(dict.fromkeys(one["name"] for one in listed))
     near = difflib.get_close_matches(key, names, n=3)
     where = f" in project `{project}`" if project else ""
-    see = "everbell job list" + (f" --project {project}" if project else "")
+    see = "everbell job list" + project_flag(project, names_default=True)
     hint = "" if near else f"see `{see}`"
     raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(near))
 

@@ -47,6 +47,7 @@ from everbell.domain.job import (
     ThenOn,
 )
 from everbell.domain.machines.containers import OWNER_PREFIX
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.shell_words import split_words
 from everbell.domain.times import duration_text, parse_duration
 
@@ -311,7 +312,7 @@ def create(
         where = "an executable file here" if "/" in program else "in this shell's PATH"
         note(f"`{program}` is not {where}; make sure that the node finds it")
     if "schedule" not in body and not given["start_url"] and not given["external"]:
-        in_project = f" --project {shlex.quote(project)}" if project else ""
+        in_project = project_flag(project, names_default=True)
         say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
     if not given["external"]:
         note_if_no_node(api)

@@ -19,6 +19,7 @@ from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.core.runs import work_key
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.work import deciding_run
@@ -189,8 +190,7 @@ class _Search:
     async def of(cls, store: Store, job: Job, *, for_later: bool) -> _Search:
         """Begin a search in the project of a job."""
         name = (await store.get_project(job.project_id)).name
-        option = "" if name == "default" else f" --project {quote(name)}"
-        return cls(store, option, for_later=for_later)
+        return cls(store, project_flag(name), for_later=for_later)
 
     @property
     def repair(self) -> Repair:

@@ -14,6 +14,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.jobs.job_rules import description_problems, name_problems
+from everbell.domain.projects.hints import DEFAULT_PROJECT as DEFAULT_PROJECT  # noqa: PLC0414
 from everbell.domain.records import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
@@ -23,7 +24,6 @@ from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, 
 from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
 
-DEFAULT_PROJECT = "default"
 _ABOUT_DEFAULT = "Jobs that name no project"
 _MADE = "default_project"
 TRIES = 5

@@ -20,6 +20,7 @@ from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.systemd.jobs import Imported
 from everbell.domain.jobs.notes import joined_notes
+from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from everbell.usecases.importing.crontab_jobs import Remark
@@ -104,8 +105,12 @@ class Plan:
     def _elsewhere(self, owner: str) -> dict[str, str]:
         """Return why each job that an owner has in another project must not be imported here."""
         jobs = importing.stored_jobs(self._api, None, {"owner": owner})
-        why = "was imported into another project; add --project {project}"
-        return {it["name"]: why.format_map(it) for it in jobs if it["id"] not in self._ids}
+        why = "was imported into another project; add"
+        return {
+            job["name"]: why + project_flag(job["project"], names_default=True)
+            for job in jobs
+            if job["id"] not in self._ids
+        }
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
         owner = import_systemd.owner_of(self._host)
