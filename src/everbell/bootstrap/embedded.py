@@ -14,7 +14,7 @@ from everbell.bootstrap.assembly import AssembledNode, Program, assemble, close_
 from everbell.bootstrap.blocked_loop import lease_kept
 from everbell.bootstrap.node_start import refuse_shared_user, start_watches
 from everbell.bootstrap.storage import open_connections
-from everbell.config.loader import Loaded, without_password
+from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
 
@@ -66,7 +66,7 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
 
     Creates a missing database, unless the secrets say that it existed before.
     """
-    known = without_password(loaded.settings.database.url) in secrets.databases
+    known = bool(secrets.database_id(loaded.settings.database.url))
     async with (
         open_connections(loaded, secrets, create=not known) as outside,
         contextlib.AsyncExitStack() as until_stopped,

@@ -274,8 +274,8 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     if not secrets.databases:
         return DatabaseMissing(error.message + named, hint=error.hint)
     url = loaded.settings.database.url
-    if origin == "default" and url not in secrets.databases:
-        used = list(secrets.databases)[-1]
+    if origin == "default" and not secrets.database_id(url):
+        used = without_password(list(secrets.databases)[-1])
         hint = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
         return DatabaseMissing(f"{error.message}; the node here uses {used}", hint=hint)
     # The command line doesn't know the settings that a Python program sets.
@@ -292,7 +292,7 @@ async def remember(store: Store, loaded: Loaded) -> bool:
 
     Return whether another database was used under the same URL before.
     """
-    url = without_password(loaded.settings.database.url)
+    url = loaded.settings.database.url
     if url == "memory:":
         return False
     database_id = await store.meta("database_id", SystemEntropy().token_bytes(16).hex())
@@ -358,7 +358,7 @@ async def open_connections(
 ) -> AsyncIterator[tuple[Store, RedisParts | None]]:
     """Open and upgrade the database of a node and, if it is set, Redis; close both at the end."""
     me = f"{socket.gethostname()}:{os.getpid()}:{SystemEntropy().token_bytes(4).hex()}"
-    is_first = loaded.settings.database.url not in secrets.databases
+    is_first = not secrets.database_id(loaded.settings.database.url)
     create = create or (bool(loaded.settings.cluster.members) and is_first)
     store = await open_checked(loaded, secrets, create=create, upgrade=log.warning)
     redis = loaded.settings.redis

@@ -428,10 +428,13 @@ class LazyGroup(_WithLayout, click.Group):
 
     def unknown(self, ctx: click.Context, name: str) -> UsageError:
         """Return the error for a command that the group does not have."""
+        from everbell.config.passwords import without_password
+
         near = [one for one in self.list_commands(ctx) if _is_close_match(name, one)]
         path = ctx.command_path
         hint = f"did you mean `{path} {near[0]}`?" if near else f"see `{path} --help`"
-        return UsageError(f"no command `{path} {name}`", hint=self.hints.get(name, hint))
+        message = f"no command `{path} {without_password(name)}`"
+        return UsageError(message, hint=self.hints.get(name, hint))
 
 
 def _is_close_match(word: str, command: str) -> bool:

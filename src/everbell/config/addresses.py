@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 from urllib.parse import quote, unquote
 
+from everbell.config.passwords import secret_parameter_at, without_password
 from everbell.domain.job import Record
 from everbell.domain.machines.machines import MAX_PORT
 
@@ -23,6 +24,7 @@ CLUSTER_USER = "everbell"
 _HOST_PORT = re.compile(r"(?P<host>\[[0-9A-Fa-f:.%\w]+\]|[\w.-]+)(:(?P<port>[0-9]{1,5}))?")
 
 _SOCKET_PORT = re.compile(r"(.*?)(?::([0-9]{1,5}))?", re.DOTALL)
+_QUERY = re.compile(r"\?\w++=")
 
 
 def split_host_port(text: str, port: int) -> tuple[str, int]:
@@ -34,7 +36,9 @@ def split_host_port(text: str, port: int) -> tuple[str, int]:
         raise ValueError("must be a host and a port, without user and password")
     found = _HOST_PORT.fullmatch(text.strip())
     if not found:
-        raise ValueError("must be a host and a port, not " + repr(text[:80]))
+        # Without its `@HOST`, a login arrives here. A scheme lets its password be recognized.
+        shown = without_password(f"any://{text}").removeprefix("any://")
+        raise ValueError("must be a host and a port, not " + repr(shown[:80]))
     number = int(found["port"] or port)
     if not 0 < number <= MAX_PORT:
         raise ValueError(f"has the invalid port {number}")
@@ -64,7 +68,28 @@ def postgres_url(addr: str = "", name: str = "", username: str = "", password: s
 
 
 def check_postgres_url(url: str) -> None:
-    """Raise ValueError for a URL that would be misread, without repeating its password."""
+    """Raise ValueError as ``check_postgres_address``, and for an ``@`` in the query too."""
+    _check_login_and_ports(url)
+    check_postgres_address(url)
+
+
+def check_postgres_address(url: str) -> None:
+    """Raise ValueError for a URL that would be misread, without repeating its password.
+
+    The errors of the driver and the server would show the password as a host, a name or a value.
+    """
+    _check_login_and_ports(_QUERY.split(url, maxsplit=1)[0])
+    before_query, _, query = url.partition("?")
+    after_login = before_query.rpartition("@")[2]
+    # Only `options` has a value that consists of further names and values.
+    parameters = [pair for pair in query.split("&") if not pair.startswith("options=")]
+    # 0 = the parameter is a password itself; more = its value contains one.
+    positions = [secret_parameter_at(parameter) for parameter in parameters]
+    if secret_parameter_at(after_login) is not None or any(positions):
+        raise ValueError("has a misplaced password: write ? before the first parameter, then &")
+
+
+def _check_login_and_ports(url: str) -> None:
     rest = url.partition("://")[2]
     place = re.split("[/?#]", rest, maxsplit=1)[0]
     if place.count("@") > 1 or "@" in rest[len(place) :]:
@@ -106,6 +131,7 @@ def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
         raise ValueError("has an unknown scheme")
     if scheme == "redis" and tls:
         raise ValueError("must be a rediss:// URL if `redis.tls` is set")
+    _refuse_password_in_query(rest)
     login, _, place = rest.rpartition("@")
     place, _, db = place.partition("/")
     username, _, password = login.partition(":")
@@ -120,6 +146,13 @@ def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
         password=unquote(password),
         db=int(db or 0),
     )
+
+
+def _refuse_password_in_query(after_scheme: str) -> None:
+    """Raise ValueError. What follows an ``@`` in such a password would be shown as the host."""
+    query = after_scheme.partition("?")[2]
+    if secret_parameter_at(query) is not None:
+        raise ValueError("must have its password in front of the host, not in a parameter")
 
 
 def _socket(path: str, *, tls: bool) -> RedisAddress:
@@ -149,6 +182,7 @@ def rqlite_address(url: str) -> RqliteAddress:
     Its messages don't repeat the password.
     """
     scheme, _, rest = url.partition("://")
+    _refuse_password_in_query(rest)
     login, _, places = rest.rstrip("/").rpartition("@")
     username, _, password = login.partition(":")
     nodes = [_bracketed(*split_host_port(one, RQLITE_PORT)) for one in places.split(",")]

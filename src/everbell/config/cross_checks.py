@@ -13,7 +13,8 @@ from everbell.config.addresses import (
     rqlite_address,
     split_host_port,
 )
-from everbell.config.fields import Collector, without_password
+from everbell.config.fields import Collector
+from everbell.config.passwords import without_password
 from everbell.config.schema import Database, Execution, Queues, Redis, Settings
 from everbell.config.sign_in import check_sign_in
 

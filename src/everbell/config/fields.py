@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import contextlib
 import math
-import re
 import tomllib
 from collections.abc import Iterator
 from functools import cache
@@ -15,6 +14,7 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, ge
 
 import msgspec
 
+from everbell.config.passwords import MASK, without_password
 from everbell.config.schema import DURATION, Settings
 from everbell.domain.errors import ConfigError, FieldProblem
 from everbell.domain.times import parse_duration
@@ -109,19 +109,16 @@ SECRET = frozenset(
     }
 )
 """Settings whose values are never shown."""
+_ADDRESSES = frozenset({"database.url", "database.addr", "redis.addr", "callbacks.proxy"})
+"""Settings that may have a password even if their value has no scheme."""
 
 
 def shown_value(name: str, value: Any) -> Any:
     """Return a setting's value without secrets."""
     if name in SECRET:
-        return "***" if value else ""
-    is_url = name in {"database.url", "redis.addr", "callbacks.proxy"}
+        return MASK if value else ""
+    is_url = name in _ADDRESSES or (isinstance(value, str) and "://" in value)
     return without_password(value) if is_url else value
-
-
-def without_password(url: str) -> str:
-    """Return a URL whose password is hidden."""
-    return re.sub(r"^(\w+://[^/@:]*:).*(@)", r"\1***\2", url)
 
 
 @cache
@@ -204,7 +201,9 @@ def _invalid(field: Field, value: Any, *, text: bool) -> ConfigError:
     if field.name in SECRET:
         message = f"`{field.name}` must be {expectation(field)}"
         return ConfigError(message, hint="write it in quotes")
-    shown = repr(value) if not isinstance(value, str) else f"`{value[:80]}`"
+    # Before it is shortened, which could remove the `@` after a password.
+    hidden = without_password(value if isinstance(value, str) else repr(value))
+    shown = f"`{hidden[:80]}`" if isinstance(value, str) else hidden
     if field.base is str and isinstance(value, str) and expectation(field) == "a string":
         return ConfigError(f"`{field.name}` can't be {shown}", hint=field.doc)
     message = f"`{field.name}` must be {expectation(field)}, not {shown[:100]}"

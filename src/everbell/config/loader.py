@@ -16,8 +16,9 @@ from everbell.compat.earlier import settings as earlier
 from everbell.config.addresses import api_socket
 from everbell.config.cross_checks import check_together, compose_cluster, compose_database
 from everbell.config.earlier import LenientCollector, is_in_use, keep_database
-from everbell.config.fields import Collector, Field, all_fields, section_docs, without_password
+from everbell.config.fields import Collector, Field, all_fields, section_docs
 from everbell.config.files import DEFAULT_NAMES, Document, find_file, read_document
+from everbell.config.passwords import without_password
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import Record
@@ -214,7 +215,7 @@ def _take_file(into: Collector, document: Document) -> None:
             for key, one in value.items():
                 take((*path, str(key)), one)
         elif value is not None:
-            message = f"{where}: `{name}` is a section, not {value!r:.60}"
+            message = f"{where}: `{name}` is a section, not {without_password(repr(value)):.60}"
             into.problem(name, message, f"its keys are {_keys_of(name)}")
 
     for key, value in document.tree.items():
@@ -267,7 +268,8 @@ def _take_overrides(into: Collector, overrides: Mapping[str, Any], origin: str) 
         if name in all_fields():
             into.put(name, value, origin, text=True)
         else:
-            into.problem(name, f"{origin}: unknown key `{name}`", _suggest(name))
+            shown = without_password(name)  # `--set URL` takes the URL up to an `=` for a key
+            into.problem(shown, f"{origin}: unknown key `{shown}`", _suggest(name))
 
 
 def _build(into: Collector) -> Settings:

@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from everbell.config.limited_files import KEYS
+from everbell.config.passwords import without_password
 from everbell.config.service import SECRETS, keep_owner
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
@@ -56,7 +57,7 @@ class Secrets(Record, frozen=True):
     encryption_keys: tuple[str, ...] = ()
     """Keys of the values that jobs use, newest first, if they were ever changed."""
     databases: dict[str, str] = msgspec.field(default_factory=dict)
-    """Databases used with these secrets: the id of each by its ``database.url``."""
+    """Databases used with these secrets: the id of each by its URL without the password."""
     credentials: tuple[Credential, ...] = ()
     """API credentials from before the first start of a cluster, which stores them."""
 
@@ -69,6 +70,13 @@ class Secrets(Record, frozen=True):
     def keys_of_values(self) -> tuple[bytes, ...]:
         """The keys that decrypt the values which jobs use; the first one encrypts new ones."""
         return (*(key.encode() for key in self.encryption_keys), self.key)
+
+    def database_id(self, url: str) -> str:
+        """Return the id of the database that was used with this ``database.url``; "" = none."""
+        hidden_url = without_password(url)
+        # Releases up to 1.4 hid fewer passwords, so their entries may have another spelling.
+        ids = {without_password(stored): id_ for stored, id_ in self.databases.items()}
+        return self.databases.get(hidden_url) or ids.get(hidden_url, "")
 
     def of_cluster(self, purpose: str) -> bytes:
         """Return 32 bytes that only nodes with the same key, user and password know."""
@@ -192,7 +200,7 @@ def save_credentials(directory: str | Path, credentials: Sequence[Credential]) -
 
 
 def remember_database(directory: str | Path, url: str, database_id: str) -> str:
-    """Store the id of the database that is used with these secrets; ``url`` has no password.
+    """Store the id of the database that is used with these secrets, without its password.
 
     Return the id that was stored for this URL before, or "". The file stays unchanged if it belongs
     to another user, because replacing it would change its owner.
@@ -201,9 +209,9 @@ def remember_database(directory: str | Path, url: str, database_id: str) -> str:
     secrets = read_secrets_file(path)
     if secrets is None:
         return ""
-    known = secrets.databases.get(url, "")
+    known = secrets.database_id(url)
     if known != database_id and os.geteuid() in {0, path.stat().st_uid}:
-        databases = {**secrets.databases, url: database_id}
+        databases = {**secrets.databases, without_password(url): database_id}
         with contextlib.suppress(ConfigError):
             create_secrets(
                 directory, msgspec.structs.replace(secrets, databases=databases), force=True

@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 import msgspec
 
 from everbell.bootstrap.loops import run_in_new_loop
-from everbell.config.loader import Loaded, load_settings, without_password
+from everbell.config.loader import Loaded, load_settings
 from everbell.config.secrets import Secrets
 from everbell.core.attempts import hooks
 from everbell.core.attempts.functions import Functions, Hook, describe, is_child_of_run
@@ -489,7 +489,7 @@ class Everbell:
             message = "this process runs no node, so it can't reach a database in memory"
             raise ConflictError(message, hint="use a file, or PostgreSQL")
         # A server's master may call before any worker has started, and so created the database.
-        is_new_database = without_password(url) not in secrets.databases
+        is_new_database = not secrets.database_id(url)
         may_create = is_new_database and not is_child_of_run()
         async with open_services(
             loaded, secrets, self.program(), create=may_create, upgrade=log.warning

@@ -15,7 +15,7 @@ from everbell.cli.base import Command, state
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say
 from everbell.cli.output import Column, count, print_record
 from everbell.cli.progress import progress
-from everbell.config.addresses import rqlite_address
+from everbell.config.addresses import check_postgres_address, rqlite_address
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
@@ -75,11 +75,13 @@ def _checked(flag: str, url: str) -> str:
     message = f"{flag} {without_password(url)!r} is not a valid database"
     if not _URL.match(url):
         raise UsageError(message, hint=_FORMS)
-    if url.startswith("rqlite"):
-        try:
+    try:
+        if url.startswith("rqlite"):
             rqlite_address(url)
-        except ValueError as error:
-            raise UsageError(f"{message}: {error}", hint=_FORMS) from None
+        elif url.startswith("postgres"):
+            check_postgres_address(url)
+    except ValueError as error:
+        raise UsageError(f"{message}: {error}", hint=_FORMS) from None
     return url
 
 

@@ -32,7 +32,7 @@ from everbell.cli.health.doctor_crontabs import misread_commands
 from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
 from everbell.cli.output import print_json
-from everbell.config.fields import without_password
+from everbell.config.passwords import without_password
 from everbell.config.secrets import load_secrets, permission_note
 from everbell.domain.errors import EverbellError, UserError
 from everbell.domain.job import CommandAction, ScriptAction

@@ -28,8 +28,9 @@ from everbell.compat.crontab import (
     files,
 )
 from everbell.compat.crontab.model import Dialect
-from everbell.config.fields import without_password
+from everbell.config.addresses import check_postgres_address
 from everbell.config.limited_files import CONFIGURATION
+from everbell.config.passwords import without_password
 from everbell.core.importing import local_zone
 from everbell.domain.job import Definition
 from everbell.telemetry.clock import SystemClock
@@ -417,7 +418,7 @@ def _rows(source: str, query: str) -> list[dict[str, Any]]:
                 return [dict(row) for row in database.execute(query)]
         except sqlite3.Error as error:
             hint = "name the scheduler's database"
-            raise UsageError(f"can't read {source}: {error}", hint=hint) from None
+            raise UsageError(f"can't read {without_password(source)}: {error}", hint=hint) from None
     import asyncio
 
     import asyncpg
@@ -430,8 +431,9 @@ def _rows(source: str, query: str) -> list[dict[str, Any]]:
             await connection.close()
 
     try:
+        check_postgres_address(source)
         return asyncio.run(fetch())
-    except (OSError, asyncpg.PostgresError) as error:
+    except (OSError, ValueError, asyncpg.PostgresError) as error:
         raise UsageError(f"can't read {without_password(source)}: {error}") from None
 
 

@@ -71,7 +71,7 @@ def apply_assignments(into: State, assignments: tuple[str, ...]) -> None:
     for text in assignments:
         key, equals, value = text.partition("=")
         if not equals:
-            message = f"--set needs KEY=VALUE, not `{text}`"
+            message = f"--set needs KEY=VALUE, not `{without_password(text)}`"
             raise UsageError(message, hint="example: --set server.port=9000")
         into.overrides[key.strip()] = value
 

@@ -34,8 +34,6 @@ async def visible(services: Services, actor: Actor) -> list[Setting]:
 
 def _shown(name: str, value: Any) -> Any:
     value = shown_value(name, value)
-    if not isinstance(value, str) or "://" not in value:
-        return value
     if name in _WITH_TOKENS:
         return re.sub(r"://(?:[^/]*@)?([^/?#]*).*", r"://\1/***", value)
-    return re.sub(r"\?.*", "?***", value)  # a query may have a password too
+    return value
