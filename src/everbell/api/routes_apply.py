@@ -75,14 +75,15 @@ def _drafts(
     call: Call, given: ApplyIn
 ) -> tuple[tuple[Draft, ...], tuple[frozenset[str], ...], list[str]]:
     """Return drafts, the fields that each body sets, and notes."""
+    is_export = given.format_version is not UNSET
     is_first = given.format_version == 0
     bodies = [with_first_defaults(body) for body in given.jobs] if is_first else given.jobs
     settings = call.services.settings
-    read = partial(_read_job, zone="UTC" if is_first else settings.server.timezone)
+    read = partial(_read_job, zone="UTC" if is_export else settings.server.timezone)
     drafts, notes = read_jobs(bodies, settings.api.max_batch, read)
     if is_first:
         drafts = [replace(draft, definition=escaped(draft.definition)) for draft in drafts]
-    if given.with_ended:
+    if given.with_ended or is_export:
         drafts = [replace(draft, may_have_ended=True) for draft in drafts]
     fields = tuple(frozenset(compat.job_in_own_names(body).body) for body in bodies)
     return tuple(drafts), fields, notes

@@ -26,7 +26,7 @@ from everbell.api.call import (
 )
 from everbell.api.paging import PAGED, Paging
 from everbell.compat.earlier import routes as earlier_routes
-from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
+from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.database import stored
 from everbell.domain.errors import (
     ConflictError,
@@ -34,7 +34,6 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
-from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.jobs.order import KEY_TYPES
 from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.run import RunKey, State
@@ -42,7 +41,7 @@ from everbell.domain.run_input import RunInput
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
 from everbell.serving.bodies import decode, read_jobs
 from everbell.shapes.earlier_readers import for_reader
-from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
+from everbell.shapes.job import Draft, JobIn, JobOut, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, PageOut, RunOut, SlotOut
 from everbell.usecases import holds, idempotency, views
@@ -51,6 +50,7 @@ from everbell.usecases.jobs import (
     job_pages,
     job_warnings,
     jobs,
+    patches,
     referrers,
     text_search,
 )
@@ -521,8 +521,4 @@ async def _changed(call: Call, *, merge: bool) -> Response:
         expected=expected,
         caller_format=call.format,
     )
-    is_renamed = changed.name != job.name
-    renamed = await referrers.rename_notes(call.services, call.actor, changed) if is_renamed else []
-    today = day_of(call.services.clock.now_us())
-    removed = removed_exclusion_notes(job.definition, changed.definition, today)
-    return await job_answer(call, changed, (*removed, *renamed))
+    return await job_answer(call, changed)

@@ -84,7 +84,7 @@ COMMANDS = {
         "Import jobs from cron, systemd, keiji or Scheduler0.",
     ),
     "apply": ("everbell.cli.files.apply:apply", "Create, change and remove jobs to match a file."),
-    "export": ("everbell.cli.files.apply:export", "Write jobs to a file or a crontab."),
+    "export": ("everbell.cli.files.export:export", "Write jobs to a file or a crontab."),
     "report": (
         "everbell.cli.runs.report:report",
         "Compare each job's duration, CPU and memory with the period before.",
@@ -229,7 +229,7 @@ def run(args: Sequence[str] | None = None, at: State | None = None) -> int:
     except click.exceptions.Exit as leave:
         return leave.exit_code
     except click.ClickException as error:
-        return _show_click_error(error)
+        return _show_click_error(error, sys.argv[1:] if args is None else args)
     except EverbellError as error:
         return show_error(error)
     except (KeyboardInterrupt, click.Abort):
@@ -265,12 +265,28 @@ def _show_other_error(error: Exception) -> int:
     return EXIT_FAILED
 
 
-def _show_click_error(error: click.ClickException) -> int:
+def _similar_options(error: click.NoSuchOption) -> list[str]:
+    """Return the options that resemble an unknown one, best first.
+
+    Click compares the dashes too, and so takes ``--at`` for a misspelling of ``--then``.
+    """
+    import difflib
+
+    options = {option.lstrip("-"): option for option in error.possibilities or ()}
+    names = difflib.get_close_matches(error.option_name.lstrip("-"), options)
+    return [options[name] for name in names]
+
+
+def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
+    from everbell.config.passwords import without_password
+
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         say(error.format_message())
         return EXIT_USAGE
-    near = error.possibilities if isinstance(error, click.NoSuchOption) else None
-    text = error.message if near else error.format_message()
+    near = _similar_options(error) if isinstance(error, click.NoSuchOption) else []
+    text = error.message if isinstance(error, click.NoSuchOption) else error.format_message()
+    for argument in args:  # the message may repeat a database's URL that is in the wrong place
+        text = text.replace(argument, without_password(argument))
     message = " ".join(text.split()).rstrip(".")
     say(f"error: {message[:1].lower() + message[1:]}")
     if near:

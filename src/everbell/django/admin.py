@@ -24,7 +24,7 @@ from everbell.django.job_facts import (
     is_unscheduled_task,
     task_of,
 )
-from everbell.django.job_form import JobForm, override_text
+from everbell.django.job_form import JobForm, Shown
 from everbell.django.job_list import (
     RUNS,
     AppFilter,
@@ -154,12 +154,12 @@ class JobAdmin(JobPages):
     @admin.display
     def override_times(self, job: Job) -> str:
         """The times of an override; for users who can't change it."""
-        return override_text(job.record, "times") or "-"
+        return Shown.of(job.record).override_text("times") or "-"
 
     @admin.display
     def override_interval(self, job: Job) -> str:
         """The interval of an override; for users who can't change it."""
-        return override_text(job.record, "interval") or "-"
+        return Shown.of(job.record).override_text("interval") or "-"
 
     @admin.display
     def default(self, job: Job) -> str:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+import msgspec
 from django import forms
+from msgspec.structs import replace
 
 from everbell.client.errors import Invalid
 from everbell.client.records import Job as Record
@@ -35,17 +37,35 @@ class Explained(NamedTuple):
     is_active: bool = True
 
 
-def override_text(record: Record, kind: str) -> str:
-    """Return what was typed for a job's override of this kind; "" = it has none, or another."""
-    stored_kind, _, text = (record.override or "").partition(" ")
-    return text if stored_kind == kind else ""
+class Shown(msgspec.Struct, frozen=True):
+    """What a page has shown of a job. Saving the page changes only what differs from this."""
+
+    enabled: bool
+    notify_on_success: bool
+    override: str | None
+
+    @classmethod
+    def of(cls, record: Record) -> Shown:
+        """Return what a page shows of a job now."""
+        return cls(record.enabled, OUTPUT_TAG in record.tags, record.override)
+
+    def override_text(self, kind: str) -> str:
+        """Return what was typed for an override of this kind; "" = there is none, or another."""
+        stored_kind, _, text = (self.override or "").partition(" ")
+        return text if stored_kind == kind else ""
+
+    def text(self) -> str:
+        """Return the value of the hidden field."""
+        return msgspec.json.encode(self).decode()
 
 
 class JobForm(forms.ModelForm):
     """What people can change. The rest is declared in the code."""
 
     client: Client
+    data: Any
 
+    opened = forms.CharField(required=False, widget=forms.HiddenInput)
     enabled = forms.BooleanField(required=False)
     notify_on_success = forms.BooleanField(
         required=False,
@@ -68,10 +88,15 @@ class JobForm(forms.ModelForm):
         super().__init__(*args, instance=instance, **options)
         self.record = instance.record
         self.override = self.record.override
+        try:
+            self.shown = msgspec.json.decode(self.data.get("opened", ""), type=Shown)
+        except msgspec.DecodeError:  # the page is being opened, or is from an earlier version
+            self.shown = Shown.of(self.record)
         self.initial |= {
-            "enabled": self.record.enabled,
-            "notify_on_success": OUTPUT_TAG in self.record.tags,
-            **{f"override_{kind}": override_text(self.record, kind) for kind in OVERRIDES},
+            "opened": self.shown.text(),
+            "enabled": self.shown.enabled,
+            "notify_on_success": self.shown.notify_on_success,
+            **{f"override_{kind}": self.shown.override_text(kind) for kind in OVERRIDES},
         }
         # The page leaves these fields out. A disabled field keeps its value when the form is saved.
         self.fields["enabled"].disabled = not can_be_switched(self.record)
@@ -84,19 +109,31 @@ class JobForm(forms.ModelForm):
         """Check an override as Everbell will."""
         if self.errors:  # such as a NUL character; the field is then missing
             return self.cleaned_data
-        given = {one: self.cleaned_data[f"override_{one}"] for one in OVERRIDES}
-        given = {kind: text for kind, text in given.items() if text}
-        if len(given) > 1:
-            for kind in given:
-                self.add_error(f"override_{kind}", "Give either times or an interval, not both.")
-        elif {f"override_{one}" for one in OVERRIDES} & set(self.changed_data):
-            self.override = None
-            for kind, text in given.items():
-                self.override = f"{kind} {text}"
+        texts = {kind: self.cleaned_data[f"override_{kind}"] for kind in OVERRIDES}
+        typed = {f"override_{kind}": f"{kind} {text}" for kind, text in texts.items() if text}
+        if len(typed) > 1:
+            for field in typed:
+                self.add_error(field, "Give either times or an interval, not both.")
+        elif any(f"override_{kind}" in self.changed_data for kind in OVERRIDES):
+            self.override = next(iter(typed.values()), None)
+            if self.record.override not in {self.shown.override, self.override}:
+                self._refuse_outdated_override()
+            for field in typed:
                 if problem := argument_problem(self.record) or self._schedule_problem():
-                    self.add_error(f"override_{kind}", problem)
+                    self.add_error(field, problem)
                     self.override = self.record.override
         return self.cleaned_data
+
+    def _refuse_outdated_override(self) -> None:
+        """Report that another request has changed the override too. Saving again replaces it."""
+        current = f"is now “{self.record.override}”" if self.record.override else "was removed"
+        self.add_error(
+            None,
+            f"Not saved: the override {current}, after you opened this page. To replace that with"
+            " what you see here, save again.",
+        )
+        self.data = self.data.copy()
+        self.data["opened"] = replace(self.shown, override=self.record.override).text()
 
     def _schedule_problem(self) -> str:
         """Return why Everbell refuses the override; "" = it is valid."""
@@ -134,14 +171,14 @@ class JobForm(forms.ModelForm):
 
     def save_to_everbell(self) -> None:
         """Store the changes. Raises ClientError."""
-        record, given = self.record, self.cleaned_data
+        record = self.record
         patch: dict[str, Any] = {}
         if self.override != record.override:
             patch["override"] = self.override
-        if given["enabled"] != record.enabled:
-            patch["enabled"] = given["enabled"]
-        if given["notify_on_success"] != (OUTPUT_TAG in record.tags):
+        if "enabled" in self.changed_data:
+            patch["enabled"] = self.cleaned_data["enabled"]
+        if "notify_on_success" in self.changed_data:
             tags = [tag for tag in record.tags if tag != OUTPUT_TAG]
-            patch["tags"] = [*tags, OUTPUT_TAG] if given["notify_on_success"] else tags
+            patch["tags"] = [*tags, OUTPUT_TAG] if self.cleaned_data["notify_on_success"] else tags
         if patch:
             self.client.jobs.change(record, patch, if_match=record.etag)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from enum import IntEnum
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import msgspec
 
@@ -23,6 +23,7 @@ from everbell.domain.fields import (
     Rule,
     duration,
 )
+from everbell.domain.json_values import is_same_json
 from everbell.domain.machines.machines import RUN_ON, label_wanted
 
 if TYPE_CHECKING:
@@ -41,6 +42,28 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     Those that are made for every run have ``gc=False``: they can't be part of a reference cycle.
     """
+
+
+class RecordWithJson(Record, frozen=True):
+    """Base of records whose ``JSON_FIELDS`` take any JSON value.
+
+    In those fields, ``==`` tells ``0`` from ``false``. So every comparison of two definitions, or
+    of two jobs, notices such a change.
+    """
+
+    JSON_FIELDS: ClassVar[tuple[str, ...]] = ()
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is not type(self) or not Record.__eq__(self, other):
+            return False
+        return all(
+            is_same_json(getattr(self, name), getattr(other, name)) for name in self.JSON_FIELDS
+        )
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other  # msgspec has its own, which doesn't call ``__eq__``
+
+    __hash__ = None  # type: ignore[assignment]  # JSON values can't be hashed
 
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"]
@@ -115,7 +138,7 @@ class ContainerAction(Record, frozen=True, tag_field="kind", tag="container"):
     user: str | None = None
 
 
-class PythonAction(Record, frozen=True, tag_field="kind", tag="python"):
+class PythonAction(RecordWithJson, frozen=True, tag_field="kind", tag="python"):
     """A Python function, named ``module:function``; its arguments and result are JSON values.
 
     ``mode``: ``auto`` awaits an async function and calls any other function in a thread; ``inline``
@@ -124,6 +147,8 @@ class PythonAction(Record, frozen=True, tag_field="kind", tag="python"):
     program no longer has it. ``of``: the job for which the program added this schedule at run
     time; ``own_kwargs`` names the ``kwargs`` that don't come from that job.
     """
+
+    JSON_FIELDS = ("args", "kwargs")
 
     function: str
     args: tuple[Any, ...] = ()
@@ -135,12 +160,14 @@ class PythonAction(Record, frozen=True, tag_field="kind", tag="python"):
     own_kwargs: tuple[str, ...] = ()
 
 
-class QueueAction(Record, frozen=True, tag_field="kind", tag="queue"):
+class QueueAction(RecordWithJson, frozen=True, tag_field="kind", tag="queue"):
     """A message for other programs, on the queue ``driver`` from the settings.
 
     ``data`` replaces the job's. The run fails if the queue has more than ``max_length`` messages;
     0 = no limit, null = the node's setting.
     """
+
+    JSON_FIELDS = ("data",)
 
     driver: str
     data: Any = None
@@ -223,6 +250,9 @@ class Misfire(Record, frozen=True):
     max_catch_up: Annotated[int, Rule(ge=1, le=10_000)] = 100
 
 
+MAX_RETRIES = 100
+
+
 class Retry(Record, frozen=True):
     """How many times a failed run is retried, and when.
 
@@ -231,7 +261,7 @@ class Retry(Record, frozen=True):
     that runs don't retry at the same time.
     """
 
-    max: Annotated[int, Rule(ge=0, le=100)] = 0
+    max: Annotated[int, Rule(ge=0, le=MAX_RETRIES)] = 0
     delay_s: Annotated[float, duration(ge=0, le=7 * DAY_S)] = 1.0
     multiplier: Annotated[float, Rule(ge=1, le=100)] = 1.0
     cap_s: Annotated[float, duration(ge=0, le=31 * DAY_S)] = 3600.0
@@ -351,7 +381,7 @@ INTERNAL = ("then_rights", "pins", "first_day")
 """The fields of a definition that Everbell sets. No interface takes or shows them."""
 
 
-class Definition(Record, frozen=True):
+class Definition(RecordWithJson, frozen=True):
     """Everything that users decide about a job.
 
     ``schedule`` None = runs only when started by hand or by another job. ``override`` is a schedule
@@ -370,6 +400,8 @@ class Definition(Record, frozen=True):
     ``first_day``: the date of ``start_us`` (days since 1970) in an earlier time zone of the job,
     from which "every 2 weeks" still counts.
     """
+
+    JSON_FIELDS = ("data",)
 
     name: Annotated[str, NAME]
     action: Action

@@ -10,8 +10,11 @@ from everbell.domain.records import Limit
 class LimitStore(Protocol):
     """How many runs of jobs that use a limit may be active at the same time."""
 
-    async def set_limit(self, limit: Limit) -> Limit:
-        """Store or change a limit. Raises NotFoundError (project)."""
+    async def set_limit(self, limit: Limit, *, is_new: bool = False) -> Limit:
+        """Store or change a limit. Raises NotFoundError (project).
+
+        With ``is_new``, raises ConflictError instead of changing a limit that was set.
+        """
         ...
 
     async def delete_limit(self, project_id: int, name: str) -> None:

@@ -8,13 +8,14 @@ import msgspec
 
 from everbell import compat
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
-from everbell.domain.job import INTERNAL, Action, Definition, Job
+from everbell.domain.job import INTERNAL, MAX_RETRIES, Action, Definition, Job
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
-from everbell.domain.jobs.kinds import default_run_on
+from everbell.domain.jobs.kinds import default_run_on, kind_of
 from everbell.domain.run import State
 from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
+from everbell.shapes.merge_patch import changes_kind, merged_job
 from everbell.shapes.reading import Key, as_given, convert, structs_in, unknown_field
 from everbell.shapes.records import HoldOut, RunOut, StallOut
 from everbell.shapes.times import TIME_HINT, zone_of
@@ -113,7 +114,14 @@ def to_draft(body: Any, pointer: str = "", zone: str = "UTC") -> tuple[Draft, tu
     return _checked({"timezone": zone, **own.body}, own.given, pointer), own.notes
 
 
-def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, zone: str = "UTC") -> Draft:
+class Fallbacks(msgspec.Struct, frozen=True, kw_only=True):
+    """The server's settings for a changed job without a time zone, or a number of retries."""
+
+    zone: str
+    retry_max: int
+
+
+def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, fallbacks: Fallbacks) -> Draft:
     """Return the draft of a changed job: the whole body (PUT), or merged into it (PATCH).
 
     Read-only fields of a response are ignored; a job can't move to another project.
@@ -129,19 +137,33 @@ def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, zone: str = "U
         problem = FieldProblem(f"/{name}", "can't change", hint="create the job there instead")
         raise ValidationError("a job stays in its project", problems=(problem,))
     if merge:
-        current, action = as_body(job), changed.get("action", {})
-        if _is_external(action) and _other_kind("action", action, current):
-            del current["overlap"]  # its default depends on the kind
-        if current["run_on"] == default_run_on(job.definition):
-            del current["run_on"]  # likewise
-        changed = _merged(current, changed)
+        changed = patched(job, changed, fallbacks)
     else:
-        changed.setdefault("enabled", job.enabled)
-    return _checked({"timezone": zone, **changed}, own.given, "")
+        changed = {"timezone": fallbacks.zone, "enabled": job.enabled, **changed}
+    return _checked(changed, own.given, "")
 
 
-def as_body(job: Job) -> dict[str, Any]:
-    """Return a stored job as the body that would create it."""
+def patched(job: Job | Draft, patch: dict[str, Any], fallbacks: Fallbacks) -> dict[str, Any]:
+    """Return the body of a job with a patch that has our own names. It isn't validated yet."""
+    stored = as_body(job)
+    action_patch = patch.get("action")
+    # The defaults of these two fields depend on the kind of action.
+    if _is_external(action_patch) and changes_kind(stored["action"], action_patch):
+        del stored["overlap"]
+    if stored["run_on"] == default_run_on(job.definition):
+        del stored["run_on"]
+    body = {"timezone": fallbacks.zone, **merged_job(stored, patch)}
+    retry = body.get("retry")
+    if isinstance(retry, dict) and "max" not in retry:
+        # Otherwise, a wait alone would switch off the retries that the job has by default.
+        of_kind = kind_of(job.definition.action).retry
+        usual_max = fallbacks.retry_max if of_kind is None else of_kind.max
+        body["retry"] = retry | {"max": min(usual_max, MAX_RETRIES)}
+    return body
+
+
+def as_body(job: Job | Draft) -> dict[str, Any]:
+    """Return a job as the body that would create it."""
     built: dict[str, Any] = msgspec.to_builtins(show(JobIn, job.definition, enabled=job.enabled))
     return built
 
@@ -256,31 +278,8 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
     return found
 
 
-def _merged(current: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:
-    """Merge as in RFC 7396, but replace ``data``, and an action of another kind, completely."""
-    result = dict(current)
-    for name, value in patch.items():
-        if value is None:
-            result.pop(name, None)
-        elif name == "data" or not isinstance(value, dict) or _other_kind(name, value, current):
-            result[name] = value
-        else:
-            inner = result.get(name)
-            result[name] = _merged(inner if isinstance(inner, dict) else {}, value)
-    return result
-
-
 def _is_external(action: Any) -> bool:
     return isinstance(action, dict) and action.get("kind") == "external"
-
-
-def _other_kind(name: str, value: dict[str, Any], current: dict[str, Any]) -> bool:
-    if name not in {"action", "check"}:
-        return False
-    stored = current.get(name)
-    # A variable, a header or an argument can have one of these names too, and any value.
-    stored_kind = stored.get("kind") if isinstance(stored, dict) else None
-    return value.get("kind", "") not in ("", stored_kind)
 
 
 def _without_shown(body: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:

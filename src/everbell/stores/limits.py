@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from everbell.domain.errors import no_such
+from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
 from everbell.stores import places
@@ -19,14 +19,16 @@ from everbell.stores.sql import Parameters, Sql
 _JOBS = "(SELECT count(*) FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name)"
 
 
-async def set_limit(sql: Sql, limit: Limit) -> Limit:
+async def set_limit(sql: Sql, limit: Limit, *, is_new: bool = False) -> Limit:
     """See LimitStore.set_limit."""
     await require_project(sql, limit.project_id)
-    upsert = (
+    if_set = "NOTHING" if is_new else "UPDATE SET most = excluded.most"
+    insert = (
         "INSERT INTO limits (project_id, name, most) VALUES ($1, $2, $3)"
-        " ON CONFLICT (project_id, name) DO UPDATE SET most = excluded.most"
+        f" ON CONFLICT (project_id, name) DO {if_set}"
     )
-    await sql.execute(upsert, limit.project_id, limit.name, limit.most)
+    if not await sql.change(insert, limit.project_id, limit.name, limit.most):
+        raise ConflictError(f"the limit `{limit.name}` is already set")
     [stored] = await _list(sql, "project_id = $1 AND name = $2", limit.project_id, limit.name)
     return stored
 

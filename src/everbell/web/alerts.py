@@ -3,46 +3,40 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, NamedTuple
+from collections.abc import Collection
+from typing import NamedTuple
 
 from starlette.responses import Response
 
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.fields import MASK
-from everbell.domain.job import Job, NotifyAction
+from everbell.domain.job import Definition, Job, NotifyAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.selectors import covered_text
 from everbell.domain.rights.masking import masked_addresses
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, Page
-from everbell.shapes.job import Draft, as_body, to_draft
+from everbell.shapes.job import Draft, as_body, patched, to_draft
+from everbell.shapes.merge_patch import Body
 from everbell.usecases.alerts import alerts, coverage, deliveries
 from everbell.usecases.alerts.deliveries import Delivery
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import jobs, patches
 from everbell.usecases.recent import Pause
 from everbell.usecases.runs import runs
-from everbell.web.lists import SHOWN, lines, project_field, project_of, show_list, wanted
+from everbell.web.alert_fields import EVENTS, FIELDS, shown_body
+from everbell.web.edits import save_patch
+from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
+from everbell.web.patch_fields import patch_of, texts_of
 from everbell.web.render import page
 from everbell.web.rows import run_row
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import Needs, Route, Visit, invalid
 
 NAMED = 3
 """How many jobs the line of a summary names."""
 _LISTS = ("to", "jobs", "tags")
 _CHANGE_ALERT = Needs("change alerts", "write", control_of="id")
-EVENTS = {
-    "failure": "A job fails",
-    "recovered": "It works again",
-    "parked": "It is stopped after failures",
-    "missed": "It misses a run",
-    "late": "A run starts over 5 minutes late",
-    "long": "A run takes much longer than usual",
-    "short": "A run ends much sooner than usual",
-    "skipped": "A run is skipped because others are active",
-    "output": "A successful run writes output",
-}
 
 
 class Row(NamedTuple):
@@ -133,49 +127,48 @@ async def send_test(visit: Visit) -> Response:
     )
 
 
-def _fields(name: str, action: NotifyAction, zone: str) -> list[Field]:
-    to = masked_addresses(action.to)
+def _fields(alert: Job | Draft) -> list[Field]:
+    texts = texts_of(FIELDS, shown_body(as_body(alert)))
     about = "One on each line: `ops@example.com`, `slack://...`, or `https://...` for a request."
-    about += f" `{MASK}` keeps a stored address." if MASK in to else ""
-    return [
-        Field("name", "Name", value=name),
-        Field("to", "Send to", "area", "\n".join(to), about),
-        Field("on", "When", "checks", " ".join(action.on), options=EVENTS),
-        Field("after", "Failed runs in a row before a message", value=str(action.after)),
-        Field("jobs", "Only these jobs", "area", "\n".join(action.jobs), "One name on each line."),
+    about += f" `{MASK}` keeps a stored address." if MASK in texts["to"] else ""
+    fields = (
+        Field("name", "Name"),
+        Field("to", "Send to", "area", hint=about),
+        Field("on", "When", "checks", options=EVENTS),
+        Field("after", "Failed runs in a row before a message"),
+        Field("jobs", "Only these jobs", "area", hint="One name on each line."),
         Field(
             "tags",
             "And jobs with these tags",
-            value=" ".join(action.tags),
-            hint="Without jobs and tags, it covers the whole project. `!noisy` leaves out a tag.",
+            hint="Without jobs and tags, it covers the whole project. `!noisy` leaves out a tag."
+            ' Put a tag with spaces in quotes: `"team billing"`.',
         ),
-        Field("per_hour", "Messages per hour, at most", value=str(action.per_hour)),
-        Field("quiet", "Quiet hours", value=action.quiet, hint="Optional, such as `22:00-07:00`."),
-        Field("timezone", "Time zone", value=zone),
-    ]
+        Field("per_hour", "Messages per hour, at most"),
+        Field("quiet", "Quiet hours", hint="Optional, such as `22:00-07:00`."),
+        Field("timezone", "Time zone"),
+    )
+    return [field._replace(value=texts[field.name]) for field in fields]
 
 
-def _draft(visit: Visit, before: dict[str, Any]) -> Draft:
-    numbers = {name: visit.number(name) for name in ("after", "per_hour")}
-    action = {
-        "kind": "notify",
-        "to": lines(visit, "to"),
-        "on": visit.texts("on"),
-        "jobs": lines(visit, "jobs"),
-        "tags": visit.text("tags").replace(",", " ").split(),
-        "quiet": visit.text("quiet"),
-        **{name: value for name, value in numbers.items() if value is not None},
-    }
-    given = {"name": visit.text("name"), "timezone": visit.text("timezone") or "UTC"}
-    return to_draft(before | given | {"action": action})[0]
+def _patch(visit: Visit, alert: Job | Draft, edited: Collection[str]) -> Body:
+    """Return the patch for the edited fields. Raises ValidationError."""
+    texts = {name: visit.text(name) for name in FIELDS} | {"on": " ".join(visit.texts("on"))}
+    return patch_of(FIELDS, shown_body(as_body(alert)), texts, edited)
+
+
+def _new_draft(visit: Visit, blank: Draft) -> Draft:
+    body = patched(blank, _patch(visit, blank, FIELDS), patches.fallbacks(visit.services))
+    return to_draft(body | {"project": project_of(visit)})[0]
 
 
 @Route("GET POST", "alerts/new", Needs("create alerts", "write"), long_fields=_LISTS)
 async def create_alert(visit: Visit) -> Response:
     """Create an alert."""
+    action = await alerts.new_alert(visit.services, visit.actor)
+    blank = Draft(definition=Definition(name="", action=action, timezone=visit.zone))
 
     async def create() -> Response:
-        draft = await visit.services.offload.run(_draft, visit, {"project": project_of(visit)})
+        draft = await visit.services.offload.run(_new_draft, visit, blank)
         try:
             [job] = await jobs.create(visit.services, visit.actor, [draft])
         except ConflictError as error:
@@ -183,8 +176,7 @@ async def create_alert(visit: Visit) -> Response:
         said = f"Created {job.name}. It covers {await _covered(visit, job)}"
         return visit.done(said, "alerts", job.id)
 
-    action = await alerts.new_alert(visit.services, visit.actor)
-    name, *others = _fields("", action, visit.zone)
+    name, *others = _fields(blank)
     fields = (name, await project_field(visit), *others)
     text = "It reports the first event at once, and those that follow closely in one summary."
     return await ask(visit, Sheet("New alert", text, "Create", visit.url("alerts"), fields), create)
@@ -192,20 +184,18 @@ async def create_alert(visit: Visit) -> Response:
 
 @Route("GET POST", "alerts/{id}/edit", _CHANGE_ALERT, long_fields=_LISTS)
 async def edit_alert(visit: Visit) -> Response:
-    """Change an alert, unless another request has changed it since the form was shown."""
+    """Change the fields that were edited, unless another request has changed the same ones."""
+    compute = visit.services.offload.run
     job = await visit.job()
+    _action(job)
 
-    async def save() -> Response:
-        draft = await visit.services.offload.run(_draft, visit, as_body(job))
-        version = visit.number("version")
-        visit.form["version"] = str(job.version)  # after a conflict, saving again replaces it
-        saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
+    async def save(edited: set[str]) -> Response:
+        saved = await save_patch(visit, job, await compute(_patch, visit, job, edited))
         said = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"
         return visit.done(said, "alerts", job.id)
 
-    fields = _fields(job.name, _action(job), job.definition.timezone)
-    fields.append(Field("version", "", "hidden", str(job.version)))
     owner = job.definition.owner
     text = f"It comes from `{owner}`, which can undo your changes." if owner else ""
+    fields = await compute(_fields, job)
     sheet = Sheet(f"Edit {job.name}", text, "Save", visit.url("alerts", job.id), fields)
-    return await ask(visit, sheet, save)
+    return await ask_for_edits(visit, sheet, save)

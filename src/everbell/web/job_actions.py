@@ -10,13 +10,13 @@ from starlette.responses import Response
 from everbell.domain.job import ExternalAction, Job
 from everbell.domain.run_input import MAX_BYTES, RunInput
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft, to_change
-from everbell.usecases import views
-from everbell.usecases.jobs import job_warnings, jobs, referrers
+from everbell.shapes.merge_patch import Body
+from everbell.usecases.jobs import job_warnings, jobs, patches, referrers
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
-from everbell.web.job_fields import arguments_of, json_of, pairs_of, refuse_long_text
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.job_fields import arguments_of, pairs_of
+from everbell.web.patch_fields import json_of, refuse_long_text
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
 from everbell.web.words import count
 
@@ -45,13 +45,8 @@ def _sheet(visit: Visit, job: Job, words: tuple[str, str, str], *fields: Field) 
     return Sheet(*words, cancel=visit.url("jobs", job.id), fields=fields)
 
 
-async def _patch(visit: Visit, job: Job, body: dict[str, object]) -> Job:
-    [shown] = await views.jobs(visit.services, visit.actor, [job])
-
-    def edit(current: Job) -> Draft:
-        return to_change(body, current, shown, merge=True)
-
-    return await jobs.change(visit.services, visit.actor, job.id, edit)
+async def _patch(visit: Visit, job: Job, patch: Body) -> Job:
+    return await patches.change(visit.services, visit.actor, job, patch)
 
 
 @Route("GET POST", "jobs/{id}/run", _RUN_JOBS, long_fields=_PARAMETERS)
@@ -165,14 +160,15 @@ async def override_schedule(visit: Visit) -> Response:
     """Replace the schedule that a file or a program has set, until the override is cleared."""
     job = await visit.job()
 
-    async def override() -> Response:
-        await _patch(visit, job, {"override": visit.text("override") or None})
+    async def override(edited: set[str]) -> Response:
+        if edited:
+            await _patch(visit, job, {"override": visit.text("override") or None})
         return visit.done("Saved the override", "jobs", job.id)
 
     text = "It replaces the job's schedule, even after a deployment, until you clear it."
     field = Field("override", "Schedule", "code", job.definition.override or "", "Empty = none.")
     words = (f"Override the schedule of {job.name}", text, "Save")
-    return await ask(visit, _sheet(visit, job, words, field), override)
+    return await ask_for_edits(visit, _sheet(visit, job, words, field), override)
 
 
 @Route("GET POST", "jobs/{id}/ping-url", CHANGE_JOB)

@@ -20,17 +20,17 @@ from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
 from everbell.ports.store import Page
 from everbell.shapes.forms import show
-from everbell.shapes.job import Draft, JobIn, as_body, to_draft
+from everbell.shapes.job import Draft, JobIn, as_body, patched, to_draft
+from everbell.shapes.merge_patch import Body
 from everbell.shapes.times import zone_of
 from everbell.usecases.alerts import alerts
-from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.jobs import job_warnings, jobs, patches
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.runs import runs
 from everbell.usecases.schedule import outlook, preview
 from everbell.usecases.schedule.outlook import MINUTE_US
-from everbell.web import job_fields, job_merge, settings_words
-from everbell.web.job_fields import Body
+from everbell.web import edits, job_fields, settings_words
 from everbell.web.render import page, part
 from everbell.web.visit import CHANGE_JOB, Needs, Route, Visit, invalid
 from everbell.web.words import Times
@@ -56,9 +56,14 @@ _TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
 _SET_BY_IMPORT = frozenset({"delivery", "user", "env", "umask", "background", "run_on", "tags"})
 _NEW = Definition(name="", action=CommandAction(argv=()))
 _CREATE_JOB = Needs("create jobs", "write", control_of="from")
-_CHANGED = (
-    "Not saved: the job was changed while this form was open. To replace that change with what you"
-    " see here, save again."
+_BLANK = Draft(definition=_NEW)
+_CHOICES = (
+    edits.Choice(
+        "kind",
+        [name for name, field in job_fields.FIELDS.items() if field.kinds],
+        "The way the job runs was changed too.",
+    ),
+    edits.Choice("when", ["cron"], "The way the job is scheduled was changed too."),
 )
 
 
@@ -97,11 +102,8 @@ def _at_times(text: str, days: list[str]) -> str:
     return "times " + ",".join(f"{hour:02d}:{minute:02d}" for hour, minute in times)
 
 
-def _shown(visit: Visit, job: Job | None) -> Body:
-    """Return the job that the form starts from."""
-    if job is None:
-        body: Body = msgspec.to_builtins(show(JobIn, _NEW, timezone=visit.zone))
-        return body if visit.actor.has("exec") else body | {"action": {"kind": "http"}}
+def _shown(job: Job | Draft) -> Body:
+    """Return the body from which the form starts."""
     return job_fields.on_one_line(as_body(job))
 
 
@@ -123,41 +125,50 @@ async def _duplicate(visit: Visit) -> Job | None:
     return replace(job, definition=replace(own, schedule=it.override or it.schedule, override=None))
 
 
-def _texts(visit: Visit, job: Job | None) -> dict[str, str]:
+def _texts(job: Job | Draft) -> dict[str, str]:
     """Return the fields of the form before they are edited."""
-    schedule = "" if job is None else job.definition.schedule or ""
-    when = "times" if job is None else "cron" if schedule else "none"
-    return job_fields.texts_of(_shown(visit, job)) | {"when": when, "cron": schedule}
+    schedule = job.definition.schedule or ""
+    when = "cron" if schedule else "none"
+    return job_fields.texts_of(_shown(job)) | {"when": when, "cron": schedule}
 
 
-def _draft(visit: Visit, job: Job | None) -> Draft:
-    """Return the job that the form describes. Raises ValidationError with every invalid field."""
-    before = _shown(visit, job)
-    body = job_fields.changed(before, visit.form)
-    becomes_external = (
-        body["action"]["kind"] == "external" and before["action"]["kind"] != "external"
-    )
-    if becomes_external and body["overlap"] == "skip":
-        del body["overlap"]  # this kind has another default
-    body["schedule"] = _schedule(visit)
-    return to_draft(
-        body | {"name": body.get("name", ""), "project": visit.text("project") or None}
-    )[0]
+async def _patch(visit: Visit, job: Job | Draft) -> Body:
+    """Return the patch for the fields that were edited. Raises ValidationError, ConflictError."""
+    compute = visit.services.offload.run
+    kind = visit.text("kind") or settings_words.kind_of(job.definition.action)
+    unused = [name for name, field in job_fields.FIELDS.items() if not field.belongs_to(kind)]
+    layout = edits.Layout(choices=_CHOICES, unused=unused)
+    edited = await edits.edited_fields(visit, await compute(_texts, job), layout)
+    return await compute(_patch_of, visit, job, edited)
+
+
+def _patch_of(visit: Visit, job: Job | Draft, edited: set[str]) -> Body:
+    patch = job_fields.patch_of(_shown(job), visit.form, edited)
+    if edited & {"when", "cron"}:
+        patch["schedule"] = _schedule(visit)
+    return patch
+
+
+def _new_draft(visit: Visit, model: Job | None, patch: Body) -> Draft:
+    """Return a new job: the model, or a blank job, with a patch. Raises ValidationError."""
+    body = patched(model or _BLANK, patch, patches.fallbacks(visit.services))
+    draft, _ = to_draft(body | {"project": visit.text("project") or None})
+    if model is None:
+        return draft
+    definition = unmasked(draft.definition, model.definition)
+    return replace(draft, definition=definition, project=draft.project or model.project_id)
 
 
 @Route("GET POST", "jobs/new", _CREATE_JOB, long_fields=job_fields.FIELDS)
 async def create_job(visit: Visit) -> Response:
     """Create a job, or a duplicate of the job ``from``; with ``do=run``, also run it once."""
-    compute = visit.services.offload.run
     model = await _duplicate(visit)
     if visit.is_post and visit.text("do") != "preview":
         try:
             if visit.text("do") == "run":
                 visit.actor.require("run")
-            draft = await compute(_draft, visit, model)
-            if model is not None:
-                whole = unmasked(draft.definition, model.definition)
-                draft = replace(draft, definition=whole, project=draft.project or model.project_id)
+            patch = await _patch(visit, model or _BLANK)
+            draft = await visit.services.offload.run(_new_draft, visit, model, patch)
             job = await _create(visit, draft)
         except UserError as error:
             await _refuse(visit, error)
@@ -188,34 +199,23 @@ async def _create(visit: Visit, draft: Draft) -> Job:
 @Route("GET POST", "jobs/{id}/edit", CHANGE_JOB, long_fields=job_fields.FIELDS)
 async def edit_job(visit: Visit) -> Response:
     """Change the fields that were edited, unless another request has changed the same ones."""
-    compute = visit.services.offload.run
     job = await _as_seen(visit, visit.key)
     if kind_of(job.definition.action).sends_messages:
         return visit.go(visit.url("alerts", job.id, "edit"))
     if visit.is_post and visit.text("do") != "preview":
-        # A page that was opened before an upgrade from 1.1 has only the version to compare.
-        if visit.text("seen"):
-            visit.form["version"] = str(job.version)
-            stored_texts = await compute(_texts, visit, job)
-            if both := await compute(job_merge.merge, visit.form, stored_texts):
-                visit.errors |= {"": _CHANGED, **both}
-                return await _form(visit, job)
         try:
-            draft = await compute(_draft, visit, job)
-            version = visit.number("version")
-            saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
-            return await _done(visit, "Saved", saved)
+            saved = await edits.save_patch(visit, job, await _patch(visit, job))
         except UserError as error:
             await _refuse(visit, error)
-            if error.code == "version_mismatch":
-                visit.form["version"], visit.errors[""] = str(job.version), _CHANGED
+        else:
+            return await _done(visit, "Saved", saved)
     return await _form(visit, job)
 
 
 async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
     said = [f"{verb} {job.name}"]
-    if job.version == 1:
+    if verb != "Saved":
         said += job_warnings.of_new([job.definition])
     if parts or visit.text("back"):
         said += await job_warnings.of_jobs(visit.services, visit.actor, [job])
@@ -255,9 +255,12 @@ def _field_with_secret(visit: Visit, secret: str) -> str:
 
 def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
     """Return the fields of a form that was just opened."""
-    texts = _texts(visit, job)
-    if job is not None and not is_new:
-        texts |= {"seen": job_merge.digests(texts), "version": str(job.version)}
+    texts = _texts(job or _BLANK)
+    if not is_new:
+        texts["seen"] = edits.digests(texts)
+    if job is None:
+        kind = "command" if visit.actor.has("exec") else "http"
+        texts |= {"kind": kind, "when": "times", "timezone": visit.zone}
     project = str(job.project_id) if job else visit.text("project")
     texts |= {"times": FIRST_TIME, "every": "15 minutes", "project": project}
     return MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
@@ -325,8 +328,8 @@ def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
     if schedule is None:
         return None
     names = ("timezone", "gap", "twice", "exclude", "start", "end", "week_start", "on_day_off")
-    example = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
-    body = job_fields.changed(example, {name: visit.text(name) for name in names})
+    patch = job_fields.patch_of(_shown(_BLANK), {name: visit.text(name) for name in names}, names)
+    body = patched(_BLANK, patch | {"name": "job"}, patches.fallbacks(visit.services))
     definition = to_draft(body)[0].definition
     return preview.PreviewRequest(
         schedule=schedule,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import has_place
 from everbell.usecases.projects import limits
 from everbell.web.lists import project_field, project_of, show_list, wanted
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.visit import Needs, Route, Visit, invalid
 
 
 @Route("GET", "limits")
@@ -28,23 +29,38 @@ async def list_limits(visit: Visit) -> Response:
 @Route("GET POST", "limits/set", Needs("set limits", "write"))
 async def set_limit(visit: Visit) -> Response:
     """Create a limit, or change the one that the address names."""
-    services, actor, name = visit.services, visit.actor, visit.text("name")
+    services = visit.services
+    name = visit.text("name")
 
-    async def save() -> Response:
-        await limits.put(services, actor, name, visit.number("most") or 0, project_of(visit))
+    async def store(*, is_new: bool) -> None:
+        most = visit.number("most") or 0
+        await limits.put(services, visit.actor, name, most, project_of(visit), is_new=is_new)
+
+    async def create() -> Response:
+        try:
+            await store(is_new=True)
+        except ConflictError:
+            raise invalid(
+                "name", "a limit with this name exists", "change it in the list"
+            ) from None
+        return visit.done(f"Saved {name}", "limits")
+
+    async def save(edited: set[str]) -> Response:
+        if edited:
+            await store(is_new=False)
         return visit.done(f"Saved {name}", "limits")
 
     most = Field("most", "Runs at the same time, at most", value="1")
-    if "name" in visit.request.query_params:
-        it = await limits.get(services, actor, name, project_of(visit))
-        title, fields = f"Change {it.name}", [most._replace(value=str(it.most))]
-    else:
-        title, fields = (
-            "New limit",
-            [Field("name", "Name", "code"), await project_field(visit), most],
-        )
     text = "Jobs that name this limit share it. Further runs wait; active ones continue."
-    return await ask(visit, Sheet(title, text, "Save", visit.url("limits"), fields), save)
+    if "name" not in visit.request.query_params:
+        fields = [Field("name", "Name", "code"), await project_field(visit), most]
+        return await ask(
+            visit, Sheet("New limit", text, "Save", visit.url("limits"), fields), create
+        )
+    limit = await limits.get(services, visit.actor, name, project_of(visit))
+    fields = [most._replace(value=str(limit.most))]
+    sheet = Sheet(f"Change {limit.name}", text, "Save", visit.url("limits"), fields)
+    return await ask_for_edits(visit, sheet, save)
 
 
 @Route("GET POST", "limits/delete", Needs("delete limits", "write"))

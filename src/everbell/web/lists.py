@@ -59,8 +59,3 @@ async def project_field(visit: Visit, *, everything: str = "") -> Field:
 def project_of(visit: Visit) -> str | None:
     """Return the project that the form or the address names; None = it names none."""
     return visit.text("project") or None
-
-
-def lines(visit: Visit, name: str) -> list[str]:
-    """Return the lines of a field that aren't empty, without outer spaces."""
-    return [line.strip() for line in visit.text(name).split("\n") if line.strip()]

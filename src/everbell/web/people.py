@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.usecases.rights import people
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.render import bare
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import Needs, Route, Visit
 
 _MANAGE = Needs("manage people", "admin", all_projects=True)
@@ -72,12 +72,14 @@ async def edit_person(visit: Visit) -> Response:
     """Change a person's role."""
     it = await people.get(visit.services, visit.actor, visit.key)
 
-    async def save() -> Response:
-        await people.set_role(visit.services, visit.actor, it.id, visit.text("role"))
+    async def save(edited: set[str]) -> Response:
+        if edited:
+            await people.set_role(visit.services, visit.actor, it.id, visit.text("role"))
         return visit.done(f"Saved the role of {it.name}", "people")
 
     words = (f"Role of {it.name}", "A change signs them out.", "Save")
-    return await ask(visit, _sheet(visit, words, _role_field(people.role_of(it))), save)
+    sheet = _sheet(visit, words, _role_field(people.role_of(it)))
+    return await ask_for_edits(visit, sheet, save)
 
 
 @Route("GET POST", "people/{id}/reset", _MANAGE)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError
@@ -10,7 +12,7 @@ from everbell.usecases.projects import projects, signing
 from everbell.usecases.projects.project_keys import credentials_of
 from everbell.web.lists import GRACE, chosen_grace_s, show_list, wanted
 from everbell.web.render import page
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import Needs, Route, Visit, invalid
 
 
@@ -50,14 +52,16 @@ async def edit_project(visit: Visit) -> Response:
     """Change the name or description of a project."""
     it = await projects.get(visit.services, visit.actor, visit.key)
 
-    async def save() -> Response:
-        name, about = visit.text("name"), visit.text("description")
-        await projects.change(visit.services, visit.actor, it.id, name=name, description=about)
-        return visit.done(f"Saved {name}", "projects")
+    async def save(edited: set[str]) -> Response:
+        changes: dict[str, Any] = {name: visit.text(name) for name in edited}
+        saved = (
+            await projects.change(visit.services, visit.actor, it.id, **changes) if edited else it
+        )
+        return visit.done(f"Saved {saved.name}", "projects")
 
     text = "Files, programs and access rules that name it need the new name too."
     fields = _fields(it.name, it.description)
-    return await ask(
+    return await ask_for_edits(
         visit, Sheet(f"Edit {it.name}", text, "Save", visit.url("projects"), fields), save
     )
 

@@ -10,7 +10,7 @@ from starlette.responses import Response
 from everbell.domain.errors import NotFoundError
 from everbell.usecases import secrets
 from everbell.web.lists import project_field, project_of, show_list, wanted
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import Needs, Route, Visit, invalid
 
 _VALUE = Field("value", "Value", "area", hint="It is stored encrypted, and never shown again.")
@@ -65,8 +65,8 @@ async def rotate_secret(visit: Visit) -> Response:
     """Replace the value of the secret ``name``. Its hosts change only together with the value."""
     it = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
 
-    async def rotate() -> Response:
-        if tuple(visit.text("hosts").split()) != it.hosts:
+    async def rotate(edited: set[str]) -> Response:
+        if "hosts" in edited:
             return await _put(visit, "Rotated")
         value = visit.form.get("value", "").removesuffix("\n")
         await secrets.rotate(visit.services, visit.actor, it.name, value, it.project_id)
@@ -75,7 +75,7 @@ async def rotate_secret(visit: Visit) -> Response:
     text = "Runs that start from now on use the new value."
     fields = (_VALUE, Field("hosts", "Hosts", value=" ".join(it.hosts), hint=_HOSTS))
     sheet = Sheet(f"Rotate {it.name}", text, "Rotate", visit.url("secrets"), fields)
-    return await ask(visit, sheet, rotate)
+    return await ask_for_edits(visit, sheet, rotate)
 
 
 @Route("GET POST", "secrets/delete", Needs("delete secrets", "write"))

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.errors import ForbiddenError, UserError
+from everbell.web import edits
 from everbell.web.render import page
 from everbell.web.visit import Visit
 
@@ -56,3 +57,19 @@ async def ask(visit: Visit, sheet: Sheet, do: Callable[[], Awaitable[Response]])
     """Show a form, and call ``do`` when it is sent. After an error, it keeps what was typed."""
     done = await submit(visit, do, [field.name for field in sheet.fields])
     return done or await page(visit, "sheet.html", sheet=sheet)
+
+
+async def ask_for_edits(
+    visit: Visit, sheet: Sheet, save: Callable[[set[str]], Awaitable[Response]]
+) -> Response:
+    """Show a form with stored values, and call ``save`` with the names of the edited fields."""
+    stored = {field.name: field.value for field in sheet.fields}
+    layout = edits.Layout(
+        checkboxes=[field.name for field in sheet.fields if field.kind == "checks"]
+    )
+
+    async def save_edits() -> Response:
+        return await save(await edits.edited_fields(visit, stored, layout))
+
+    seen = Field("seen", "", "hidden", await visit.page_work.run(edits.digests, stored))
+    return await ask(visit, sheet._replace(fields=(*sheet.fields, seen)), save_edits)

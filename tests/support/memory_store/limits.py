@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.errors import no_such
+from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
 from support.memory_store.audit import noted
@@ -15,10 +15,12 @@ class MemoryLimits:
     _data: Data
 
     @noted
-    async def set_limit(self, limit: Limit) -> Limit:
+    async def set_limit(self, limit: Limit, *, is_new: bool = False) -> Limit:
         """See DefinitionStore."""
         if limit.project_id not in self._data.projects:
             raise no_such("project", limit.project_id)
+        if is_new and (limit.project_id, limit.name) in self._data.limits:
+            raise ConflictError(f"the limit `{limit.name}` is already set")
         self._data.limits[limit.project_id, limit.name] = limit.most
         return self._counted(limit.project_id, limit.name)
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import difflib
 import json
+import operator
 import shlex
+from collections.abc import Iterator
 from typing import Any, TypeVar
 
 import msgspec
-from msgspec.structs import fields, replace
+from msgspec import to_builtins
+from msgspec.structs import replace
 
 from everbell.domain.job import INTERNAL, Definition, Record
+from everbell.domain.json_values import is_same_json
 
 R = TypeVar("R", bound=Record)
-# Compared as a whole, because its structure is up to the target.
-_WHOLE = frozenset({"data"})
 COMPARED_LINES = 2000
 """Longer values are shown as replaced completely, because comparing them takes too long."""
 SHOWN_LINES = 400
@@ -32,39 +34,59 @@ class FieldChange(msgspec.Struct, frozen=True, kw_only=True):
     after: Any
 
 
+def changed_fields(before: R, after: R) -> list[str]:
+    """Return the names of the fields that differ between two records of one type."""
+    json_fields = getattr(before, "JSON_FIELDS", ())
+    names = []
+    for name in before.__struct_fields__:
+        is_same = is_same_json if name in json_fields else operator.eq
+        if not is_same(getattr(before, name), getattr(after, name)):
+            names.append(name)
+    return names
+
+
 def field_changes(before: Definition, after: Definition) -> tuple[FieldChange, ...]:
     """Return the fields that differ, in the order of the definition."""
-    found: list[FieldChange] = []
-    internal = {name: getattr(before, name) for name in INTERNAL}
-    old, new = (msgspec.to_builtins(replace(it, **internal)) for it in (before, after))
-    _compare((), old, new, found)
-    return tuple(found)
+    changes = _record_changes((), before, after)
+    return tuple(change for change in changes if change.path[0] not in INTERNAL)
 
 
-def _compare(path: tuple[str, ...], before: Any, after: Any, found: list[FieldChange]) -> None:
-    if before == after:
-        return
-    inside = isinstance(before, dict) and isinstance(after, dict)
-    if not inside or path[:1] in {(name,) for name in _WHOLE} or _other_kind(before, after):
-        found.append(FieldChange(path=path, before=before, after=after))
-        return
-    for name in dict.fromkeys((*before, *after)):
-        _compare((*path, name), before.get(name), after.get(name), found)
+def _record_changes(path: tuple[str, ...], before: R, after: R) -> Iterator[FieldChange]:
+    stored_names = dict(zip(before.__struct_fields__, before.__struct_encode_fields__, strict=True))
+    for name in changed_fields(before, after):
+        place = (*path, stored_names[name])
+        yield from _changes(place, getattr(before, name), getattr(after, name))
 
 
-def _other_kind(before: dict[str, Any], after: dict[str, Any]) -> bool:
-    return bool(before.get("kind") != after.get("kind"))
+def _changes(path: tuple[str, ...], before: Any, after: Any) -> Iterator[FieldChange]:
+    """Yield the parts that differ between two values, which are known to differ."""
+    if isinstance(before, Record) and type(before) is type(after):
+        yield from _record_changes(path, before, after)
+    # A job's data is one value, because its structure is up to the target.
+    elif path != ("data",) and _have_comparable_keys(before, after):
+        for key in dict.fromkeys((*before, *after)):
+            if not is_same_json(before.get(key), after.get(key)):
+                yield from _changes((*path, key), before.get(key), after.get(key))
+    else:
+        yield FieldChange(path=path, before=to_builtins(before), after=to_builtins(after))
+
+
+def _have_comparable_keys(before: Any, after: Any) -> bool:
+    """Return whether two values are tables whose changes can be listed key by key."""
+    if not (isinstance(before, dict) and isinstance(after, dict)):
+        return False
+    # In a change, None means a missing key. So it can't show that a key with null came or went.
+    return all(before.get(key, after.get(key)) is not None for key in before.keys() ^ after.keys())
 
 
 def undone(now: R, before: R, after: R) -> R:
     """Return a record without one earlier change; what was changed elsewhere since stays."""
-    back = {}
-    for name in (it.name for it in fields(now)):
-        current, old, new = (getattr(it, name) for it in (now, before, after))
-        if old != new:
-            has_parts = isinstance(old, Record) and type(current) is type(old) is type(new)
-            back[name] = undone(current, old, new) if has_parts else old
-    return replace(now, **back)
+    restored = {}
+    for name in changed_fields(before, after):
+        current, old, new = (getattr(record, name) for record in (now, before, after))
+        has_parts = isinstance(old, Record) and type(current) is type(old) is type(new)
+        restored[name] = undone(current, old, new) if has_parts else old
+    return replace(now, **restored)
 
 
 def difference(field: str, before: Any, after: Any) -> list[str]:

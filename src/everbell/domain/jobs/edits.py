@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import INTERNAL, Definition, Job, compile_schedule
 from everbell.domain.rights.masking import unmasked
-from everbell.domain.urls.job_urls import without_revoked_url
+from everbell.domain.urls.job_urls import replaced_url_notes, without_revoked_url
 
 _SCHEDULE_FIELDS = (
     "schedule",
@@ -30,6 +30,21 @@ def with_stored_parts(new: Definition, stored: Job) -> Definition:
     new = without_revoked_url(unmasked(new, stored.definition), stored)
     new = _with_stored_start(new, stored, stored.updated_us)
     return replace(new, **{it: getattr(stored.definition, it) for it in INTERNAL})
+
+
+def change_notes(old: Definition, new: Definition) -> list[str]:
+    """Return warnings about what a job loses through a change: its URL, or its user."""
+    notes = replaced_url_notes(old, new)
+    parts = (("job", old.action, new.action), ("the check of job", old.check, new.check))
+    for part, before, after in parts:
+        user = getattr(before, "user", None)
+        has_new_kind = after is not None and type(after) is not type(before)
+        if user and has_new_kind and not getattr(after, "user", None):
+            notes.append(
+                f"{part} `{new.name:.80}` no longer runs as the user `{user:.80}`, because its"
+                " action has another kind now"
+            )
+    return notes
 
 
 def without_pins(definition: Definition) -> Definition:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from everbell.domain.job import INTERNAL, Definition, Rights
+from everbell.domain.jobs.changes import changed_fields
 from everbell.domain.jobs.kinds import kinds_in
 from everbell.domain.records import Scope
 
@@ -83,13 +84,12 @@ def link_rights(definition: Definition, name: str) -> Rights:
 
 def changes_output(old: Definition | None, new: Definition) -> bool:
     """Return whether a change decides what the followers of a job receive, or which there are."""
-    return old is None or any(getattr(old, it) != getattr(new, it) for it in DECIDES_OUTPUT)
+    return old is None or not DECIDES_OUTPUT.isdisjoint(changed_fields(old, new))
 
 
 def reaches_followers(old: Definition, new: Definition) -> bool:
     """Return whether a change has text that the followers of a job can receive."""
-    fields = (it for it in Definition.__struct_fields__ if it not in NOT_PASSED_ON)
-    return any(getattr(old, it) != getattr(new, it) for it in fields)
+    return not NOT_PASSED_ON.issuperset(changed_fields(old, new))
 
 
 def recorded_rights(

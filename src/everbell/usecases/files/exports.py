@@ -8,9 +8,37 @@ from typing import Any
 
 import msgspec
 
+from everbell.domain.digits import whole_number
+
 # Fields that a file sets once for all of its jobs.
 _SET_BY_FILE = frozenset({"project", "owner"})
 _FREE = frozenset({"data", "kwargs"})
+
+
+class JobNames:
+    """The names of a server's jobs. Ids and uuids mean other jobs, or none, on another server."""
+
+    def __init__(self) -> None:
+        # By project, and by each name, id and uuid.
+        self._names: dict[tuple[int, str | int], str] = {}
+
+    def add(self, job: Mapping[str, Any]) -> None:
+        """Note a job in its public form."""
+        project_id = job["project_id"]
+        self._names[project_id, job["name"]] = job["name"]
+        # As for a run, a name wins over another job's id or uuid.
+        self._names.setdefault((project_id, job["id"]), job["name"])
+        self._names.setdefault((project_id, job["uuid"]), job["name"])
+
+    def by_name(self, project_id: int, links: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Return the links of ``then`` with names. A link to a missing job stays as it is."""
+        return [link | {"job": self._name(project_id, link["job"])} for link in links]
+
+    def _name(self, project_id: int, key: str) -> str:
+        job_id = whole_number(key)
+        if job_id is None or (project_id, key) in self._names:
+            return self._names.get((project_id, key), key)
+        return self._names.get((project_id, job_id), key)
 
 
 def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> dict[str, Any]:

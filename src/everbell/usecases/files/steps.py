@@ -20,11 +20,10 @@ from everbell.domain.job import (
     needed_names,
 )
 from everbell.domain.jobs.changes import FieldChange
-from everbell.domain.jobs.edits import restarted
+from everbell.domain.jobs.edits import change_notes, restarted
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
-from everbell.domain.urls.job_urls import replaced_url_notes
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Services
 from everbell.usecases.jobs import replanning
@@ -38,7 +37,7 @@ What = Literal["add", "change", "remove"]
 class Step(Record, frozen=True):
     """A change of one job: ``job`` is the stored one, ``uuid`` is for a new one.
 
-    ``notes``: the warnings about what the change does to the job's slots and its URL.
+    ``notes``: the warnings about what the change does to the job's slots, URL and user.
     """
 
     what: What
@@ -84,7 +83,7 @@ async def with_pins(services: Services, step: Step) -> Step:
     return msgspec.structs.replace(
         step,
         draft=msgspec.structs.replace(draft, definition=definition),
-        notes=(*replaced_url_notes(job.definition, definition), *notes),
+        notes=(*change_notes(job.definition, definition), *notes),
     )
 
 

@@ -15,6 +15,7 @@ from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.rights import Chains
 from everbell.domain.database.stored import decode, encode, is_readable
 from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.jobs.changes import changed_fields
 from everbell.domain.records import EarlierAction
 from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
@@ -35,7 +36,7 @@ async def replaced(
     services: Services, actor: Actor, job: Job, new: Definition
 ) -> EarlierAction | None:
     """Return what to keep when a job gets a new definition; None = its action stays."""
-    if job.copy_of or work_of(job.definition) == work_of(new):
+    if job.copy_of or work_of(new).keys().isdisjoint(changed_fields(job.definition, new)):
         return None
     kept = EarlierAction(job_id=job.id, version=job.version)
     if not is_readable(job):

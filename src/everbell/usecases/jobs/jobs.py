@@ -26,6 +26,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Definition, Job, settle_override
 from everbell.domain.jobs.edits import (
+    change_notes,
     first_slot,
     reschedules,
     restarted,
@@ -37,16 +38,17 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.one_time import has_its_run
 from everbell.domain.records import Project
 from everbell.domain.schedule.parse import check_new_text
-from everbell.domain.urls.job_urls import after_versions, replaced_url_notes
+from everbell.domain.urls.job_urls import after_versions
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.shapes.job import Draft
 from everbell.usecases.agents import refuse_unsupported
-from everbell.usecases.audit import audited_store, keep_name
+from everbell.usecases.audit import audited_store
 from everbell.usecases.cluster.formats import refuse_new_parts
-from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
+from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
+from everbell.usecases.jobs import deletions
 from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.jobs.replanning import carried
 from everbell.usecases.jobs.validate import job_problems
@@ -187,7 +189,7 @@ async def find(
         job = await search(services, key, owner)
         if job is not None:
             return job
-    raise missing("job", key)
+    raise await deletions.missing_job(services, actor, key, owner)
 
 
 async def _with_id(services: Services, key: int | str, owner: int | None) -> Job | None:
@@ -395,7 +397,7 @@ async def delete(
         await store.delete_job(job.id, expected)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
-    await keep_name(services, "job", job.id, job.name)
+    await deletions.record(services, actor, job)
     await lingering.warn_after_deletion(services, job)
     services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
@@ -579,7 +581,7 @@ async def _swap(
         is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
         if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
             notes = (*notes, _ENDED.format(stored.name))
-        for note in (*replaced_url_notes(job.definition, stored.definition), *notes):
+        for note in (*change_notes(job.definition, stored.definition), *notes):
             services.warn(note)
         return stored
     raise ConflictError(f"job {job.id} keeps changing", hint="try again")

@@ -55,18 +55,25 @@ async def open_runs(services: Services, actor: Actor) -> list[tuple[Run, Job]]:
 
 
 async def put(
-    services: Services, actor: Actor, name: str, most: int, project: int | str | None = None
+    services: Services,
+    actor: Actor,
+    name: str,
+    most: int,
+    project: int | str | None = None,
+    *,
+    is_new: bool = False,
 ) -> Limit:
     """Set how many runs can be active. Active runs continue, even above the limit.
 
-    Raises ValidationError, NotFoundError (project).
+    Raises ValidationError, NotFoundError (project), and with ``is_new`` ConflictError for a limit
+    that was set before.
     """
     actor.require("write")
     _check(name, most)
     owner = await projects.named_or_default(services, actor, project)
     before = {one.name: one for one in await services.store.list_limits((owner.id,))}.get(name)
     store = audited_store(services, actor, "limit.set", before, target=name, project_id=owner.id)
-    stored = await store.set_limit(Limit(project_id=owner.id, name=name, most=most))
+    stored = await store.set_limit(Limit(project_id=owner.id, name=name, most=most), is_new=is_new)
     services.hints.changed(Change())
     return stored
 

@@ -60,8 +60,8 @@
 
   const keep = form => {
     const values = edited(form).filter(it => !isPrivate(it)).map(it => [idOf(it), valueOf(it)]);
-    // With these, the server knows what the edits were based on.
-    const base = $$("[type=hidden]:is([name=seen], [name=version])", form).map(it => [it.name, it.value]);
+    // With this, the server knows what the edits were based on.
+    const base = $$("[type=hidden][name=seen]", form).map(it => [it.name, it.value]);
     if (!values.length) forget(form); else stored(it => it.setItem(keyOf(form), JSON.stringify({ values, base })));
   };
   let isLeaving = false;

@@ -6,9 +6,8 @@ import msgspec
 import pytest
 
 from everbell.domain.job import Action, Dst, Expect, Misfire, Needs, NotifyAction, OnFailure, Retry
-from everbell.shapes.forms import show
-from everbell.shapes.job import JobIn, to_draft
-from everbell.web.job_fields import FIELDS, changed, texts_of
+from everbell.shapes.job import Fallbacks, JobIn, as_body, patched, to_draft
+from everbell.web.job_fields import FIELDS, patch_of, texts_of
 
 COMMAND = {"kind": "command", "argv": ["true"]}
 HTTP = {"kind": "http", "url": "https://a.example/"}
@@ -100,8 +99,10 @@ ACTIONS = [
 @pytest.mark.parametrize("action", ACTIONS, ids=lambda it: it["kind"])
 def test_the_fields_of_a_job_create_the_same_job(action):
     draft, _ = to_draft({"name": "a", "action": action, **RARE})
-    texts = texts_of(msgspec.to_builtins(show(JobIn, draft.definition, enabled=False)))
-    assert to_draft(changed({"name": "b", "action": COMMAND}, texts))[0] == draft
+    texts = texts_of(as_body(draft))
+    other, _ = to_draft({"name": "b", "action": COMMAND})
+    patch = patch_of(as_body(other), texts, edited=texts)
+    assert to_draft(patched(other, patch, Fallbacks(zone="UTC", retry_max=0)))[0] == draft
 
 
 async def test_the_form_has_every_field_of_a_job(admin):
@@ -157,9 +158,3 @@ async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world
     own = {"name": "nightly-copy", "owner": "", "start_by_url": False}
     assert second.definition == msgspec.structs.replace(first.definition, **own)
     assert (second.project_id, second.enabled) == (first.project_id, False)
-
-
-async def test_a_wait_alone_does_not_switch_retries_off(world, admin):
-    await world.job()
-    await admin.open("jobs/1/edit")
-    assert (await admin.press("Save", multiplier="2")).invalid == ["retries"]

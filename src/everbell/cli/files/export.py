@@ -1,0 +1,168 @@
+"""``everbell export``: writes jobs to a file that ``everbell apply`` reads."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.base import Command, project_option, state
+from everbell.cli.connection import connect
+from everbell.cli.messages import UsageError, plain, plain_json, say
+from everbell.cli.output import count, print_json, print_yaml
+from everbell.cli.progress import progress
+from everbell.cli.runs.future_runs import count_future
+from everbell.domain.fields import FILE_FORMAT
+
+SHOWN_NAMES = 5
+
+
+@click.command("export", cls=Command)
+@project_option
+@click.option("--owner", help="Only jobs of this owner; the file names it.")
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["toml", "yaml", "json"]),
+    help="Default: toml; with --json, json.",
+)
+@click.option("--crontab", is_flag=True, help="Write a crontab; comments say what cron can't do.")
+@click.option("--user", metavar="NAME", help="With --crontab: that user's, for this machine.")
+@click.option("--system", is_flag=True, help="With --crontab: all users' jobs, as in /etc/cron.d.")
+def export(
+    project: str | None,
+    owner: str | None,
+    form: str | None,
+    user: str | None,
+    *,
+    crontab: bool,
+    system: bool,
+) -> None:
+    """Write jobs to stdout, in a file that `everbell apply` reads."""
+    if crontab and form:
+        raise UsageError("--crontab and --format can't be combined")
+    if (user is not None) + system > crontab:
+        raise UsageError("give --crontab with either --user or --system")
+    head: dict[str, Any] = {"format_version": FILE_FORMAT, **({"owner": owner} if owner else {})}
+    api = connect(state())
+    bodies = _bodies(api, project, owner)
+    if project is not None:
+        # The option may be an id, which means another project on another server.
+        head["project"] = api.call("projects_get", project)["data"]["name"]
+    if user is not None or system:
+        from everbell.cli.files.export_crontab import print_crontab
+
+        print_crontab(api, bodies, user)
+        return
+    if crontab:
+        from everbell.compat.crontab import crontab_text
+
+        click.echo(crontab_text(bodies), nl=False)
+        return
+    _warn_of_ids(head, bodies)
+    if form is None:
+        form = state().form if state().form in {"json", "yaml"} else "toml"
+    if form == "json":
+        print_json({**head, "jobs": bodies})
+    elif form == "yaml":
+        print_yaml({**head, "jobs": bodies}, width=100)
+    else:
+        from everbell.config.toml import jobs_file
+
+        try:
+            text = jobs_file(head, bodies) if bodies else jobs_file({**head, "jobs": []}, [])
+        except ValueError as error:
+            raise UsageError(str(error), hint="use --format yaml or json") from None
+        click.echo(plain_json(text), nl=False)  # TOML has the escapes of JSON
+    say(f"exported {count(len(bodies), 'job')}")
+
+
+def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, Any]]:
+    """Return the jobs as a file has them."""
+    from everbell.shapes.job import JobIn
+    from everbell.usecases.files.exports import JobNames, without_defaults
+
+    bodies, unanchored, resting, ids = [], [], [], set[int]()
+    names = JobNames()
+    chained = []
+    holds = api.call("holds_list")["data"]
+    held = {(it["scope"], it["target_id"] or 0) for it in holds}
+    with progress("exporting") as report:
+        for page in api.each_page("jobs_list", {"project": project}):
+            for job in page["data"]:
+                names.add(job)
+                # A job that runs on each machine makes its own copies.
+                if "copy_of" not in job and owner in {None, job["owner"]}:
+                    body = without_defaults(job, JobIn)
+                    if project is None:
+                        body = {"name": body.pop("name"), "project": job["project"], **body}
+                    bodies.append(body)
+                    ids.add(job["id"])
+                    if job["then"]:
+                        chained.append((job["project_id"], body))
+                    if not (job["anchor_at"] or job["start_at"]):
+                        unanchored.append((body, job["created_at"]))
+                    if _is_resting(job, held):
+                        resting.append(job["name"])
+            report(f"{len(bodies):,} jobs")
+    for project_id, body in chained:
+        body["then"] = names.by_name(project_id, body["then"])
+    _keep_in_step(bodies, unanchored)
+    if resting:
+        starting = f"{count(len(resting), 'job')} would start to run"
+        say(f"warning: on another server, {starting}: {_listed(resting)}")
+        say("hint: a file doesn't say that a job is on hold, is parked, or has had its one run")
+    future = count_future(api, {"project": project})
+    if future and owner is not None:
+        pages = api.each_page("runs_list", {"project": project, "future": True})
+        future = sum(run["job_id"] in ids for page in pages for run in page["data"])
+    if future:
+        say(f"warning: the file doesn't have the {count(future, 'future run')} of these jobs")
+        say("hint: `everbell run list --future` lists them, and `everbell run get ID` shows one")
+    return bodies
+
+
+def _warn_of_ids(head: dict[str, Any], bodies: list[dict[str, Any]]) -> None:
+    """Warn about names that ``apply`` may read as the id of another project or job."""
+    from everbell.domain.jobs.job_rules import looks_like_id
+
+    projects = {table["project"] for table in (head, *bodies) if "project" in table}
+    if numbered := sorted(filter(looks_like_id, projects)):
+        say(f"warning: `apply` reads these names of projects as ids first: {_listed(numbered)}")
+        say("hint: add a word to these names in the file, or rename the projects and export again")
+    followers = [
+        f"{link['job']} after {body['name']}"
+        for body in bodies
+        for link in body.get("then", ())
+        if looks_like_id(link["job"])
+    ]
+    if followers:
+        listed = _listed(followers)
+        say(f"warning: these followers look like ids, so another job may start: {listed}")
+        say("hint: rename them, or remove the followers that no longer exist, and export again")
+
+
+def _listed(names: list[str]) -> str:
+    return plain(", ".join(names[:SHOWN_NAMES])) + (", ..." if names[SHOWN_NAMES:] else "")
+
+
+def _is_resting(job: dict[str, Any], held: set[tuple[str, int]]) -> bool:
+    is_held = held & {("all", 0), ("project", job["project_id"]), ("job", job["id"])}
+    is_done = not job["repeat"] and job["schedule"] and not (job["next_run"] or job["start_at"])
+    return bool(job["enabled"] and (is_done or is_held or job["parked"]))
+
+
+def _keep_in_step(
+    bodies: list[dict[str, Any]], unanchored: list[tuple[dict[str, Any], str]]
+) -> None:
+    """Write when a job was created, if the interval of a job that needs it counts from then."""
+    shared = {
+        (body.get("project"), name, body["anchor_at"])
+        for body in bodies
+        if "anchor_at" in body
+        for name in body.get("needs", {}).get("jobs", ())
+    }
+    for body, created_at in unanchored:
+        if (body.get("project"), body["name"], created_at) in shared:
+            body["anchor_at"] = created_at

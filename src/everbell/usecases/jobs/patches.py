@@ -1,0 +1,53 @@
+"""Changes a job by a body in its public form. The API, the command line and forms end here."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
+from everbell.domain.job import Job
+from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
+from everbell.shapes.job import Draft, Fallbacks, to_change
+from everbell.usecases import views
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs, referrers
+
+
+def fallbacks(services: Services) -> Fallbacks:
+    """Return what the settings give to a job for the fields that a change leaves out."""
+    settings = services.settings
+    return Fallbacks(zone=settings.server.timezone, retry_max=settings.execution.retry_max)
+
+
+async def change(
+    services: Services,
+    actor: Actor,
+    job: Job,
+    body: Any,
+    *,
+    merge: bool = True,
+    expected: int | None = None,
+    caller_format: int = FORMAT,
+) -> Job:
+    """Merge a patch into the job's current version; without ``merge``, replace its definition.
+
+    ``expected`` is the version that the job must have. Choices that a caller with ``caller_format``
+    doesn't receive are kept. ``services.warn`` receives the warnings. Raises as ``jobs.change``.
+    """
+    [shown] = await views.jobs(services, actor, [job])
+
+    def edit(current: Job) -> Draft:
+        draft = to_change(body, current, shown, merge=merge, fallbacks=fallbacks(services))
+        whole = with_hidden_choices(draft.definition, current.definition, caller_format)
+        return replace(draft, definition=whole)
+
+    changed = await jobs.change(services, actor, job.id, edit, expected)
+    today = day_of(services.clock.now_us())
+    notes = removed_exclusion_notes(job.definition, changed.definition, today)
+    if changed.name != job.name:
+        notes += await referrers.rename_notes(services, actor, changed)
+    for note in notes:
+        services.warn(note)
+    return changed

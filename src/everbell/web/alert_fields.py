@@ -1,0 +1,62 @@
+"""The fields of an alert's form, and how their texts are read."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Sequence
+
+from everbell.domain.rights.masking import masked_addresses
+from everbell.shapes.merge_patch import Body
+from everbell.web.patch_fields import Field, lines_of, whole_number_of
+
+EVENTS = {
+    "failure": "A job fails",
+    "recovered": "It works again",
+    "parked": "It is stopped after failures",
+    "missed": "It misses a run",
+    "late": "A run starts over 5 minutes late",
+    "long": "A run takes much longer than usual",
+    "short": "A run ends much sooner than usual",
+    "skipped": "A run is skipped because others are active",
+    "output": "A successful run writes output",
+}
+_SEPARATOR = re.compile(r"[\s,]")
+
+
+def _tags(text: str) -> list[str]:
+    """Return the tags between spaces and commas, which are part of a tag in double quotes."""
+    if text.count('"') % 2:
+        raise ValueError("has a quote that isn't closed")
+    pieces = text.split('"')
+    # No form has a NUL character, so it can mark where a tag ends.
+    pieces[::2] = [_SEPARATOR.sub("\0", unquoted) for unquoted in pieces[::2]]
+    return [tag for tag in "".join(pieces).split("\0") if tag]
+
+
+def _tags_text(tags: Sequence[str]) -> str:
+    return " ".join(f'"{tag}"' if _SEPARATOR.search(tag) else tag for tag in tags)
+
+
+def _events_text(events: Sequence[str]) -> str:
+    """Return events in the order in which a browser sends their checkboxes."""
+    return " ".join(event for event in EVENTS if event in events)
+
+
+FIELDS = {
+    "name": Field("name"),
+    "to": Field("action/to", lines_of, "\n".join, has_items=True, max_chars=sys.maxsize),
+    "on": Field("action/on", str.split, _events_text, if_empty=()),
+    "after": Field("action/after", whole_number_of),
+    "jobs": Field("action/jobs", lines_of, "\n".join, has_items=True, max_chars=sys.maxsize),
+    "tags": Field("action/tags", _tags, _tags_text, has_items=True),
+    "per_hour": Field("action/per_hour", whole_number_of),
+    "quiet": Field("action/quiet"),
+    "timezone": Field("timezone"),
+}
+
+
+def shown_body(alert: Body) -> Body:
+    """Return an alert as its form shows it: without URLs, which may contain tokens."""
+    action = alert["action"]
+    return alert | {"action": action | {"to": masked_addresses(action["to"])}}
