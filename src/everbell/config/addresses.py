@@ -117,6 +117,7 @@ class RedisAddress(Record, frozen=True):
 
 def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
     """Parse ``redis.addr``; ``tls`` is whether `redis.tls` is set. Raises ValueError."""
+    _refuse_password_in_query(text)
     text = text.strip()
     scheme, mark, rest = text.partition("://")
     if not mark:
@@ -131,7 +132,6 @@ def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
         raise ValueError("has an unknown scheme")
     if scheme == "redis" and tls:
         raise ValueError("must be a rediss:// URL if `redis.tls` is set")
-    _refuse_password_in_query(rest)
     login, _, place = rest.rpartition("@")
     place, _, db = place.partition("/")
     username, _, password = login.partition(":")
@@ -148,11 +148,11 @@ def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
     )
 
 
-def _refuse_password_in_query(after_scheme: str) -> None:
-    """Raise ValueError. What follows an ``@`` in such a password would be shown as the host."""
-    query = after_scheme.partition("?")[2]
+def _refuse_password_in_query(url: str) -> None:
+    """Raise ValueError. Such a password would be taken for a host or a path, which errors show."""
+    query = url.partition("?")[2]
     if secret_parameter_at(query) is not None:
-        raise ValueError("must have its password in front of the host, not in a parameter")
+        raise ValueError("can't have a password in a parameter")
 
 
 def _socket(path: str, *, tls: bool) -> RedisAddress:
@@ -182,7 +182,7 @@ def rqlite_address(url: str) -> RqliteAddress:
     Its messages don't repeat the password.
     """
     scheme, _, rest = url.partition("://")
-    _refuse_password_in_query(rest)
+    _refuse_password_in_query(url)
     login, _, places = rest.rstrip("/").rpartition("@")
     username, _, password = login.partition(":")
     nodes = [_bracketed(*split_host_port(one, RQLITE_PORT)) for one in places.split(",")]

@@ -52,6 +52,9 @@ def spelled(spelling, passwords, host):
     if spelling.endswith(":{password}"):
         # Without a host, an `@` would make it a valid URL with a shorter password.
         passwords = [password for password in passwords if "@" not in password]
+    if "//{password}" in spelling:
+        # A colon would make its first part the name of a user.
+        passwords = [password for password in passwords if ":" not in password]
     return [spelling.format(password=password, host=host) for password in passwords]
 
 
@@ -86,6 +89,13 @@ def test_no_command_prints_a_password(ready, host, spelling):
         for command in commands:
             ready(*command)
             assert WORD not in ready.out + ready.err, command
+
+
+def test_a_password_after_the_path_of_a_socket_does_not_reach_the_driver(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_REDIS_ADDR", f"unix:///absent/redis.sock?password={WORD}")
+    ready("doctor")
+    assert "redis.addr" in ready.out
+    assert WORD not in ready.out + ready.err
 
 
 def test_a_url_in_the_wrong_place_is_not_repeated(ready, host, tmp_path):

@@ -26,7 +26,6 @@ from redis.exceptions import (
 )
 
 from everbell.config.addresses import redis_address
-from everbell.config.passwords import without_password
 from everbell.config.schema import Redis
 from everbell.domain.errors import ConfigError, StoreError, StoreUnavailable, StoreUnknownOutcome
 
@@ -191,9 +190,7 @@ def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], Abstract
 def shown(redis: Redis) -> str:
     """Return the server's address without login."""
     at = redis_address(redis.addr, tls=bool(redis.tls.ca or redis.tls.cert))
-    if at.path:
-        return without_password(at.path)  # other clients take `?password=` after a socket's path
-    return f"[{at.host}]:{at.port}" if ":" in at.host else f"{at.host}:{at.port}"
+    return at.path or (f"[{at.host}]:{at.port}" if ":" in at.host else f"{at.host}:{at.port}")
 
 
 def _files(redis: Redis) -> list[tuple[str, str]]:
