@@ -259,6 +259,7 @@ FIELD_CODES = {
     "invalid_schedule": "a schedule that can't be read",
     "invalid_timezone": "no such time zone",
     "older_node": "a live node of an earlier release can't read this yet",
+    "deleted": "the job isn't found because it was deleted; only for those with the scope `admin`",
     "never_runs": "a schedule without any slot in the future",
     "invalid_config": "a configuration key or value that can't be used",
     "refused": "an address, program or setting that an executor must not use",

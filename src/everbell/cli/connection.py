@@ -9,7 +9,7 @@ import click
 
 from everbell.cli.base import State
 from everbell.cli.messages import UsageError, note
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import JOB_DELETED, NotFoundError
 from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
@@ -77,8 +77,9 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     if "/" not in key:
         try:
             return dict(api.call("jobs_get", key, query={"project": project})["data"])
-        except NotFound:
-            pass
+        except NotFound as error:
+            if any(problem.code == JOB_DELETED for problem in error.fields):
+                raise NotFoundError(error.message, hint=error.hint) from None
     listed = api.call("jobs_list", query={"project": project, "limit": 200})["data"]
     names = list(dict.fromkeys(one["name"] for one in listed))
     near = difflib.get_close_matches(key, names, n=3)

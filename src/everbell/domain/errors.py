@@ -33,6 +33,8 @@ from typing import Self
 
 OLDER_NODE = "older_node"
 """The code of a problem with something that a live node of an earlier release can't read."""
+JOB_DELETED = "deleted"
+"""The code of the problem that explains a missing job with its deletion."""
 
 
 class EverbellError(Exception):

@@ -77,16 +77,25 @@ async def list_all(
     ]
 
 
-async def keep_name(services: Services, kind: str, target: int, name: str) -> None:
+def kept_until_us(services: Services) -> int:
+    """Return until when the audit log keeps an entry that is added now."""
+    lasts_us = int(services.settings.api.audit_days * 86_400 * US)
+    return min(services.clock.now_us() + lasts_us, FOREVER_US)
+
+
+async def keep_name(
+    services: Services, kind: str, target: int, name: str, *, deletion: bytes = b""
+) -> None:
     """Record the name of a target that won't last, for as long as the audit log keeps entries.
 
+    ``deletion``: for a job, an encoded ``deletions.Deletion``.
     The change has been stored already, so an error of the database only loses the name.
     """
-    store, lasts_us = services.store, int(services.settings.api.audit_days * 86_400 * US)
-    until_us = min(services.clock.now_us() + lasts_us, FOREVER_US)
+    store = services.store
+    until_us = kept_until_us(services)
     writes = [store.remember(topic("name", kind, target), "", name.encode(), until_us)]
     if kind == "job":
-        writes.append(store.remember(topic("deleted job", name), str(target), b"", until_us))
+        writes.append(store.remember(topic("deleted job", name), str(target), deletion, until_us))
     with suppress(StoreError):
         await asyncio.gather(*writes)
 

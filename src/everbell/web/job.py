@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.core.defaults import job_defaults
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import JOB_DELETED, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.marks import mark_of
@@ -66,7 +66,9 @@ async def show_job(visit: Visit) -> Response:
     services, actor = visit.services, visit.actor
     try:
         job = await visit.job()
-    except NotFoundError:
+    except NotFoundError as error:
+        if any(problem.code == JOB_DELETED for problem in error.problems):
+            raise  # its message says when and by whom, which is more use than similar names
         return await _not_found(visit)
     visit.has_dates = True
     held = await holds.list_all(services, actor)

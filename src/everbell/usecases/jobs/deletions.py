@@ -1,0 +1,90 @@
+"""Remembers the deletion of a job, so that a lookup can say why the job is missing.
+
+The audit log has the same facts, but no index to find them by. So they are remembered beside it,
+for as long as its entries last, and only those who may read the entry learn of them.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
+from everbell.domain.job import Job, Record
+from everbell.domain.remembered import Topic, topic
+from everbell.domain.times import time_text
+from everbell.usecases.audit import keep_name, kept_until_us
+from everbell.usecases.context import Actor, Services, as_key, missing
+
+_HINT = "its versions and runs were deleted too; create it again, or take it from a backup"
+
+
+class Deletion(Record, frozen=True, kw_only=True):
+    """Who deleted a job of which project, and when. Releases up to 1.4 recorded none of this."""
+
+    project_id: int | None = None
+    at_us: int = 0
+    who: str = ""
+
+
+async def record(services: Services, actor: Actor, job: Job) -> None:
+    """Remember that an actor has deleted a job. An error of the database only loses that fact."""
+    store = services.store
+    deletion = Deletion(project_id=job.project_id, at_us=services.clock.now_us(), who=actor.name)
+    encoded = msgspec.json.encode(deletion)
+    await keep_name(services, "job", job.id, job.name, deletion=encoded)
+    # A program may create and delete one name all day. A lookup reads only the last deletion.
+    last_of_name = topic("last deleted job", job.name)
+    project = str(job.project_id)
+    until_us = kept_until_us(services)
+    with suppress(StoreError):
+        earlier = await store.remember(last_of_name, project, encoded, until_us)
+        if earlier is not None:
+            await store.revise(last_of_name, project, until_us, old=earlier, new=encoded)
+
+
+async def missing_job(
+    services: Services, actor: Actor, key: int | str, project_id: int | None
+) -> NotFoundError:
+    """Return the error for an id or a name that no job of a project has; None = of any project.
+
+    It says that the job was deleted, if the actor may read that in the audit log.
+    """
+    error = missing("job", key)
+    # No name has control characters, and PostgreSQL refuses a query with NUL.
+    if not actor.has("admin") or not str(key).isprintable():
+        return error
+    deletions: list[Deletion] = []
+    with suppress(StoreError):
+        deletions = await _deletions(services, as_key(key), project_id)
+    if not deletions:
+        return error
+    last = max(deletions, key=lambda deletion: deletion.at_us)
+    message = f"{error.message}: it was deleted"
+    if last.at_us:
+        message += f" on {time_text(last.at_us)} by {last.who}"
+    problem = FieldProblem("", message, hint=_HINT, code=JOB_DELETED)
+    return NotFoundError(message, hint=_HINT, problems=(problem,))
+
+
+async def _deletions(services: Services, key: int | str, project_id: int | None) -> list[Deletion]:
+    """Return the deletions of the jobs with an id or a name, in one project or (None) in all."""
+    if isinstance(key, int):
+        names = await _recall(services, topic("name", "job", key))
+        if not names:
+            return []
+        values = await _recall(services, topic("deleted job", names[0].decode()), str(key))
+    else:
+        values = await _recall(services, topic("last deleted job", key))
+        if not values and project_id is None:
+            # Releases up to 1.4 wrote only this topic, and without the project.
+            values = await _recall(services, topic("deleted job", key))
+    deletions = [msgspec.json.decode(value or b"{}", type=Deletion) for value in values]
+    return [deletion for deletion in deletions if project_id in {None, deletion.project_id}]
+
+
+async def _recall(services: Services, about: Topic, key: str | None = None) -> list[bytes]:
+    """Return the values that the audit log still covers. The time of each is when that ends."""
+    entries = await services.store.recall([about], services.clock.now_us(), key=key)
+    return [value for _, _, value in entries]
