@@ -77,20 +77,23 @@ async def restore_version(visit: Visit) -> Response:
         await versions.restore(services, actor, job, version, expected, with_action=with_action)
         return visit.done(f"Restored version {version}", "jobs", job.id)
 
-    async def wanted(*, with_action: bool) -> Definition:
+    async def preview(*, with_action: bool) -> versions.Reversal:
         earlier = await versions.restorable(services, actor, job, version, with_action=with_action)
-        return versions.restored(job.definition, earlier, with_action=with_action)
-
-    async def changes(*, with_action: bool) -> tuple[FieldChange, ...]:
-        return field_changes(job.definition, await wanted(with_action=with_action))
+        return versions.restoring(job.definition, earlier, with_action=with_action)
 
     if done := await submit(visit, restore, ()):
         return done
-    settings = await changes(with_action=False)
+    without_work = await preview(with_action=False)
+    settings = field_changes(job.definition, without_work.definition)
     try:
-        work = [it for it in await changes(with_action=True) if it not in settings]
+        with_work = await preview(with_action=True)
     except ConflictError:
         work = None
+        url_notes = without_work.notes
+    else:
+        all_changes = field_changes(job.definition, with_work.definition)
+        work = [change for change in all_changes if change not in settings]
+        url_notes = with_work.notes
     return await page(
         visit,
         "restore.html",
@@ -98,7 +101,7 @@ async def restore_version(visit: Visit) -> Response:
         title=f"Restore version {version}",
         button="Restore",
         version=version,
-        warnings=await _warnings(visit, job, await wanted(with_action=False)),
+        warnings=[*url_notes, *await _warnings(visit, job, without_work.definition)],
         settings=await services.offload.run(_differences, settings),
         work=work and await services.offload.run(_differences, work),
     )
@@ -111,13 +114,15 @@ async def undo_version(visit: Visit) -> Response:
     job, version = await visit.job(), visit.number("version") or 0
 
     async def undo() -> Response:
-        await versions.undo(services, actor, job, version, visit.number("seen"))
+        stored = await versions.undo(services, actor, job, version, visit.number("seen"))
+        if not field_changes(job.definition, stored.definition):
+            return visit.done("Nothing was undone", "jobs", job.id)
         return visit.done(f"Undid the change of version {version}", "jobs", job.id)
 
     if done := await submit(visit, undo, ()):
         return done
-    new = await versions.without_change(services, actor, job, version)
-    changes = field_changes(job.definition, new)
+    reversal = await versions.undoing(services, actor, job, version)
+    changes = field_changes(job.definition, reversal.definition)
     paths = {it.path for it in changes}
     later = [
         f"this also removes the later change of `{field_name(field)}` in version {number}"
@@ -133,7 +138,11 @@ async def undo_version(visit: Visit) -> Response:
         button="Undo",
         version=version,
         settings=await services.offload.run(_differences, changes),
-        warnings=[*later[:SHOWN], *await _warnings(visit, job, new)],
+        warnings=[
+            *reversal.notes,
+            *later[:SHOWN],
+            *await _warnings(visit, job, reversal.definition),
+        ],
         work=[],
     )
 

@@ -38,7 +38,7 @@ NEEDS = {
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
-        versions.without_change versions.undo failed_work.dismiss failed_work.scan
+        versions.undoing versions.undo failed_work.dismiss failed_work.scan
         finished.delete""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
@@ -54,7 +54,7 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     start_urls.start job_warnings.of_jobs job_warnings.of_plan jobs.by_ids renames.follow_rename
     control.approve control.as_seen control.controlled control.require control.require_for_retry
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
-    lingering.list_all earlier_actions.whole_definitions
+    lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]

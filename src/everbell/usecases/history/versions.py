@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from shlex import quote
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.database.stored import outline
-from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.job import US, Definition, Job, JobVersion
+from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
+from everbell.domain.job import US, Definition, Job, JobVersion, Record
 from everbell.domain.jobs.changes import FieldChange, field_changes, undone
 from everbell.domain.records import KEPT_ACTIONS
+from everbell.domain.urls.restored_urls import how_to_close, url_notes, with_current_urls
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.history import earlier_actions
@@ -47,29 +49,6 @@ async def history(services: Services, actor: Actor, job: Job, limit: int) -> lis
     """Return a job's latest versions without actions, newest first. Raises ForbiddenError."""
     latest = await entries(services, actor, job, limit, actions=False)
     return [Version(entry.stored, entry.fields, entry.is_switched) for entry in latest]
-
-
-async def restore(
-    services: Services,
-    actor: Actor,
-    job: Job,
-    version: int,
-    expected: int | None = None,
-    *,
-    with_action: bool = False,
-) -> Job:
-    """Store the name, schedule and policies of an earlier version. Raises as ``jobs.change``.
-
-    ``with_action``: its action, check and data too; ConflictError if they aren't kept.
-    """
-    actor.require("write")
-    earlier = await restorable(services, actor, job, version, with_action=with_action)
-
-    def edit(current: Job) -> Draft:
-        definition = restored(current.definition, earlier, with_action=with_action)
-        return Draft(definition=definition, enabled=current.enabled)
-
-    return await jobs.change(services, actor, job.id, edit, expected)
 
 
 class Entry(NamedTuple):
@@ -198,20 +177,94 @@ async def restorable(
     whole = await earlier_actions.whole_definitions(services, actor, job, records, from_version)
     if version not in whole:
         raise ConflictError(
-            f"the action of version {version} isn't known, or needs more rights than you have",
+            _unavailable(version),
             hint=f"the last {KEPT_ACTIONS} are kept; you can restore the version without it",
         )
     return whole[version]
 
 
-def restored(now: Definition, earlier: Definition, *, with_action: bool) -> Definition:
-    """Return the definition that a job gets when an earlier one is restored."""
-    work = earlier_actions.work_of(earlier if with_action else now)
-    return replace(earlier, owner=now.owner, start_by_url=now.start_by_url, **work)
+class Reversal(Record, frozen=True, kw_only=True):
+    """The definition that an undo or a restore stores, and ``notes`` about the job's URLs."""
+
+    definition: Definition
+    notes: tuple[str, ...]
 
 
-async def without_change(services: Services, actor: Actor, job: Job, version: int) -> Definition:
-    """Return a job's definition without what one version changed. Raises as ``restorable``.
+def _reversal(current: Definition, wanted: Definition) -> Reversal:
+    """Return the step from a job's definition to an earlier one. Its owner and its URLs stay."""
+    definition = replace(with_current_urls(wanted, current), owner=current.owner)
+    return Reversal(definition=definition, notes=tuple(url_notes(wanted, current)))
+
+
+def restoring(current: Definition, earlier: Definition, *, with_action: bool) -> Reversal:
+    """Return what restoring a version from ``restorable`` does."""
+    work = earlier_actions.work_of(earlier if with_action else current)
+    return _reversal(current, replace(earlier, **work))
+
+
+async def restore(
+    services: Services,
+    actor: Actor,
+    job: Job,
+    version: int,
+    expected: int | None = None,
+    *,
+    with_action: bool = False,
+) -> Job:
+    """Store the name, schedule and policies of an earlier version. Raises as ``jobs.change``.
+
+    ``with_action``: its action, check and data too; ConflictError if they aren't kept.
+    ``services.warn`` receives what isn't restored: a different action, or a URL.
+    """
+    actor.require("write")
+    earlier = await restorable(services, actor, job, version, with_action=with_action)
+    if with_action:
+        notes = restoring(job.definition, earlier, with_action=True).notes
+    else:
+        notes = await _notes_without_action(services, actor, job, version, earlier)
+
+    def edit(current: Job) -> Draft:
+        return _draft(current, restoring(current.definition, earlier, with_action=with_action))
+
+    stored = await jobs.change(services, actor, job.id, edit, expected)
+    for note in notes:
+        services.warn(note)
+    return stored
+
+
+async def _notes_without_action(
+    services: Services, actor: Actor, job: Job, version: int, earlier: Definition
+) -> tuple[str, ...]:
+    """Return the warnings for restoring a version without its work; first if that work differs."""
+    without_work = restoring(job.definition, earlier, with_action=False)
+    versions = await services.store.job_versions(job.id)
+    records = await services.store.earlier_actions(job.id)
+    from_version = [stored for stored in versions if stored.version >= version]
+    whole = await earlier_actions.whole_definitions(services, actor, job, records, from_version)
+    if version not in whole:
+        was_replaced = any(record.version >= version for record in records)
+        if not was_replaced:
+            return without_work.notes
+        note = f"the action was not restored, and may differ: {_unavailable(version)}"
+        return (note, *without_work.notes)
+    with_work = restoring(job.definition, whole[version], with_action=True)
+    if not field_changes(without_work.definition, with_work.definition):
+        # The actions may still differ in their ping URL, which only these notes mention.
+        return with_work.notes
+    command = f"everbell job restore {quote(earlier.name)} {version} --with-action"
+    note = (
+        f"the action was not restored, and version {version} has another action, check or data;"
+        f" to restore those too, run `{command}`"
+    )
+    return (note, *without_work.notes)
+
+
+def _unavailable(version: int) -> str:
+    return f"the action of version {version} isn't known, or needs more rights than you have"
+
+
+async def undoing(services: Services, actor: Actor, job: Job, version: int) -> Reversal:
+    """Return what taking back the change of one version does. Raises as ``restorable``.
 
     If the action before that version isn't available, today's stays.
     """
@@ -226,13 +279,29 @@ async def without_change(services: Services, actor: Actor, job: Job, version: in
     else:
         definitions = [outline(stored.definition) for stored in compared]
     reverted = undone(job.definition, definitions[0], definitions[-1])
-    return restored(job.definition, reverted, with_action=True)
+    return _reversal(job.definition, reverted)
 
 
 async def undo(
     services: Services, actor: Actor, job: Job, version: int, expected: int | None = None
 ) -> Job:
-    """Take back what one version changed. Raises as ``jobs.change``."""
-    definition = await without_change(services, actor, job, version)
-    draft = Draft(definition=definition, enabled=job.enabled)
-    return await jobs.change(services, actor, job.id, lambda _: draft, expected or job.version)
+    """Take back what one version changed. Raises as ``jobs.change``.
+
+    ``services.warn`` receives what happens to the job's URLs.
+    """
+    reversal = await undoing(services, actor, job, version)
+    draft = _draft(job, reversal)
+    stored = await jobs.change(services, actor, job.id, lambda _: draft, expected or job.version)
+    for note in reversal.notes:
+        services.warn(note)
+    return stored
+
+
+def _draft(job: Job, reversal: Reversal) -> Draft:
+    """Return the draft to store. Raises ValidationError if only closing the start URL allows it."""
+    definition = reversal.definition
+    if definition.start_by_url and not definition.may_have_start_url:
+        message = "is set, but the earlier version is a kind of job that can't have a start URL"
+        problem = FieldProblem("/start_by_url", message, hint=how_to_close(job.name))
+        raise ValidationError.of(problem)
+    return Draft(definition=definition, enabled=job.enabled)

@@ -1,0 +1,84 @@
+"""What an undo or a restore does to the URL of a job. Pure.
+
+Other programs depend on a URL, and anyone who knows it can use it. So going back to an earlier
+version neither opens nor closes a start URL, and never revives a URL that was replaced.
+"""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from msgspec.structs import replace
+
+from everbell.domain.job import Definition, ExternalAction
+
+
+def with_current_urls(wanted: Definition, current: Definition) -> Definition:
+    """Return an earlier definition with the start URL and the ping URL of the current one."""
+    action = wanted.action
+    if isinstance(action, ExternalAction) and isinstance(current.action, ExternalAction):
+        action = replace(action, url_number=current.action.url_number)
+    return replace(
+        wanted,
+        action=action,
+        start_by_url=current.start_by_url,
+        start_url_number=current.start_url_number,
+    )
+
+
+def url_notes(wanted: Definition, current: Definition) -> list[str]:
+    """Return what a user must know about a job's URLs when it goes back to ``wanted``."""
+    notes = (_start_url_note(wanted, current), _ping_url_note(wanted, current))
+    return [note for note in notes if note]
+
+
+def how_to_close(job_name: str) -> str:
+    """Return how each interface closes the start URL of a job."""
+    return (
+        f"to close it, run `everbell job edit {quote(job_name)} --no-start-url`,"
+        " remove it on the job's page, or set `start_by_url` to false"
+    )
+
+
+def _start_url_note(wanted: Definition, current: Definition) -> str:
+    if current.start_by_url and not wanted.start_by_url:
+        return (
+            "the job's start URL stays open, because undo and restore never close one;"
+            f" {how_to_close(wanted.name)}"
+        )
+    if wanted.start_by_url and not current.start_by_url:
+        return (
+            "the job gets no start URL, because undo and restore never open one; for a new one,"
+            f" run `everbell job edit {quote(wanted.name)} --start-url`,"
+            " create it on the job's page, or set `start_by_url` to true"
+        )
+    if current.start_by_url and wanted.start_url_number != current.start_url_number:
+        return (
+            "the job keeps its current start URL, because a replaced URL never works again;"
+            f" {how_to_close(wanted.name)}"
+        )
+    return ""
+
+
+def _ping_url_note(wanted: Definition, current: Definition) -> str:
+    """An external job can't work without a ping URL, so that URL comes and goes with the action."""
+    wanted_number = _ping_number(wanted)
+    current_number = _ping_number(current)
+    if wanted_number == current_number:
+        return ""
+    if wanted_number is None:
+        return "the job loses its ping URL, because it is no longer an external job"
+    if current_number is None:
+        return (
+            "the job gets a new ping URL, because a removed URL never works again;"
+            " give the new URL to the program that sends the pings"
+        )
+    return (
+        "the job keeps its current ping URL, because a replaced URL never works again;"
+        f" to replace it, run `everbell job edit {quote(wanted.name)} --new-ping-url`"
+    )
+
+
+def _ping_number(definition: Definition) -> int | None:
+    action = definition.action
+    return action.url_number if isinstance(action, ExternalAction) else None
