@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -60,24 +60,40 @@ async def watch(
     services: Services, is_ready: Callable[[], bool], ping: Callable[[], Awaitable[None]] | None
 ) -> None:
     """Check every minute until cancelled. ``ping`` is called while jobs are started on time."""
-    try:
-        await sync_configured_alert(services)
-    except (StoreError, UserError) as error:
-        log.warning("can't create the alert for notifications.to: %s", error)
-    after = after_failing = 0
-    for number in itertools.count():
+    with _apart("create the alert for notifications.to"):
         try:
-            if number % STOPPED_EVERY == 0:
+            await sync_configured_alert(services)
+        except (StoreError, UserError) as error:
+            log.warning("can't create the alert for notifications.to: %s", error)
+    after = 0
+    after_failing = 0
+    for number in itertools.count():
+        if number % STOPPED_EVERY == 0:
+            with _apart("check the parked jobs for alerts"):
                 await health_alerts.keep_stopped_in_view(services.store, services.clock.now_us())
+        with _apart("call the monitor"):
             if ping is not None and is_ready() and await starts_on_time(services):
                 await ping()
+        with _apart("check the runs for alerts"):
             await report_runs(services)
+        with _apart("repeat the messages that didn't arrive"):
             await report_again(services)
+        with _apart("check for stalled jobs"):
             after = await report_stalls(services, after)
+        with _apart("check the failing jobs for alerts"):
             after_failing = await health_alerts.check_failing(services, after_failing)
-        except StoreError as error:
-            log.debug("can't check the runs for alerts, retrying: %s", error)
         await services.clock.sleep(PERIOD_S)
+
+
+@contextlib.contextmanager
+def _apart(purpose: str) -> Iterator[None]:
+    """Log the error of one step of ``watch``, so that the other steps and later checks happen."""
+    try:
+        yield
+    except StoreError as error:
+        log.debug("can't %s, retrying: %s", purpose, error)
+    except Exception:  # service loop: nothing restarts it, so stalls would go unreported
+        log.exception("can't %s", purpose)
 
 
 async def sync_configured_alert(services: Services) -> None:
