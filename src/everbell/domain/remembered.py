@@ -21,7 +21,7 @@ Prefix = Literal[
     "sent",  # run id: the addresses that have received a message
     "alert",  # alert id, start of a period: its events
     "first",  # alert id, start of a period: its first event; by job id, when each job had one
-    "closed",  # the topic of a period: the events that its summary counts
+    "closed",  # the topic of a period: that it is being closed, and the events that count
     "periods",  # alert id: when its periods began
     "urgent periods",  # alert id: the same for short periods
     "events",  # alert id, job id: the job's failures and recoveries
@@ -31,6 +31,7 @@ Prefix = Literal[
     "users",  # project id, or 0 for all: the scopes that its limited users have ever had
     "name",  # kind, id: what the audit log calls a hold, or something that was deleted
     "deleted job",  # name: the ids of the deleted jobs that had it
+    "last deleted job",  # name: by project id, the latest deletion of a job that had it
 ]
 """What a topic is about, with the parts that follow it."""
 

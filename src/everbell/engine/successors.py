@@ -135,6 +135,9 @@ class Successors(Service):
         for alert in alerts:
             event_name, spell_failures = await self._main_event(end, alert, spells)
             event_names: list[AlertOn] = [] if event_name is None else [event_name]
+            # "Works again" doesn't show what the run wrote, unlike the message about a failure.
+            if event_name == "recovered" and end.output_bytes and has_event(alert, "output"):
+                event_names.append("output")
             # Report a short run in addition to the main event. There is no second chance: the next
             # run is compared with this one too, so it doesn't count as short.
             if is_short and has_event(alert, "short"):

@@ -10,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.alerts.alerts import close_period, enqueue, messages, read_alerts
+from everbell.core.alerts.alerts import enqueue, messages, read_alerts
+from everbell.core.alerts.periods import close_period
 from everbell.domain.alerts.alerts import AlertEvent, decode_event, output_event, reports, scope_of
 from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure

@@ -7,7 +7,7 @@ message is a run of the alert. The engine and the periodic checks report an even
 An alert groups events into periods, which ``periods`` chooses. A period has at most two messages:
 its first event, sent at once, and a summary of the other events at its end. A quiet period has only
 the summary. The runs of the two messages have the trigger ids ``FIRST`` and ``REST``. When the
-summary is sent, ``close_period`` fixes which events are in it.
+summary is sent, ``periods.close_period`` fixes which events are in it.
 
 Nodes agree through ``store.remember``, where the first write of a key wins: it returns None if it
 has stored the value, and else the value that is already there. A *scope* names a group of keys.
@@ -20,10 +20,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
-from everbell.core.alerts.periods import choose_period, note_if_urgent
+from everbell.core.alerts.periods import choose_period, close_period, is_closed, note_if_urgent
 from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import (
@@ -34,7 +33,6 @@ from everbell.domain.alerts.alerts import (
     AlertEvent,
     Period,
     action_of,
-    decode_event,
     encode_event,
     has_event,
     is_alert,
@@ -105,15 +103,6 @@ async def enqueue(store: Store, clock: Clock, runs: Iterable[NewRun]) -> None:
             await store.enqueue(run, clock.now_us())
 
 
-async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
-    """Return the events of a period that has ended. The first call decides which ones count."""
-    names_now = msgpack.encode([name for _, name, _ in await store.recall([scope])])
-    names_at_close = await store.remember(topic("closed", scope), "", names_now, now_us)
-    counted = set(msgpack.decode(names_at_close or names_now))
-    entries = await store.recall([scope])
-    return [decode_event(encoded) for _, name, encoded in entries if name in counted]
-
-
 async def _order_after_first_event(
     store: DefinitionStore, alert: Job, period: Period, event: AlertEvent, now_us: int
 ) -> AlertEvent:
@@ -139,15 +128,17 @@ async def _confirm_in_summary(
 ) -> bool:
     """Return whether an event that was just stored came in time for its period's summary.
 
-    Usually the clock shows that. If the event may be too late, this sleeps until the summary is
-    due, closes the period, and checks whether the event is in it.
+    If the period is closed, or about to be, this checks whether the event is in the summary.
     """
     # The summary is due ``MARGIN_US`` after the period's end at the earliest. Only half of that
-    # counts as safely in time, because the clock of the node that sends it may be ahead.
-    if clock.now_us() < period.end_us + MARGIN_US // 2:
+    # counts as safely in time, because the clock of the node that sends it may be ahead, and a node
+    # of 1.4 doesn't announce that it closes a period.
+    is_in_time = clock.now_us() < period.end_us + MARGIN_US // 2
+    if not is_in_time:
+        until_due_us = max(period.end_us + MARGIN_US - clock.now_us(), 0)
+        await clock.sleep(until_due_us / US)
+    elif not await is_closed(store, scope):
         return True
-    until_due_us = max(period.end_us + MARGIN_US - clock.now_us(), 0)
-    await clock.sleep(until_due_us / US)
     summary = await close_period(store, scope, clock.now_us())
     return any(name_of(other) == name_of(event) for other in summary)
 

@@ -9,6 +9,10 @@ kinds of period:
 - An urgent period lasts ``URGENT_US`` and has only the summary. It runs beside a normal period, so
   that the first failure of a job doesn't wait for the end of that.
 
+The start of a period names it and its messages, and an edit of the alert can lead to a start that
+was used before. So a period only takes an event while its summary still waits for the time that the
+alert's settings give now. Otherwise a new period begins, with the next microsecond as its start.
+
 All nodes must choose the same period. They agree through ``store.remember``, where the first write
 of a key wins: it returns None if it has stored the value, and else the value that is already there.
 
@@ -17,22 +21,30 @@ All functions raise StoreError.
 
 from __future__ import annotations
 
+from msgspec import msgpack
+
 from everbell.domain.alerts.alerts import (
     HOUR_US,
+    REST,
     TURNS,
     URGENT_US,
     AlertEvent,
     Period,
     action_of,
+    decode_event,
     name_of,
     period_us,
     quiet_at,
+    scope_of,
+    summary_due_us,
     urgent_per_hour,
 )
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
+from everbell.domain.run import FINAL, RunKey
 from everbell.ports.clock import Clock
-from everbell.ports.store import DefinitionStore
+from everbell.ports.store import DefinitionStore, Store
 
 
 async def note_if_urgent(
@@ -57,14 +69,15 @@ async def note_if_urgent(
 
 
 async def choose_period(
-    store: DefinitionStore, clock: Clock, alert: Job, event: AlertEvent, *, is_urgent: bool
+    store: Store, clock: Clock, alert: Job, event: AlertEvent, *, is_urgent: bool
 ) -> Period:
     """Return the period of an event that happens now, and begin it if it is new."""
     action = action_of(alert)
     quiet_hours = quiet_at(action.quiet, alert.definition.timezone, clock.now_us())
     if quiet_hours is not None:
-        return quiet_hours
+        return await _first_open(store, alert, quiet_hours)
     period = await _normal_period(store, alert, clock.now_us())
+    period = await _first_open(store, alert, period)
     if not urgent_per_hour(action):
         return period
 
@@ -77,8 +90,48 @@ async def choose_period(
     # time, the extra message would be at most ``URGENT_US`` ahead of the normal summary.
     ends_soon = period.end_us <= clock.now_us() + 2 * URGENT_US
     if is_urgent and not is_first and not ends_soon:
-        return await _urgent_period(store, alert, clock.now_us()) or period
+        urgent_period = await _urgent_period(store, alert, clock.now_us())
+        if urgent_period is not None:
+            return await _first_open(store, alert, urgent_period)
     return period
+
+
+async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
+    """Return the events of a period, which takes no more. The first call decides which count."""
+    closed_scope = topic("closed", scope)
+    # This comes before the events are read. So a node that stores an event and then finds
+    # ``is_closed`` false knows that its event will count.
+    await store.remember(closed_scope, "begun", b"", now_us)
+    names_now = msgpack.encode([name for _, name, _ in await store.recall([scope])])
+    names_at_close = await store.remember(closed_scope, "", names_now, now_us)
+    counted = set(msgpack.decode(names_at_close or names_now))
+    entries = await store.recall([scope])
+    return [decode_event(encoded) for _, name, encoded in entries if name in counted]
+
+
+async def is_closed(store: DefinitionStore, scope: Topic) -> bool:
+    """Return whether a node has closed a period, or has begun to."""
+    return bool(await store.recall([topic("closed", scope)]))
+
+
+async def _first_open(store: Store, alert: Job, period: Period) -> Period:
+    """Return a period if it takes events, or else the one that continues it."""
+    while not await _takes_events(store, alert, period):
+        period = period._replace(start_us=period.start_us + 1)
+    return period
+
+
+async def _takes_events(store: Store, alert: Job, period: Period) -> bool:
+    """Return whether an event in this period would be reported, and at the right time."""
+    summary_key = RunKey(period.start_us, alert.id, REST)
+    if await is_closed(store, scope_of(summary_key)):
+        return False
+    try:
+        summary = await store.get_run(summary_key)
+    except NotFoundError:  # the period is new
+        return True
+    due_us = summary_due_us(action_of(alert), alert.definition.timezone, period)
+    return summary.state not in FINAL and summary.due_us == due_us
 
 
 async def _normal_period(store: DefinitionStore, alert: Job, now_us: int) -> Period:

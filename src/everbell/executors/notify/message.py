@@ -150,6 +150,8 @@ class Message(NamedTuple):
 
     ``mailed`` replaces the output in mail; ``is_whole``: it is all of the stored output.
     ``node``: for programs, the problem of a node; such a message has no events.
+    ``note``: the job's own text, beside the report of a failure. ``unlisted_levels``: those of the
+    events that a summary only counts.
     """
 
     title: str
@@ -161,6 +163,8 @@ class Message(NamedTuple):
     mailed: str = ""
     is_whole: bool = False
     node: NodeNews | None = None
+    note: str = ""
+    unlisted_levels: frozenset[Level] = frozenset()
 
     @property
     def level(self) -> Level:
@@ -168,8 +172,8 @@ class Message(NamedTuple):
         if self.node is not None:
             level: Level = "warning" if self.node.problem == "low_disk" else "failure"
             return "success" if self.node.is_over else level
-        levels = {level_of(event["event"]) for event in self.events}
-        return next((one for one in get_args(Level) if one in levels), "info")
+        levels = {level_of(event["event"]) for event in self.events} | self.unlisted_levels
+        return next((level for level in get_args(Level) if level in levels), "info")
 
     def for_mail(self) -> Message:
         """Return the message with the longer output, if there is one."""
@@ -187,6 +191,8 @@ class Message(NamedTuple):
         """Return the message as plain text."""
         width = max((len(name) for name, _ in (*self.facts, *self.commands)), default=0) + 2
         parts = [self.title]
+        if self.note:
+            parts.append(self.note)
         if self.facts:
             parts.append("\n".join(f"{name:{width}}{value}" for name, value in self.facts))
         if self.link:
@@ -222,6 +228,7 @@ class Message(NamedTuple):
                 '<meta name="viewport" content="width=device-width"></head>',
                 f'<body style="{page}"><div style="max-width:640px;padding-top:16px;{line}">',
                 f'<h1 style="font-size:20px;margin:0">{escape(self.title)}</h1>',
+                f'<p style="{wrap}">{escape(self.note)}</p>' if self.note else "",
                 table(self.facts) if self.facts else "",
                 f'<p><a href="{escape(self.link)}">Open in Everbell</a></p>' if self.link else "",
                 f'<pre style="{box}">{escape(self.output)}</pre>' if self.output else "",
@@ -394,7 +401,10 @@ def several_events(
     commands = [*_repairs(reports), ("Failing jobs", f"everbell job list --failing{where}")]
     message = Message(title, facts, "\n\n".join(outputs), commands, [_data(it) for it in reports])
     is_whole = all(report.is_whole for report in reports)
-    return message._replace(mailed="\n\n".join(mailed), is_whole=is_whole)
+    unlisted_levels = frozenset(level_of(event.on) for event in events[len(reports) :])
+    return message._replace(
+        mailed="\n\n".join(mailed), is_whole=is_whole, unlisted_levels=unlisted_levels
+    )
 
 
 def _error(run: Run, last_line: str) -> str:

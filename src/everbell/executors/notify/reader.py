@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import socket
+from collections.abc import Sequence
 from zoneinfo import ZoneInfo
 
-from everbell.core.alerts.alerts import close_period
+from everbell.core.alerts.periods import close_period
 from everbell.core.attempts.output import end_of_text
 from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare, last_line
@@ -17,6 +18,7 @@ from everbell.domain.alerts.alerts import (
     FIRST,
     MESSAGES,
     REST,
+    TURNS,
     AlertEvent,
     decode_event,
     first_of,
@@ -42,9 +44,24 @@ from everbell.ports.work import WorkFilter
 TAIL_BYTES, TAIL_LINES = 4096, 20
 MAILED_BYTES = 256 * 1024
 """The output in one mail of an alert that reports output."""
-STREAK_MAX = 200
+STREAK_MAX = 2000
+"""A message doesn't say since when a job has failed if more runs than this have failed in a row."""
+OVERLAPPING_MAX = 100
+"""How many more failed runs are read: some that began before an event may have ended after it."""
 UNSENT_MAX = 500
 """How many of the newest unfinished messages are kept in order."""
+
+
+def _events_of(key: RunKey, period: Sequence[AlertEvent], first: Run | None) -> list[AlertEvent]:
+    """Return those events of a period that one of its two messages reports, oldest first.
+
+    ``first`` is the run of the message that is sent at once; a quiet period has none.
+    """
+    at_once = None if first is None else first_of(period, first.parent)
+    if key.trigger_id == FIRST:
+        return [] if at_once is None else [at_once]
+    others = [event for event in period if event != at_once]
+    return sorted(others, key=lambda event: event.at_us)
 
 
 class AlertReader:
@@ -57,23 +74,31 @@ class AlertReader:
         self._zone = ZoneInfo("UTC")
         self._hosts: dict[str, str] = {}
         self._nodes: list[Node] = []
+        self._note = ""
         self.events: list[AlertEvent] = []
         """All events of the message, oldest first, once it was read."""
 
     async def message(self, now_us: int) -> Message | None:
         """Return the message of a run; None = there is nothing to report. Raises StoreError."""
         run = self._work.run
-        if run.key.trigger_id == REST:
-            self.events = await self._unreported_events(run, now_us)
-            if not self.events:
-                return None
-        elif run.parent:
-            self.events = [await self._first(run)]
+        # A retry by hand has its own key. The key of the first run says which message it is.
+        key = RunKey.parse(self._work.work_id) if self._work.work_id else run.key
+        if key.trigger_id == REST:
+            period = await close_period(self._store, scope_of(key), now_us)
+            first = await self._run(RunKey(key.slot_us, key.job_id, FIRST).id)
+            self.events = _events_of(key, period, first)
+        elif key.trigger_id == FIRST:
+            entries = await self._store.recall([scope_of(key)])
+            period = [decode_event(encoded) for _, _, encoded in entries]
+            self.events = _events_of(key, period, run)  # a retry keeps the parent
         else:
-            text = self._work.data if isinstance(self._work.data, str) else ""
-            title = text.partition("\n")[0] or f"test message of {self._work.job_name}"
-            facts = [("Project", self._project), ("Machine", self._machine(None, None))]
-            return Message(title, facts, text.partition("\n")[2])
+            parent = await self._run(run.parent) if run.parent else None
+            if parent is None or parent.state not in FAILED:
+                return await self._own_message(parent)
+            self.events = [await self._failure_of(parent)]
+            self._note = self._own_text()
+        if not self.events:
+            return None
         for alert in await self._store.get_jobs([run.key.job_id]):
             with contextlib.suppress(KeyError):  # this node may lack the zone
                 self._zone = ZoneInfo(alert.definition.timezone)
@@ -85,11 +110,12 @@ class AlertReader:
         reports = [await self._report(event, mailed_bytes) for event in listed]
         if len(reports) > 1:
             return several_events(reports, self.events, self._project, self._zone)
-        return one_event(reports[0], self._project, self._zone)
+        return one_event(reports[0], self._project, self._zone)._replace(note=self._note)
 
     async def message_of(self, event: AlertEvent) -> Message:
         """Return a message about only one of ``events``. Raises StoreError."""
-        return one_event(await self._report(event, 0), self._project, self._zone)
+        message = one_event(await self._report(event, 0), self._project, self._zone)
+        return message._replace(note=self._note)
 
     async def earlier(self) -> list[Run]:
         """Return the unfinished messages that must be sent before this one, in their order."""
@@ -104,37 +130,63 @@ class AlertReader:
             periods[Topic(scope)].append(decode_event(value))
         events = {}
         for key in runs:
-            period, first = periods[scope_of(key)], runs.get(RunKey(key.slot_us, key.job_id, FIRST))
-            at_once = first and first_of(period, first.parent)
-            events[key] = [it for it in period if (it == at_once) == (key.trigger_id == FIRST)]
+            period = periods[scope_of(key)]
+            first_key = RunKey(key.slot_us, key.job_id, FIRST)
+            # The first message of a period may have ended, while its summary still waits.
+            first = runs.get(first_key) or await self._run(first_key.id)
+            events[key] = _events_of(key, period, first)
         events[own.key] = self.events
         return [runs[key] for key in earlier_messages(own.key, events)]
 
-    async def _unreported_events(self, run: Run, now_us: int) -> list[AlertEvent]:
-        """Return the events of a period, except the one that was reported at once."""
-        events = await close_period(self._store, scope_of(run.key), now_us)
-        with contextlib.suppress(NotFoundError):  # quiet hours have no first message
-            first = await self._store.get_run(RunKey(run.key.slot_us, run.key.job_id, FIRST))
-            reported = first_of(events, first.parent)
-            events = [event for event in events if event != reported]
-        return sorted(events, key=lambda event: event.at_us)
+    def _own_text(self) -> str:
+        """Return the text of the job, or the one that was given for this run."""
+        return self._work.data if isinstance(self._work.data, str) else ""
 
-    async def _first(self, run: Run) -> AlertEvent:
-        """Return the event that caused a run; after a retry by hand, only its parent is known."""
-        found = await self._store.recall([scope_of(run.key)])
-        if event := first_of((decode_event(value) for _, _, value in found), run.parent):
-            return event
-        key = RunKey.parse(run.parent)
-        parent = await self._run(run.parent)
-        jobs = await self._store.get_jobs([key.job_id] if parent is not None else [])
+    async def _own_message(self, parent: Run | None) -> Message:
+        """Return the message of a run that reports no event. ``parent``: the run before it."""
+        title, _, rest = self._own_text().partition("\n")
+        if not title and parent is not None:
+            ending = "was cancelled" if parent.state == "cancelled" else parent.state
+            title = f"{await self._job_name(parent)} {ending}"
+        elif not title and self._work.run.parent:
+            title = f"run {self._work.run.parent} has ended"
+        facts = [("Project", self._project), ("Machine", self._machine(None, None))]
+        return Message(title or f"test message of {self._work.job_name}", facts, rest)
+
+    async def _failure_of(self, parent: Run) -> AlertEvent:
+        """Return the event for a failed run that has started this job through ``then``."""
         return AlertEvent(
-            on="recovered" if parent is not None and parent.state not in FAILED else "failure",
-            run=run.parent,
-            job_id=key.job_id,
-            job=jobs[0].name if jobs else f"job {key.job_id}",
-            at_us=(parent.finished_us if parent is not None else None) or run.due_us,
+            on="failure",
+            run=parent.id,
+            job_id=parent.key.job_id,
+            job=await self._job_name(parent),
+            at_us=parent.finished_us or self._work.run.due_us,
             failures=1,
         )
+
+    async def _job_name(self, run: Run) -> str:
+        jobs = await self._store.get_jobs([run.key.job_id])
+        return jobs[0].name if jobs else f"job {run.key.job_id}"
+
+    async def _failing_since_us(self, event: AlertEvent, run: Run) -> int | None:
+        """Return the planned time of the first of an event's failures in a row; None = unknown.
+
+        The message may be sent much later, so failures that ended after the event don't count.
+        """
+        is_streak = event.failures > 1 and event.on != "missed" and run.state != "succeeded"
+        if not (is_streak or event.on == "recovered") or not 0 < event.failures <= STREAK_MAX:
+            return None
+        # The end of a run may be stored with a slightly later time than its event.
+        until_us = event.at_us
+        if event.on in TURNS:
+            until_us = max(until_us, run.finished_us or 0)
+        where = RunFilter(job_id=event.job_id, states=tuple(sorted(FAILED)), to_us=until_us)
+        failed = await self._store.list_runs(where, event.failures + OVERLAPPING_MAX)
+        before_event = [other for other in failed if (other.finished_us or 0) <= until_us]
+        if len(before_event) < event.failures:  # retention has deleted the first ones
+            return None
+        before_event.sort(key=lambda other: other.finished_us or 0)
+        return before_event[-event.failures].key.slot_us
 
     async def _run(self, run_id: str) -> Run | None:
         try:
@@ -205,11 +257,7 @@ class AlertReader:
         most = max(mailed_bytes, TAIL_BYTES)
         chunks = await self._store.read_output(run.key, run.attempt, -most, most)
         lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]
-        since_us = None
-        if event.on == "recovered" or (event.failures > 1 and event.on != "missed"):
-            where = RunFilter(job_id=event.job_id, states=tuple(sorted(FAILED)))
-            failed = await self._store.list_runs(where, min(event.failures, STREAK_MAX))
-            since_us = failed[-1].key.slot_us if failed else None
+        since_us = await self._failing_since_us(event, run)
         report = report._replace(output="\n".join(lines).strip("\n"), since_us=since_us)
         report = await self._explained(report)
         is_listed = listing_of(run, definition, run.state) == "yes"
@@ -217,7 +265,8 @@ class AlertReader:
             report = report._replace(needs_retry=True)
         if definition and event.on in {"failure", "parked", "missed", "skipped"}:
             report = report._replace(repair=await repair_after(self._store, jobs[0], run))
-        if not mailed_bytes:
+        # The output of a run that recovers has its own event.
+        if not mailed_bytes or event.on == "recovered":
             return report
         mailed = end_of_text(chunks, most).rstrip().strip("\n")
         return report._replace(mailed=mailed, is_whole=not chunks or chunks[0].offset == 0)

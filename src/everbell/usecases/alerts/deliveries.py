@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.core.alerts.alerts import read_alerts
+from everbell.core.runs import work_keys
 from everbell.domain.alerts.alerts import (
     FIRST,
+    MESSAGES,
     AlertEvent,
     decode_event,
     first_of,
@@ -70,10 +72,16 @@ async def reported(
         require_on(actor, "read", run)
     for scope, _, value in await services.store.recall({scope_of(it.key) for it in messages}):
         periods.setdefault(scope, []).append(decode_event(value))
-    at_once = {it.key.slot_us: it.parent for it in messages if it.key.trigger_id == FIRST}
-    found = {}
+    # A retry by hand reports the events of the message that it retries.
+    originals = await work_keys(services.store, messages)
+    at_once = {
+        run.key.slot_us: run.parent for run in messages if originals[run.key].trigger_id == FIRST
+    }
+    reported_by_run: dict[RunKey, list[AlertEvent]] = {}
     for run in messages:
-        events = periods.get(scope_of(run.key), [])
+        trigger_id = originals[run.key].trigger_id
+        events = periods.get(scope_of(run.key), []) if trigger_id in MESSAGES else []
         first = first_of(events, at_once.get(run.key.slot_us, ""))
-        found[run.key] = [it for it in events if (it == first) == (run.key.trigger_id == FIRST)]
-    return found
+        is_first = trigger_id == FIRST
+        reported_by_run[run.key] = [event for event in events if (event == first) == is_first]
+    return reported_by_run
