@@ -15,6 +15,7 @@ from everbell.domain.errors import DiskFull, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
+from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.receivers import HEALTHY, call, play
@@ -98,6 +99,20 @@ def test_one_kind_of_write_that_fails_or_hangs_is_enough(write, hangs):
             delattr(world.database, write)
             await world.clock.sleep(60)
         assert heard(world, "alert") == [DOWN, BACK]
+
+    play(story)
+
+
+def test_a_deleted_secret_silences_no_other_address_of_its_alert():
+    async def story(world):
+        await secrets.put(world.services, LOCAL, "HOOK", call(HEALTHY, "secret").url)
+        await world.job("ops", NotifyAction(to=("${secret.HOOK}", call(HEALTHY, "alert").url)))
+        await secrets.delete(world.services, LOCAL, "HOOK", force=True)
+        async with watched(world):
+            world.database.is_down = True
+            await world.clock.sleep(95)
+            world.database.is_down = False
+        assert heard(world, "alert") == [DOWN]
 
     play(story)
 

@@ -10,6 +10,8 @@ import contextlib
 import logging
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.bootstrap.own_python import OwnPython
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.clones import second_instances
@@ -183,12 +185,21 @@ class OwnAlerts:
         candidates.sort(key=lambda to: (to.project.name != DEFAULT_PROJECT, bool(to.quiet)))
         recipients: dict[str, _Recipient] = {}
         for recipient in candidates[:ADDRESSES_MAX]:
-            with contextlib.suppress(RefusedError):  # the alert's own runs report a missing secret
-                filled = await self._secrets.fill(recipient.alert.definition, recipient.project)
-                assert isinstance(filled.definition.action, NotifyAction)
-                for address in filled.definition.action.to[: ADDRESSES_MAX - len(recipients)]:
-                    recipients.setdefault(address, recipient)
+            addresses = await self._addresses_of(recipient)
+            for address in addresses[: ADDRESSES_MAX - len(recipients)]:
+                recipients.setdefault(address, recipient)
         return recipients
+
+    async def _addresses_of(self, recipient: _Recipient) -> list[str]:
+        """Return an alert's addresses whose secrets can be used. Its runs report the others."""
+        definition = replace(recipient.alert.definition, check=None, data=None)
+        try:
+            filled = await self._secrets.fill(definition, recipient.project)
+        except RefusedError:  # a secret was changed just while it was read
+            return []
+        action = filled.definition.action
+        assert isinstance(action, NotifyAction)
+        return [address for address in action.to if address not in filled.unfilled_addresses]
 
     async def _report(self, address: str, key: _ProblemKey) -> None:
         """Follow one problem to its end. An address that never heard of it gets no recovery."""

@@ -164,6 +164,7 @@ class AttemptRunner:
             webhook_secret=secret,
             old_webhook_secret=old_secret,
             secrets=prepared.secrets,
+            unfilled_addresses=prepared.unfilled_addresses,
             parent=prepared.parent,
             work_id=prepared.work_id,
             holds=partial(self._may_still_start, attempt),

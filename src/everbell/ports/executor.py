@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from email.message import EmailMessage
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
@@ -38,6 +38,7 @@ class AttemptRequest(Record, frozen=True):
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
+    ``unfilled_addresses``: the addresses of a message whose secrets can't be used, with the reason.
     """
 
     run: Run
@@ -62,6 +63,7 @@ class AttemptRequest(Record, frozen=True):
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     work_id: str = ""
     old_webhook_secret: bytes = b""
+    unfilled_addresses: Mapping[str, str] = msgspec.field(default_factory=dict)
 
 
 class OutputSink(Protocol):

@@ -4,21 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from concurrent.futures import Future
-from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
-from everbell.config.schema import Notifications
 from everbell.core.alerts.alerts import messages, read_alerts
 from everbell.domain.alerts.alerts import AlertEvent
-from everbell.domain.job import NEW_ALERT_ON, CommandAction, Definition, HttpAction, NotifyAction
+from everbell.domain.job import NEW_ALERT_ON, CommandAction, Definition, HttpAction
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
 from everbell.executors.notify import chat
-from everbell.executors.notify.executor import NotifyExecutor
-from everbell.ports.executor import ProgramMail
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts import health_alerts, undelivered
 from everbell.usecases.alerts.health_alerts import check_failing
@@ -27,74 +21,9 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
+from support.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
-
-A, B, MAIL = "https://a.example/hook", "https://b.example/hook", "ops@example.com"
-
-
-class Receivers:
-    """Stands for all addresses of an alert. Those in ``down`` fail, and ``refusing`` for good."""
-
-    def __init__(self, small):
-        self.small, self.down, self.received, self.bodies = small, set(), [], []
-        self.refusing = set()
-        self.connect(small.cluster.lives[0])
-        small.services.checks["notify"] = lambda _: None
-
-    def connect(self, life):
-        http = SimpleNamespace(check=lambda _: None, run=self.request)
-        mail = ProgramMail(self.mail)
-        executor = NotifyExecutor(Notifications(), self.small.clock, http, self.small.store, mail)
-        executor._threads = SimpleNamespace(submit=at_once)
-        life.engine.dependencies.executors["notify"] = executor
-
-    async def alert(self, *to, project=None, **given):
-        definition = Definition(name="ops", action=NotifyAction(to=to, **given))
-        await jobs.create(
-            self.small.services, LOCAL, [Draft(definition=definition, project=project)]
-        )
-
-    async def request(self, work, cancel, sink):
-        if work.action.url in self.refusing:
-            return Outcome(state="failed", code=404, error="HTTP 404", retryable=False)
-        if work.action.url in self.down:
-            return Outcome(state="failed", error="down")
-        self.bodies.append(work.action.body)
-        self.received.append((work.action.url, work.data["title"], work.data["text"]))
-        return DONE
-
-    def mail(self, message, sender, to):
-        if MAIL in self.down:
-            raise ConnectionRefusedError
-        self.received.append((MAIL, message["subject"], message.get_body(("plain",)).get_content()))
-        return {}
-
-    def titles(self, address):
-        return [title for to, title, _ in self.received if to == address]
-
-    async def run(self, job, outcome, wait_s=1):
-        self.small.script[job.name, "work"] = [(0, outcome)]
-        await self.small.start(job)
-        await passes(wait_s)
-
-
-def at_once(call):
-    """Call a function without a thread, which virtual time would not wait for."""
-    done = Future()
-    try:
-        done.set_result(call())
-    except OSError as error:
-        done.set_exception(error)
-    return done
-
-
-def prints(small, output, outcome):
-    async def run(work, cancel, sink):
-        sink.write("out", output.encode())
-        return outcome
-
-    small.cluster.lives[0].executor.run = run
 
 
 def test_a_first_failure_is_not_held_back_by_jobs_that_keep_failing_and_recovering():
@@ -360,14 +289,6 @@ async def check_on_two_nodes(small):
     await asyncio.gather(*(undelivered.report_again(small.services) for _ in range(2)))
     await check_failing(small.services)
     await passes(5)
-
-
-async def edit_alert(small, **fields):
-    def edit(alert):
-        action = replace(alert.definition.action, **fields)
-        return Draft(definition=replace(alert.definition, action=action))
-
-    await jobs.change(small.services, LOCAL, "ops", edit)
 
 
 @pytest.mark.parametrize("cure", ["edit", "time"])

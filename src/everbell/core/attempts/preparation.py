@@ -8,8 +8,11 @@ then performs the ``Prepared`` attempt itself, or sends it to an agent.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from everbell.core.attempts.outcomes import refused
 from everbell.core.pipelines.chains import receive
@@ -18,6 +21,7 @@ from everbell.core.rights import Chains
 from everbell.core.runs import work_key
 from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
+from everbell.domain.alerts.alerts import MESSAGES
 from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
@@ -37,7 +41,7 @@ class Prepared(NamedTuple):
     ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how
     the attempt fails, because a secret or the run's input can't be used, or the machine has lost
     the job's label. With either, nothing may be run. ``secrets`` are the values that were filled
-    in, and ``redaction`` hides them in output.
+    in, and ``redaction`` hides them in output. ``unfilled_addresses``: as in ``Filled``.
 
     ``work_id`` is the id of the first run of the same work, such as the failed run that this one
     retries. It is empty for a planned run, which is always the first.
@@ -54,6 +58,7 @@ class Prepared(NamedTuple):
     work_id: str = ""
     unmet: Outcome | None = None
     refusal: Outcome | None = None
+    unfilled_addresses: Mapping[str, str] = MappingProxyType({})
 
 
 def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
@@ -96,20 +101,23 @@ class Preparation:
             unmet = refusal(needs)
             if unmet is not None:
                 return Prepared(definition.action, timeout_s, unmet=unmet)
+        work = None if run.trigger in PLANNED else await work_key(self._store, run)
+        sends_messages = kind_of(definition.action).sends_messages
+        if sends_messages and work is not None and work.trigger_id in MESSAGES:
+            # An alert's message doesn't have the job's text, so a secret in that must not stop it.
+            definition = replace(definition, data=None)
         # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
         filled = Filled(definition)
-        if has_secrets or kind_of(definition.action).sends_messages:
+        if has_secrets or sends_messages:
             try:
                 filled = await self._secrets.fill(definition, project)
             except RefusedError as error:
                 return Prepared(definition.action, timeout_s, refusal=refused(error.message))
         # 3. Add what the run has received from a person or from the job before it.
         received = NOTHING
-        work_id = ""
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
-            work_id = (await work_key(self._store, run)).id
             why = await self._why_outdated(run, job, filled.definition, received.input)
             if why:
                 return Prepared(definition.action, timeout_s, refusal=refused(why))
@@ -123,7 +131,8 @@ class Preparation:
             secrets=filled.values,
             redaction=filled.redaction,
             leftovers=definition.leftovers or "wait",
-            work_id=work_id,
+            work_id="" if work is None else work.id,
+            unfilled_addresses=filled.unfilled_addresses,
         )
 
     async def _lost_label(self, job: Job, labels: Collection[str]) -> str:

@@ -10,13 +10,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
+from types import MappingProxyType
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Definition, NotifyAction
 from everbell.domain.records import Project, Secret
-from everbell.domain.secrets.references import fill, names_in, recipients, refusal
+from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
 from everbell.ports.store import Store
 
@@ -28,16 +31,26 @@ QUICK_BYTES = 4096
 
 
 class Filled(NamedTuple):
-    """A definition with its secrets filled in, their values, and the redaction of output."""
+    """A definition with its secrets filled in, their values, and the redaction of output.
+
+    ``unfilled_addresses``: the addresses of a message that still have their references, each with
+    the reason why its secrets can't be used.
+    """
 
     definition: Definition
     values: tuple[str, ...] = ()
     redaction: Redaction | None = None
+    unfilled_addresses: Mapping[str, str] = MappingProxyType({})
 
 
 def _addresses(definition: Definition) -> Sequence[str]:
     """Return the addresses of an alert: its URLs have tokens, even if they aren't secrets."""
     return definition.action.to if isinstance(definition.action, NotifyAction) else ()
+
+
+def _with_addresses(definition: Definition, addresses: Sequence[str]) -> Definition:
+    assert isinstance(definition.action, NotifyAction)
+    return replace(definition, action=replace(definition.action, to=tuple(addresses)))
 
 
 def _require_usable(
@@ -70,8 +83,36 @@ class SecretReader:
         """Return the definition with its secrets.
 
         Raises StoreError, and RefusedError if a secret is missing, can't be decrypted, or isn't
-        allowed for the action.
+        allowed for the action. If that secret is in an address of a message, the address stays
+        unfilled instead, so that the others still get the message.
         """
+        try:
+            return await self._fill_all(definition, project)
+        except RefusedError:
+            unfilled = await self._unfillable_addresses(definition, project)
+            if not unfilled:
+                raise
+        addresses = [
+            as_plain_text(address) if address in unfilled else address
+            for address in _addresses(definition)
+        ]
+        filled = await self._fill_all(_with_addresses(definition, addresses), project)
+        return filled._replace(unfilled_addresses=unfilled)
+
+    async def _unfillable_addresses(
+        self, definition: Definition, project: Project
+    ) -> dict[str, str]:
+        """Return the addresses whose secrets can't be used, each with the reason."""
+        without_other_secrets = replace(definition, check=None, data=None)
+        reasons = {}
+        for address in _addresses(definition):
+            try:
+                await self._fill_all(_with_addresses(without_other_secrets, [address]), project)
+            except RefusedError as error:
+                reasons[address] = error.message
+        return reasons
+
+    async def _fill_all(self, definition: Definition, project: Project) -> Filled:
         names = names_in(definition)
         if not names:
             return Filled(fill(definition, {}), (), Redaction((), _addresses(definition)))

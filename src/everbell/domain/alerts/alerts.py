@@ -180,10 +180,7 @@ def scope_of(key: RunKey) -> Topic:
 
 
 def sent_scope(message: Run | RunKey) -> Topic:
-    """Return the name under which the store remembers the channels that received a message.
-
-    A key with a space is about a refusal, or about a part of that very message.
-    """
+    """Return the name under which the store remembers the receipts of a message."""
     return topic("sent", message.id)
 
 

@@ -118,10 +118,13 @@ async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
     # `opentelemetry-instrument` also traces each Python that the application starts, and the URLs
     # of chat services contain their tokens.
     env = {**os.environ, "OTEL_SDK_DISABLED": "true"}
-    process = await asyncio.create_subprocess_exec(
-        *command, stdin=pipe, stdout=pipe, stderr=pipe, env=env
-    )
     service = message.url.partition(":")[0]
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=pipe, stdout=pipe, stderr=pipe, env=env
+        )
+    except OSError as error:
+        return Outcome(state="failed", error=f"{service}: can't start Python: {error.strerror}")
     deadline = Deadline(cancel, TIMEOUT_S)
     try:
         done = await deadline.run(process.communicate(msgspec.json.encode(message)))

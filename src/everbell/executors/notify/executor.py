@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import smtplib
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -17,17 +15,27 @@ from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
+from everbell.core.alerts.receipts import (
+    Receipts,
+    note_all_mail_received,
+    note_received,
+    note_refused,
+    read_receipts,
+)
+from everbell.core.attempts.outcomes import refused
 from everbell.core.attempts.sequence import Worker, with_lease
-from everbell.domain.alerts.alerts import REST, sent_scope
-from everbell.domain.errors import RefusedError, StoreError, ValidationError
-from everbell.domain.job import US, Action, HttpAction, NotifyAction
-from everbell.domain.jobs.action_rules import CHAT, MAIL
+from everbell.core.runs import read_work
+from everbell.domain.alerts.alerts import MARGIN_US, REST, period_us, sent_scope
+from everbell.domain.errors import RefusedError, StoreError
+from everbell.domain.job import US, Action, HttpAction, Job, NotifyAction
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run
+from everbell.domain.runs.keys import is_retry
 from everbell.executors.deadline import Deadline
 from everbell.executors.http import callback
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.notify import chat, incidents, mail
+from everbell.executors.notify.addresses import Address, AddressRules, refusal_text
 from everbell.executors.notify.message import (
     Message,
     with_links,
@@ -44,7 +52,6 @@ INCIDENTS = 20
 """How many incidents are sent together; a retry continues after the last such group."""
 SUMMARY_WAIT_S = 30.0
 """How long a message waits for an earlier summary whose period is still running."""
-_WEB = ("http://", "https://")
 _SENT = Outcome(state="succeeded")
 _WAITING = Outcome(state="failed", error="an earlier message about the same job is not sent yet")
 _LOCAL_ADVICE = (
@@ -53,21 +60,25 @@ _LOCAL_ADVICE = (
 )
 
 
-_Step = Callable[[], Awaitable[Outcome]]
-
-
 class _Sending(NamedTuple):
-    """A message, with the attempt that sends it."""
+    """A message, with the attempt that sends it.
+
+    ``scope``: where its ``receipts`` are. A node's message about itself has no reader and no scope.
+    """
 
     work: AttemptRequest
     reader: AlertReader | None
     message: Message
     cancel: asyncio.Event
     sink: OutputSink
+    scope: Topic | None = None
+    receipts: Receipts = Receipts()
 
 
 class NotifyExecutor:
     """Reads what happened from the database, and sends it to each address once.
+
+    Each address succeeds or fails on its own. The run fails if any of them does.
 
     Implements ``ports.executor.Executor``. ``store`` None = it can only check actions. Mail goes
     through the ``program``, the mail server in the settings, or the local sendmail. With a
@@ -93,7 +104,7 @@ class NotifyExecutor:
         elif not smtp.host and mail.has_sendmail():
             self._send_mail = partial(mail.send_locally, sets_sender=bool(settings.sender))
             self._place = mail.SENDMAIL
-        self._recipients = settings.recipients
+        self._rules = AddressRules(http, settings.recipients, can_mail=self._send_mail is not None)
         self._sender = settings.sender or f"everbell@{socket.gethostname()}"
         self._pages = f"{public_url.rstrip('/')}/ui/" if public_url else ""
         self._clock = clock
@@ -104,54 +115,34 @@ class NotifyExecutor:
     def check(self, action: Action) -> None:
         """Raise an error if there is no mail server, or an address is refused."""
         assert isinstance(action, NotifyAction)
-        for target in action.to:
-            if target.startswith(_WEB):
-                self._http.check(HttpAction(url=target))
-            elif MAIL.fullmatch(target) and self._send_mail is None:
-                hint = "set notifications.smtp.host in the configuration of the nodes"
-                raise ValidationError(f"can't send mail to {target}: no mail server", hint=hint)
-            elif MAIL.fullmatch(target) and not self._may_receive(target):
-                hint = f"allowed: {', '.join(self._recipients)} (setting notifications.recipients)"
-                raise ValidationError(f"can't send mail to {target}", hint=hint)
-            elif CHAT.fullmatch(target) and not chat.is_installed():
-                service = target.partition(":")[0]
-                hint = "add the extra everbell[chat] on the nodes: pip install '.[chat]'"
-                raise ValidationError(f"can't send messages to {service}", hint=hint)
-
-    def _may_receive(self, address: str) -> bool:
-        allowed = (one.lower() for one in self._recipients)
-        return not self._recipients or any(fnmatchcase(address.lower(), one) for one in allowed)
+        for address in action.to:
+            self._rules.check(address)
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Send the message to all addresses that haven't received it in an earlier attempt."""
         assert self._store is not None
         try:
-            self.check(work.action)
             reader = AlertReader(self._store, work)
             message = await reader.message(self._clock.now_us())
             if message is None:
                 return Outcome(state="skipped", reason="nothing_else")
             sink.write("out", self._finished(message).text().encode())
+            sending = _Sending(work, reader, message, cancel, sink)
             earlier = await reader.earlier()
-            if earlier and await self._is_alone(work, earlier):
-                if failed := await self._send_first(work, earlier, cancel, sink):
+            if earlier and (alert := await self._blocked_alert(work, earlier)):
+                if failed := await self._send_first(sending, alert, earlier):
                     return failed
                 earlier = []
-            return await self._send(_Sending(work, reader, message, cancel, sink), earlier)
-        except ValidationError as error:
-            raise RefusedError(error.message, hint=error.hint) from None
+            return await self._send(sending, earlier)
         except StoreError as error:
             return Outcome(state="failed", error=f"database unavailable: {error}")
 
     async def send_now(self, work: AttemptRequest, message: Message) -> Outcome:
         """Send a node's message about itself to the only address, without the database."""
         sending = _Sending(work, None, message, asyncio.Event(), BoundedSink(1024))
-        try:
-            self.check(work.action)
-            [(_, send)] = self._steps(sending, set())
-            return await send()
-        except (ValidationError, RefusedError) as error:
-            return Outcome(state="failed", error=error.message, retryable=False)
+        [address] = self._rules.judge(work)
+        outcomes = await self._deliver(sending, [address])
+        return outcomes[address]
 
     def _finished(self, message: Message) -> Message:
         """Return a message with the program's commands, and with links."""
@@ -159,28 +150,31 @@ class NotifyExecutor:
         message = message._replace(commands=commands)
         return with_links(message, self._pages) if self._pages else message
 
-    async def _is_alone(self, work: AttemptRequest, earlier: Sequence[Run]) -> bool:
-        """Return whether the earlier messages can't start until this one has ended."""
+    async def _blocked_alert(self, work: AttemptRequest, earlier: Sequence[Run]) -> Job | None:
+        """Return the alert, if its earlier messages can't start until this one has ended."""
         assert self._store is not None
+        if any(run.state != "queued" for run in earlier):
+            return None
         alerts = await self._store.get_jobs([work.run.key.job_id])
-        is_limited = any(alert.definition.active_limit == 1 for alert in alerts)
-        return is_limited and all(run.state == "queued" for run in earlier)
+        return next((alert for alert in alerts if alert.definition.active_limit == 1), None)
 
     async def _send_first(
-        self, work: AttemptRequest, earlier: Sequence[Run], cancel: asyncio.Event, sink: OutputSink
+        self, sending: _Sending, alert: Job, earlier: Sequence[Run]
     ) -> Outcome | None:
         """Send earlier messages, which can't start now; return the failure that stopped it."""
         assert self._store is not None
         for run in earlier:
             if run.key.trigger_id == REST and run.attempt == 1:
-                wait_s = (run.due_us - self._clock.now_us()) / US
-                if wait_s > SUMMARY_WAIT_S:
+                wait_us = max(run.due_us - self._clock.now_us(), 0)
+                if wait_us <= SUMMARY_WAIT_S * US:
+                    await self._clock.sleep(wait_us / US)
+                elif not _waits_for_old_settings(run, alert, wait_us):
                     continue
-                await self._clock.sleep(max(wait_s, 0))
-            own = replace(work, run=run)
-            reader = AlertReader(self._store, own)
+            work = replace(sending.work, run=run, work_id=run.id)
+            reader = AlertReader(self._store, work)
             if message := await reader.message(self._clock.now_us()):
-                outcome = await self._send(_Sending(own, reader, message, cancel, sink), ())
+                first = sending._replace(work=work, reader=reader, message=message)
+                outcome = await self._send(first, ())
                 if outcome.state != "succeeded" and outcome.retryable:
                     return outcome
         return None
@@ -188,90 +182,130 @@ class NotifyExecutor:
     async def _send(self, sending: _Sending, earlier: Sequence[Run]) -> Outcome:
         """Send a message to the addresses for which the ``earlier`` ones are done."""
         assert self._store is not None
-        scope = sent_scope(sending.work.run)
-        done: dict[Topic, set[str]] = {sent_scope(run): set() for run in earlier}
-        done[scope] = set()
-        for of_run, name, _ in await self._store.recall(done):
-            done[Topic(of_run)].add(name)
-        sent, failures, success = done.pop(scope), [], _SENT
-        for name, send in self._steps(sending, sent):
-            if name in sent:
-                continue
-            refused = f"{name} refused"
-            is_waiting = any(names.isdisjoint((name, refused)) for names in done.values())
-            outcome = _WAITING if is_waiting else await send()
-            is_sent = outcome.state == "succeeded"
-            if is_sent or not outcome.retryable:
-                # Without the database, a message that has arrived must not be sent again.
-                with contextlib.suppress(StoreError):
-                    mark = name if is_sent else refused
-                    await self._store.remember(scope, mark, b"", self._clock.now_us())
-            if not is_sent:
-                failures.append(outcome)
-            elif name == "mail":
-                success = outcome
-        # A failure that is retried decides; a real one says more than one that only waits.
-        return max(failures, key=lambda it: (it.retryable, it is not _WAITING), default=success)
+        scope = await self._receipt_scope(sending.work.run)
+        of_earlier = await read_receipts(self._store, [scope, *map(sent_scope, earlier)])
+        receipts = of_earlier.pop(scope)
+        sending = sending._replace(scope=scope, receipts=receipts)
 
-    def _steps(self, sending: _Sending, sent: set[str]) -> list[tuple[str, _Step]]:
-        """Return a name and a function for each channel. All mail goes through one."""
-        work, cancel, message = sending.work, sending.cancel, self._finished(sending.message)
-        assert isinstance(work.action, NotifyAction)
-        people = [target for target in work.action.to if MAIL.fullmatch(target)]
-        steps: list[tuple[str, _Step]] = []
-        if people:
-            waiting = [target for target in people if _digest(target) not in sent]
-            steps.append(("mail", partial(self._mail, work, message.for_mail(), waiting, cancel)))
-        for number, target in enumerate(work.action.to, 1):
-            if target in people:
-                continue
-            address = chat.address_of(target)
-            step: _Step = partial(_refuse, number)
-            if address.startswith("pagerduty:") and sending.reader and sending.reader.events:
-                step = partial(self._page, sending, address, _digest(target), sent)
-            elif address:
-                text = message.for_chat(chat.most_characters(address))
-                note = chat.ChatMessage(address, message.title, text, message.level)
-                if address.startswith("pagerduty:") and (node := message.node):
-                    key = f"everbell-{work.project_uuid}-{node.name}-{node.problem}"
-                    incident = chat.Incident(
-                        key, message.level, f"{message.title}\n{text}", node.name
-                    )
-                    note = chat.ChatMessage(address, "", "", incidents=(incident,))
-                step = partial(chat.send, note, cancel)
-            elif target.startswith(_WEB):
-                step = partial(self._request, work, message, target, cancel, sending.sink)
-            steps.append((_digest(target), step))
-        return steps
+        addresses = self._rules.judge(sending.work)
+        outcomes: dict[Address, Outcome] = {}
+        due = []
+        for address in addresses:
+            name = address.name
+            is_in_order = all(
+                other.is_settled(name, is_mail=address.is_mail) for other in of_earlier.values()
+            )
+            if receipts.has_received(name, is_mail=address.is_mail):
+                outcomes[address] = _SENT
+            elif is_in_order or address.refusal:
+                due.append(address)
+            else:
+                outcomes[address] = _WAITING
 
-    async def _page(self, sending: _Sending, address: str, name: str, sent: set[str]) -> Outcome:
+        for group in _in_groups(due, sending.work.run.attempt):
+            delivered = await self._deliver(sending, group)
+            await self._note(scope, delivered)
+            outcomes |= delivered
+        if _has_all_mail_arrived(outcomes):
+            with contextlib.suppress(StoreError):
+                await note_all_mail_received(self._store, scope, self._clock.now_us())
+        return _outcome_of_all([outcomes[address] for address in addresses])
+
+    async def _receipt_scope(self, run: Run) -> Topic:
+        """Return where the receipts of a run's message are.
+
+        A retry by hand continues the runs that have failed, so it shares their receipts. After a
+        run that has reached all addresses, a retry can only mean to send the message again.
+        """
+        assert self._store is not None
+        if not is_retry(run.key):
+            return sent_scope(run)
+        work = await read_work(self._store, run)
+        # The keys of retries are in the order of their requests.
+        retries = sorted(
+            (other for other in work.runs if is_retry(other.key) and other.key < run.key),
+            key=lambda other: other.key,
+        )
+        originals = [other for other in work.runs if other.key == work.key]
+        first_since_success = run
+        for other in reversed([*originals, *retries]):
+            if other.state == "succeeded":
+                break
+            first_since_success = other
+        return sent_scope(first_since_success)
+
+    async def _note(self, scope: Topic, outcomes: Mapping[Address, Outcome]) -> None:
+        """Store the receipts of the addresses that need no further attempt."""
+        assert self._store is not None
+        for address, outcome in outcomes.items():
+            now_us = self._clock.now_us()
+            # Without the database, a message that has arrived must not be sent again.
+            with contextlib.suppress(StoreError):
+                if outcome.state == "succeeded":
+                    await note_received(self._store, scope, address.name, now_us)
+                elif not outcome.retryable:
+                    await note_refused(self._store, scope, address.name, now_us)
+
+    async def _deliver(self, sending: _Sending, group: Sequence[Address]) -> dict[Address, Outcome]:
+        """Send a message to a group from ``_in_groups``; return the outcome of each address."""
+        message = self._finished(sending.message)
+        address = group[0]
+        if address.refusal:
+            return {address: _refusal_of(address, address.refusal)}
+        if address.is_mail:
+            return await self._mail(sending, message.for_mail(), group)
+        try:
+            if chat.address_of(address.text):
+                outcome = await self._chat(sending, message, address)
+            else:
+                outcome = await self._request(sending, message, address.text)
+        except RefusedError as error:  # such as a host name that leads to a forbidden network
+            outcome = _refusal_of(address, refusal_text(error))
+        return {address: outcome}
+
+    async def _chat(self, sending: _Sending, message: Message, address: Address) -> Outcome:
+        """Send a message to a chat or on-call service."""
+        url = chat.address_of(address.text)
+        is_pager = url.startswith("pagerduty:")
+        if is_pager and sending.reader and sending.reader.events:
+            return await self._page(sending, url, address.name)
+        text = message.for_chat(chat.most_characters(url))
+        note = chat.ChatMessage(url, message.title, text, message.level)
+        if is_pager and (node := message.node):
+            key = f"everbell-{sending.work.project_uuid}-{node.name}-{node.problem}"
+            incident = chat.Incident(key, message.level, f"{message.title}\n{text}", node.name)
+            note = chat.ChatMessage(url, "", "", incidents=(incident,))
+        return await chat.send(note, sending.cancel)
+
+    async def _page(self, sending: _Sending, url: str, name: str) -> Outcome:
         """Open or resolve an incident for each job of a message."""
         assert self._store is not None
         assert sending.reader is not None
-        work, events = sending.work, incidents.last_events(sending.reader.events)
-        for at in range(0, len(events), INCIDENTS):
-            if f"{name} {at}" in sent:
+        assert sending.scope is not None
+        events = incidents.last_events(sending.reader.events)
+        for start in range(0, len(events), INCIDENTS):
+            part_name = f"{name} {start}"
+            if part_name in sending.receipts.keys:
                 continue
-            found = []
-            for event in events[at : at + INCIDENTS]:
+            part = []
+            for event in events[start : start + INCIDENTS]:
                 message = self._finished(await sending.reader.message_of(event))
-                text = f"{message.title}\n{message.for_chat(chat.most_characters(address))}"
+                text = f"{message.title}\n{message.for_chat(chat.most_characters(url))}"
                 machine = message.events[0]["machine"]
-                found.append(incidents.incident_of(event, work.project_uuid, text, machine))
-            note = chat.ChatMessage(address, "", "", incidents=tuple(found))
+                part.append(incidents.incident_of(event, sending.work.project_uuid, text, machine))
+            note = chat.ChatMessage(url, "", "", incidents=tuple(part))
             outcome = await chat.send(note, sending.cancel)
             if outcome.state != "succeeded":
                 return outcome
-            now_us = self._clock.now_us()
-            await self._store.remember(sent_scope(work.run), f"{name} {at}", b"", now_us)
+            await note_received(self._store, sending.scope, part_name, self._clock.now_us())
         return _SENT
 
     async def _mail(
-        self, work: AttemptRequest, message: Message, people: list[str], cancel: asyncio.Event
-    ) -> Outcome:
+        self, sending: _Sending, message: Message, group: Sequence[Address]
+    ) -> dict[Address, Outcome]:
         """Send one email to all recipients. All attempts have the same Message-ID."""
-        if not people:
-            return _SENT
+        work = sending.work
+        people = [address.text for address in group]
         run = f"{work.run.id}.{work.job_uuid}", self._clock.now_us() / US
 
         def call() -> dict[str, str]:
@@ -280,41 +314,38 @@ class NotifyExecutor:
             composed = mail.compose(self._sender, people, message.title, bodies, run)
             return self._send_mail(composed, mail.split_sender(self._sender)[1], people)
 
-        deadline = Deadline(cancel, work.timeout_s)
+        deadline = Deadline(sending.cancel, work.timeout_s)
         place = self._place
         try:
             loop = asyncio.get_running_loop()
-            refused = await deadline.run(loop.run_in_executor(self._threads, call))
+            refusals = await deadline.run(loop.run_in_executor(self._threads, call))
         except smtplib.SMTPRecipientsRefused as error:
-            answers = [mail.answer(*it) for it in error.recipients.values()]
-            is_final = all(it.startswith("5") for it in answers)
+            answers = [mail.answer(code, text) for code, text in error.recipients.values()]
+            is_final = all(answer.startswith("5") for answer in answers)
             text = f"{place} refused all recipients: {answers[0]}"
-            return Outcome(state="failed", error=text, retryable=not is_final)
-        except smtplib.SMTPResponseException as error:
-            text = f"{place} answered {mail.answer(error.smtp_code, error.smtp_error)}"
-            return Outcome(state="failed", error=text)
-        except smtplib.SMTPNotSupportedError as error:
-            hint = "check notifications.smtp.encryption and port, then restart the node"
-            return Outcome(state="failed", error=f"{place}: {str(error).rstrip('.')}; {hint}")
+            return dict.fromkeys(group, Outcome(state="failed", error=text, retryable=not is_final))
         except OSError as error:
-            return Outcome(state="failed", error=f"{place}: {str(error) or type(error).__name__}")
-        if refused is None:
+            return dict.fromkeys(group, Outcome(state="failed", error=_mail_error(place, error)))
+        if refusals is None:
             state: Any = "timed_out" if deadline.timed_out else "cancelled"
-            return Outcome(state=state, error=f"{place} had not accepted the message yet")
-        if refused:
-            assert self._store is not None
-            scope, now_us = sent_scope(work.run), self._clock.now_us()
-            for accepted in set(people) - set(refused):
-                await self._store.remember(scope, _digest(accepted), b"", now_us)
-            is_final = all(it.startswith("5") for it in refused.values())
-            text = ", ".join(f"{name} ({answer})" for name, answer in refused.items())
-            return Outcome(state="failed", error=f"{place} refused {text}", retryable=not is_final)
+            text = f"{place} had not accepted the message yet"
+            return dict.fromkeys(group, Outcome(state=state, error=text))
+        outcomes = dict.fromkeys(group, self._accepted(work))
+        for address in group:
+            if answer := refusals.get(address.text):
+                text = f"{place} refused {address.text} ({answer})"
+                is_final = answer.startswith("5")
+                outcomes[address] = Outcome(state="failed", error=text, retryable=not is_final)
+        return outcomes
+
+    def _accepted(self, work: AttemptRequest) -> Outcome:
+        """Return the outcome of a mail that the mail server has accepted."""
         if work.run.trigger != "manual":
             return _SENT
         # Whoever sends a test wants to know what it proves. Mail can bounce after this point.
         advice = (
             _LOCAL_ADVICE
-            if place == mail.SENDMAIL
+            if self._place == mail.SENDMAIL
             else "check the spam folder, and the sender's mailbox"
         )
         return Outcome(
@@ -322,15 +353,9 @@ class NotifyExecutor:
             reason=f"the mail was accepted for delivery; if it doesn't arrive, {advice}",
         )
 
-    async def _request(
-        self,
-        work: AttemptRequest,
-        message: Message,
-        url: str,
-        cancel: asyncio.Event,
-        sink: OutputSink,
-    ) -> Outcome:
+    async def _request(self, sending: _Sending, message: Message, url: str) -> Outcome:
         """Send a signed request, as the action ``http`` does."""
+        cancel = sending.cancel
         data: dict[str, Any] = {
             "title": message.title,
             "text": message.text(),
@@ -338,7 +363,7 @@ class NotifyExecutor:
         }
         if message.node is not None:
             data["node"] = message.node._asdict()
-        request = replace(work, action=HttpAction(url=url), data=data, parent=None)
+        request = replace(sending.work, action=HttpAction(url=url), data=data, parent=None)
         if chat.TEAMS.match(url):
             # Other workflows have the same URLs, and read the usual fields.
             body = json.decode(callback.body_of(request)) | chat.teams_card(message)
@@ -348,7 +373,8 @@ class NotifyExecutor:
             return self._http.run(request, cancel, sink)
 
         # Only this address waits for the lease: the others may have the message already.
-        outcome = await with_lease(Worker(call, sink, None, self._clock, cancel), request, sink)
+        worker = Worker(call, sending.sink, None, self._clock, cancel)
+        outcome = await with_lease(worker, request, sending.sink)
         if outcome.state == "failed" and chat.converted(url):
             return replace(outcome, error=f"{outcome.error}; this service needs everbell[chat]")
         return outcome
@@ -358,12 +384,58 @@ class NotifyExecutor:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-async def _refuse(number: int) -> Outcome:
-    """Fail for an address that can't be used. It may be a secret, so only its number is shown."""
-    error = f"address {number} of the alert is not one mail address, URL or chat service"
-    return Outcome(state="failed", error=error, reason="refused", retryable=False)
+def _waits_for_old_settings(summary: Run, alert: Job, wait_us: int) -> bool:
+    """Return whether a summary waits for quiet hours, or a period, that the alert no longer has.
+
+    Any other summary must keep its time: nodes of 1.4 add events to its period until then.
+    """
+    if summary.version == alert.version or not isinstance(alert.definition.action, NotifyAction):
+        return False
+    return wait_us > period_us(alert.definition.action) + MARGIN_US
 
 
-def _digest(address: str) -> str:
-    """Return a name for an address, which may be a secret."""
-    return hashlib.blake2b(address.encode(), digest_size=8).hexdigest()
+def _in_groups(addresses: Sequence[Address], attempt: int) -> list[list[Address]]:
+    """Return the usable mail addresses together, as they share a mail, and each other one alone.
+
+    Addresses that hang can use up the time of an attempt. So each attempt begins with another
+    group, and those at the end get their turn too.
+    """
+    people = [address for address in addresses if address.is_mail and not address.refusal]
+    groups = [people] if people else []
+    groups += [[address] for address in addresses if address not in people]
+    start = (attempt - 1) % len(groups) if groups else 0
+    return groups[start:] + groups[:start]
+
+
+def _refusal_of(address: Address, why: str) -> Outcome:
+    """Fail for an address that can't be used. It may be a secret, so its number names it."""
+    return refused(f"address {address.number} of the alert can't be used: {why}")
+
+
+def _mail_error(place: str, error: OSError) -> str:
+    """Return why a mail wasn't sent; ``place`` names the mail server."""
+    if isinstance(error, smtplib.SMTPResponseException):
+        return f"{place} answered {mail.answer(error.smtp_code, error.smtp_error)}"
+    if isinstance(error, smtplib.SMTPNotSupportedError):
+        hint = "check notifications.smtp.encryption and port, then restart the node"
+        return f"{place}: {str(error).rstrip('.')}; {hint}"
+    return f"{place}: {str(error) or type(error).__name__}"
+
+
+def _has_all_mail_arrived(outcomes: Mapping[Address, Outcome]) -> bool:
+    """Return whether a message has mail addresses, and all of them have received it."""
+    # An unusable address may be a secret that holds a mail address.
+    of_mail = [outcomes[address] for address in outcomes if address.is_mail or address.refusal]
+    return bool(of_mail) and all(outcome.state == "succeeded" for outcome in of_mail)
+
+
+def _outcome_of_all(outcomes: Sequence[Outcome]) -> Outcome:
+    """Return the outcome of an attempt, with the errors of all its addresses."""
+    failures = [outcome for outcome in outcomes if outcome.state != "succeeded"]
+    if not failures:
+        return next((outcome for outcome in outcomes if outcome.reason), _SENT)
+    # A failure that is retried decides; a real one says more than one that only waits.
+    deciding = max(failures, key=lambda failure: (failure.retryable, failure is not _WAITING))
+    others = [failure for failure in failures if failure is not _WAITING]
+    errors = dict.fromkeys(failure.error for failure in (deciding, *others) if failure.error)
+    return replace(deciding, error="; ".join(errors))

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from everbell.core.alerts.alerts import enqueue, read_alerts
+from everbell.core.alerts.receipts import note_received, read_receipts
 from everbell.core.alerts.spells import Spells
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import (
@@ -57,7 +58,7 @@ async def _check(services: Services, alert: Job, pending: Sequence[PendingReport
         wait_us = HOUR_US if report.alert_version == alert.version else SETTLED_US
         return not is_quiet and report.queued_us + wait_us <= now_us
 
-    # Problems share a new message if the same channels have received them.
+    # Problems share a new message if the same addresses have received them.
     lacking: dict[frozenset[str], list[PendingReport]] = {}
     for key, of_message in (await _by_message(store, pending)).items():
         state = "lost"  # its node has died before it queued the message
@@ -66,9 +67,9 @@ async def _check(services: Services, alert: Job, pending: Sequence[PendingReport
         if state == "succeeded":
             await store.end_reports(of_message)
         elif state in FINAL and (due := list(filter(is_due, of_message))):
-            marks = await store.recall([sent_scope(key)])
-            reached = frozenset(name for _, name, _ in marks if " " not in name)
-            lacking.setdefault(reached, []).extend(due)
+            scope = sent_scope(key)
+            receipts = (await read_receipts(store, [scope]))[scope]
+            lacking.setdefault(receipts.reached, []).extend(due)
     for reached, due in lacking.items():
         await _repeat(services, alert, due, reached)
 
@@ -103,7 +104,7 @@ async def _by_message(
 async def _repeat(
     services: Services, alert: Job, due: Sequence[PendingReport], reached: frozenset[str]
 ) -> None:
-    """Queue one summary of the problems as they are now, for all channels but those ``reached``."""
+    """Queue one summary of the problems as they are now, for the addresses not ``reached``."""
     store, now_us = services.store, services.clock.now_us()
     examiner, by_job = Examiner(store, now_us), {report.job_id: report for report in due}
     events: dict[int, AlertEvent] = {}
@@ -130,7 +131,7 @@ async def _repeat(
     for event in (events[job_id] for job_id in moved):
         await store.remember(scope_of(key), name_of(event), encode_event(event), now_us)
     for name in sorted(reached):
-        await store.remember(sent_scope(key), name, b"", now_us)
+        await note_received(store, sent_scope(key), name, now_us)
     message = NewRun(
         key=key,
         project_id=alert.project_id,

@@ -52,6 +52,28 @@ def test_mail_only_goes_to_allowed_recipients() -> None:
             executor.check(NotifyAction(to=(address,)))
 
 
+@pytest.mark.parametrize("address", ["a@x.example.", "a@.example", "a@x..example", "a@."])
+def test_an_address_that_the_library_reads_as_empty_is_refused(address: str) -> None:
+    settings = Notifications(smtp=Smtp(host="mail.example.com"))
+    executor = NotifyExecutor(settings, SystemClock(), cast("HttpExecutor", None), None)
+    with pytest.raises(ValidationError, match="not a valid mail address"):
+        executor.check(NotifyAction(to=(address,)))
+
+
+@pytest.mark.parametrize("sign", ".!#$%&'*+/=?^_`{|}~-")
+def test_each_accepted_sign_in_an_address_reaches_the_mail_unchanged(sign: str) -> None:
+    address = f"{sign}a{sign}{sign}b{sign}@x.example"
+    mail = compose("a@b.example", [address, "c@d.example"], "", ("", ""), ("1", 0))
+    assert f"To: {address}, c@d.example".encode() in mail.as_bytes()
+    assert smtplib.quoteaddr(address) == f"<{address}>"
+
+
+def test_the_level_of_a_summary_includes_the_events_that_it_only_counts() -> None:
+    reports = [event("a", "recovered"), event("b", "recovered"), event("c")]
+    summary = several_events(reports[:2], [report.event for report in reports], "p", UTC)
+    assert summary.level == "failure"
+
+
 def test_names_and_output_are_escaped_in_html() -> None:
     message = one_event(event("<script>")._replace(output="<b>"), "default", UTC)
     html = message.html()
@@ -98,6 +120,7 @@ async def test_a_recipient_that_is_refused_for_now_gets_the_mail_later() -> None
     run = Run(key=RunKey(1, 7), project_id=1, version=1, state="running")
     action = NotifyAction(to=("a@x.example", "b@x.example"))
     work = Mock(run=run, action=action, project_name="p", timeout_s=300)
+    work.configure_mock(work_id="", unfilled_addresses={})
     first, second = [await executor.run(work, asyncio.Event(), Mock()) for _ in range(2)]
     await executor.close()
     assert (first.state, first.retryable, second.state) == ("failed", True, "succeeded")

@@ -1,0 +1,83 @@
+"""Remembers which addresses have received a message, so that each gets it once.
+
+A receipt is a key in the message's ``sent_scope``:
+
+key              | meaning
+---------------- | ---
+``NAME``         | the address has received the message; ``NAME`` is from ``name_of_address``
+``NAME refused`` | it can't receive the message, so later messages don't wait for it
+``NAME N``       | it has received the incidents of the message from number N on
+
+Nodes of 1.4 use the name ``ALL_MAIL`` for all mail addresses together.
+
+All functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection
+
+from everbell.domain.job import Record
+from everbell.domain.remembered import Topic
+from everbell.ports.store import DefinitionStore
+
+ALL_MAIL = "mail"
+_FOR_OLDER_NODES = b"1"
+"""The value of a receipt that only nodes of 1.4 need. They read no values, and write empty ones."""
+
+
+class Receipts(Record, frozen=True):
+    """The receipts of one message."""
+
+    keys: frozenset[str] = frozenset()
+
+    @property
+    def reached(self) -> frozenset[str]:
+        """The names of the addresses that have received the whole message."""
+        return frozenset(key for key in self.keys if " " not in key)
+
+    def has_received(self, name: str, *, is_mail: bool) -> bool:
+        """Return whether an address has received the message."""
+        return name in self.keys or (is_mail and ALL_MAIL in self.keys)
+
+    def is_settled(self, name: str, *, is_mail: bool) -> bool:
+        """Return whether an address has received the message, or has refused it for good."""
+        has_refused = _refusal(name) in self.keys or (is_mail and _refusal(ALL_MAIL) in self.keys)
+        return has_refused or self.has_received(name, is_mail=is_mail)
+
+
+def name_of_address(address: str) -> str:
+    """Return a name for an address, which may be a secret."""
+    return hashlib.blake2b(address.encode(), digest_size=8).hexdigest()
+
+
+async def read_receipts(store: DefinitionStore, scopes: Collection[Topic]) -> dict[Topic, Receipts]:
+    """Return the receipts of messages, by their ``sent_scope``."""
+    keys: dict[Topic, set[str]] = {scope: set() for scope in scopes}
+    for scope, key, value in await store.recall(scopes):
+        if value != _FOR_OLDER_NODES:
+            keys[Topic(scope)].add(key)
+    return {scope: Receipts(frozenset(keys[scope])) for scope in keys}
+
+
+async def note_received(store: DefinitionStore, scope: Topic, name: str, now_us: int) -> None:
+    """Remember that an address has received a message."""
+    await store.remember(scope, name, b"", now_us)
+
+
+async def note_refused(store: DefinitionStore, scope: Topic, name: str, now_us: int) -> None:
+    """Remember that another attempt wouldn't bring a message to an address."""
+    await store.remember(scope, _refusal(name), b"", now_us)
+
+
+async def note_all_mail_received(store: DefinitionStore, scope: Topic, now_us: int) -> None:
+    """Let nodes of 1.4 send later mail, which waits for this receipt.
+
+    Newer nodes ignore it, because it would also cover a recipient that is added afterwards.
+    """
+    await store.remember(scope, ALL_MAIL, _FOR_OLDER_NODES, now_us)
+
+
+def _refusal(name: str) -> str:
+    return f"{name} refused"

@@ -1,0 +1,209 @@
+"""What a message says: after edits of its alert, when it is retried, and in a chain."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+
+import pytest
+
+from everbell.domain.alerts.alerts import REST
+from everbell.domain.job import Definition, NotifyAction, Then
+from everbell.domain.run import Outcome
+from everbell.shapes.job import Draft
+from everbell.usecases.alerts import alerts, deliveries
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
+from support.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
+from support.engine_bench import passes
+from support.small_cluster import DONE, FAILED, story
+
+# The clock of a story begins at 08:00 UTC.
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"quiet": "07:00-08:03"},
+        {"quiet": "08:00-09:03", "timezone": "Etc/GMT-1"},
+        {"quiet": "07:00-08:03", "per_hour": 2},
+    ],
+)
+def test_a_failure_is_reported_if_quiet_hours_are_extended_after_their_summary(edit):
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, quiet="07:00-08:01")
+        await receivers.run(await small.job("a"), FAILED, 70)
+        await edit_alert(small, **edit)
+        for name in "bc":
+            await receivers.run(await small.job(name), FAILED, 30)
+        assert receivers.titles(A) == ["a failed"]
+        await passes(60)
+        assert receivers.titles(A) == ["a failed", "2 jobs failed"]
+
+    story(tell)
+
+
+@pytest.mark.parametrize(
+    ("quiet", "within_s"), [("07:00-08:05", 310), ("07:00-08:01", 70), ("", 5)]
+)
+def test_a_failure_after_an_edit_follows_the_new_quiet_hours_and_none_is_lost(quiet, within_s):
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, quiet="07:00-08:03")
+        await receivers.run(await small.job("a"), FAILED)
+        await edit_alert(small, quiet=quiet)
+        await receivers.run(await small.job("b"), FAILED, within_s)
+        assert "b failed" in receivers.titles(A)
+        await passes(200)
+        assert sorted(receivers.titles(A)) == ["a failed", "b failed"]
+
+    story(tell)
+
+
+def test_a_cancelled_summary_takes_no_later_event():
+    async def tell(small):
+        receivers = Receivers(small)
+        alert = await receivers.alert(A, quiet="07:00-08:01")
+        await receivers.run(await small.job("a"), FAILED)
+        [summary] = await small.rows(alert)
+        await runs.cancel(small.services, LOCAL, summary.id)
+        await receivers.run(await small.job("b"), FAILED, 70)
+        assert receivers.titles(A) == ["b failed"]
+
+    story(tell)
+
+
+def test_works_again_does_not_overtake_a_failure_that_removed_quiet_hours_have_held_back():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, quiet="07:00-08:10")
+        job = await small.job("a")
+        await receivers.run(job, FAILED)
+        await edit_alert(small, quiet="")
+        await passes(10)
+        await receivers.run(job, DONE, 620)
+        assert receivers.titles(A) == ["a failed", "a works again"]
+
+    story(tell)
+
+
+def test_a_retry_by_hand_sends_the_events_of_its_message():
+    async def tell(small):
+        receivers = Receivers(small)
+        alert = await receivers.alert(A, per_hour=360)
+        receivers.refusing.add(A)
+        for name in ("s0", "s1", "s2"):
+            await receivers.run(await small.job(name), FAILED)
+        await passes(30)
+        first, summary = await small.rows(alert)
+        assert summary.key.trigger_id == REST
+        retry = await runs.retry(small.services, LOCAL, summary.id)
+        await passes(5)
+        receivers.refusing.clear()
+
+        # The last one has arrived by then, so its retry means to send it again.
+        for retried, names in ((retry, "s1 s2"), (first, "s0"), (summary, "s1 s2")):
+            receivers.events.clear()
+            await runs.retry(small.services, LOCAL, retried.id)
+            await passes(5)
+            assert receivers.events == [(name, "failure") for name in names.split()]
+        shown = await deliveries.reported(small.services, LOCAL, await small.rows(alert))
+        counts = sorted(len(events) for events in shown.values())
+        assert counts == [1, 1, 2, 2, 2, 2]
+
+    story(tell)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "text", "title"),
+    [
+        (DONE, "backup is done", "backup is done"),
+        (DONE, None, "backup succeeded"),
+        (Outcome(state="cancelled"), None, "backup was cancelled"),
+        (FAILED, None, "backup failed: disk full"),
+        (FAILED, "call Ann", "backup failed: disk full"),
+    ],
+)
+def test_a_follower_sends_its_own_text_and_reports_only_a_failure(outcome, text, title):
+    async def tell(small):
+        receivers = Receivers(small)
+        action = NotifyAction(to=(B,), jobs=("another",))
+        draft = Draft(definition=Definition(name="say", action=action, data=text))
+        [follower] = await jobs.create(small.services, LOCAL, [draft])
+        prints(small, "disk full\n", outcome)
+        await small.start(await small.job("backup", then=(Then(job="say", on="always"),)))
+        [run] = await small.ended(follower)
+        await runs.retry(small.services, LOCAL, run.id)
+        await passes(5)
+        assert receivers.titles(B) == [title] * 2
+        assert all((text or "") in sent for sent in receivers.texts(B))
+        assert receivers.events == [("backup", "failure")] * 2 * (outcome is FAILED)
+
+    story(tell)
+
+
+def test_failing_since_ignores_the_failures_after_its_event():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, after=2, quiet="07:00-08:02")
+        job = await small.job("a")
+        for _ in range(6):
+            await receivers.run(job, FAILED, 10)
+        await passes(70)
+        [text] = receivers.texts(A)
+        assert re.search(r"Time +\S+ 08:00:10", text)
+        assert re.search(r"Failing since +\S+ 08:00:00", text)
+
+    story(tell)
+
+
+def test_a_recovery_that_is_sent_late_names_its_own_failures():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, on=("recovered",), quiet="07:00-08:02")
+        job = await small.job("a")
+        for outcome in (FAILED, FAILED, DONE, FAILED, FAILED):
+            await receivers.run(job, outcome, 10)
+        await passes(80)
+        [text] = receivers.texts(A)
+        assert re.search(r"Failed since +\S+ 08:00:00", text)
+
+    story(tell)
+
+
+def test_the_output_of_a_run_that_recovers_is_reported_once():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A, MAIL, on=("failure", "recovered", "output"), per_hour=360)
+        job = await small.job("a")
+        await receivers.run(job, FAILED, 30)
+        prints(small, "42 files\n", DONE)
+        await small.start(job)
+        await passes(30)
+        assert receivers.events == [("a", "failure"), ("a", "recovered"), ("a", "output")]
+        for address in (A, MAIL):
+            assert "".join(receivers.texts(address)).count("42 files") == 1
+
+    story(tell)
+
+
+def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, caplog):
+    async def broken(_):
+        raise KeyError
+
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A)
+        receivers.refusing.add(A)
+        await receivers.run(await small.job("a"), FAILED)
+        watch = asyncio.create_task(alerts.watch(small.services, lambda: True, None))
+        await edit_alert(small, to=(B,))
+        await passes(130)
+        watch.cancel()
+        assert receivers.titles(B) == ["a failed"]
+
+    monkeypatch.setattr(alerts, "report_runs", broken)
+    story(tell)
+    assert "can't check the runs for alerts" in caplog.text
