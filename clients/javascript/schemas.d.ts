@@ -577,7 +577,7 @@ export interface RunNow {
   env?: Record<string, string>
 }
 
-/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. `format_version`: that of an export; 0 reads the jobs as the first release did. A job with `renamed_from` takes the place of the stored job with that name, and keeps its history. `with_ended`: new jobs may have a schedule without a future slot, as those of an export may. `is_part`: the jobs are a part of a larger file. The load then counts only them, the answer has `unchanged_ids`, and nothing is pruned but the owner's jobs with the ids in `remove`. */
+/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. A job with `renamed_from` takes the place of the stored job with that name, and keeps its history. `with_ended`: new jobs may have a schedule without a future slot. `format_version` is that of an export; 0 reads the jobs as the first release did. With it, a job without a time zone has UTC instead of the server's, and `with_ended` applies. `is_part`: the jobs are a part of a larger file. The load then counts only them, the answer has `unchanged_ids`, and nothing is pruned but the owner's jobs with the ids in `remove`. */
 export interface ApplyIn {
   jobs: Array<JobIn | OlderJobIn>
   format_version?: number
@@ -705,7 +705,7 @@ export interface FailedCountOut {
   expired_jobs?: Array<ExpiredWorkOut>
 }
 
-/** How much work of a job was still undone when its runs left the history. */
+/** How much work of a job was still not done when its runs left the history. */
 export interface ExpiredWorkOut {
   job_id: number
   job: string

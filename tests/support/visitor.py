@@ -30,7 +30,8 @@ class Shown(HTMLParser):
         if tag == "form":
             self.forms.append({"action": it.get("action"), "fields": [], "buttons": {}})
         elif tag == "input" and (it.get("type") not in {"radio", "checkbox"} or "checked" in it):
-            self.forms[-1]["fields"].append([it.get("name"), it.get("value", "")])
+            one_line = re.sub("[\r\n]", "", it.get("value", ""))  # as browsers do
+            self.forms[-1]["fields"].append([it.get("name"), one_line])
         elif tag in {"select", "textarea"}:
             self.forms[-1]["fields"].append([it["name"], None])
         elif tag == "option" and ("selected" in it or self.forms[-1]["fields"][-1][1] is None):
@@ -49,7 +50,7 @@ class Shown(HTMLParser):
             if tag == "a":
                 self.links.setdefault(label, urljoin(self.url, it["href"]))
             elif tag == "textarea":
-                self.forms[-1]["fields"][-1][1] = text.removeprefix("\n")
+                self.forms[-1]["fields"][-1][1] = re.sub("\r\n?", "\n", text.removeprefix("\n"))
             else:
                 self.forms[-1]["buttons"][label] = [it.get("name"), it.get("value")]
 

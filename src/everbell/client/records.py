@@ -779,7 +779,7 @@ class FailedCount(Record, frozen=True, kw_only=True):
 
 
 class ExpiredWork(Record, frozen=True, kw_only=True):
-    """How much work of a job was still undone when its runs left the history."""
+    """How much work of a job was still not done when its runs left the history."""
 
     job_id: int = 0
     job: str = ""

@@ -99,6 +99,33 @@ def test_an_override_replaces_the_schedule_until_it_is_cleared():
     assert (job("report").override, job("report").tags) == (None, ())
 
 
+def opened_in(response):
+    return unescape(re.search(r'name="opened" value="([^"]*)"', response.content.decode())[1])
+
+
+def test_an_old_page_undoes_no_change_of_an_operator():
+    from everbell.django.client import connect
+
+    admin = visitor()
+    opened = opened_in(admin.get(page_of("report")))
+    with connect() as client:
+        client.jobs.change("report", {"enabled": False, "override": "times 05:00"})
+    save(admin, "report", opened=opened, notify_on_success="on")
+    stored = job("report")
+    assert (stored.enabled, stored.override, stored.tags) == (
+        False,
+        "times 05:00",
+        ("mail-output",),
+    )
+
+    page = save(admin, "report", opened=opened, override_times="06:00")
+    assert "the override is now “times 05:00”" in text(page)
+    assert job("report").override == "times 05:00"
+    save(admin, "report", opened=opened_in(page), override_times="06:00")
+    assert (job("report").enabled, job("report").override) == (False, "times 06:00")
+    save(admin, "report")
+
+
 def test_the_preview_shows_the_next_runs_that_a_saved_override_has():
     admin = visitor()
     fields = {"override_times": "", "override_interval": "07:30"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
 from everbell.domain.run import RunKey
@@ -69,9 +69,11 @@ class SharingContract:
 
     async def test_limits_are_set_changed_counted_and_deleted(self, store: Store) -> None:
         job = await add_job(store, limits=("db",))
-        made = await store.set_limit(Limit(project_id=1, name="db", most=3))
+        made = await store.set_limit(Limit(project_id=1, name="db", most=3), is_new=True)
         assert made == Limit(project_id=1, name="db", most=3, jobs=1)
         await store.set_limit(Limit(project_id=1, name="db", most=4))
+        with pytest.raises(ConflictError):
+            await store.set_limit(Limit(project_id=1, name="db", most=5), is_new=True)
         await store.change_job(replace(job, definition=definition(limits=("net",))), 1, NOW)
         assert await store.list_limits((1,)) == [
             Limit(project_id=1, name="db", most=4),

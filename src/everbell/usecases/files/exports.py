@@ -32,7 +32,12 @@ class JobNames:
 
     def by_name(self, project_id: int, links: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return the links of ``then`` with names. A link to a missing job stays as it is."""
-        return [link | {"job": self._name(project_id, link["job"])} for link in links]
+        named: dict[tuple[str, str | None], dict[str, Any]] = {}
+        for link in links:
+            name = self._name(project_id, link["job"])
+            # A job may be listed by its name and by its id, but a file can't list it twice.
+            named.setdefault((name, link.get("on")), link | {"job": name})
+        return list(named.values())
 
     def _name(self, project_id: int, key: str) -> str:
         job_id = whole_number(key)

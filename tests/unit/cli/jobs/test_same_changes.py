@@ -1,0 +1,391 @@
+"""A change means the same through the API, a file, the command line and a form.
+
+A new field of a job needs values in ``support.job_values``.
+"""
+
+import json
+import random
+import shlex
+import shutil
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from everbell.cli.jobs import job_options
+from everbell.shapes.job import as_body
+from everbell.telemetry.clock import SystemClock
+from everbell.web.job_fields import FIELDS
+from support import job_values
+from support.effort import EFFORT
+from support.interfaces import Interfaces
+from support.job_values import (
+    COMMON_FIELDS,
+    INVALID,
+    OTHER_JOBS,
+    REQUIRED,
+    VALUES,
+    Change,
+    fields_of,
+    smallest_job,
+)
+from support.life import tables
+
+pytestmark = pytest.mark.slow
+ENTRANCES = ("api", "file", "command", "form")
+KINDS = list(REQUIRED)
+JOB_KINDS = [kind for kind in KINDS if kind != "notify"]
+SHARED = {"user": "nobody", "cwd": "/usr", "env": {"A": "b"}, "umask": "027"}
+SHARED |= {"keep_background": True}
+OPTIONS = {field: name.replace("_", "-") for name, field in job_options._FIELDS.items()}
+OPTIONS |= {"tags": "tag", "limits": "limit", "schedule": "schedule", "override": "override"}
+OPTIONS |= {
+    f"{kind}.{name}": name
+    for kind, names in {
+        "command": "cwd user umask",
+        "script": "cwd user umask interpreter",
+        "container": "cwd user",
+        "http": "method body",
+        "external": "grace",
+    }.items()
+    for name in names.split()
+}
+del OPTIONS["start_by_url"]  # a flag without a value
+ALERT_OPTIONS = {"notify.jobs": "job", "notify.tags": "tag", "notify.quiet": "quiet-hours"}
+ALERT_OPTIONS |= {"notify.to": "to", "notify.on": "on", "notify.after": "after"}
+ALERT_OPTIONS |= {"notify.per_hour": "per-hour", "timezone": "tz"}
+
+
+def test_each_field_has_values_or_a_reason():
+    excused = {name for names in job_values.EXCUSES.values() for name in names.split()}
+    assert tables.fields() - VALUES.keys() == excused
+
+
+@pytest.fixture
+def ways(ready, monkeypatch):
+    now_us = SystemClock().now_us()  # a job that stops repeating starts at the time of the change
+    monkeypatch.setattr(SystemClock, "now_us", lambda _: now_us)
+    Path("everbell.toml").write_text(job_values.SETTINGS)
+    with Interfaces(ready, ENTRANCES) as interfaces:
+        for project in ENTRANCES:
+            for name in OTHER_JOBS:
+                create(interfaces, project, smallest_job("http", name))
+        yield interfaces
+
+
+def create(ways, project, body):
+    answer = ways.api("POST", "/jobs", body | {"project": project})
+    assert answer.status == 201, answer.text
+    return answer.data["id"]
+
+
+def stored(ways, project, name="j"):
+    return as_text(as_body(ways.jobs(project)[name]))
+
+
+def as_text(body):
+    """Return a job as JSON text, in which 0 and false differ."""
+    # The number of a start URL depends on how many versions the job has had.
+    return json.dumps(body | {"start_url_number": 1}, indent=1, sort_keys=True)
+
+
+def patch(ways, project, body, name="j"):
+    return ways.api("PATCH", f"/jobs/{ways.jobs(project)[name].id}", body)
+
+
+def open_form(ways, project, name="j"):
+    """Open the form of a job or an alert, and return the values of each field."""
+    page = ways.open(f"jobs/{ways.jobs(project)[name].id}/edit")
+    [form] = [form for form in page.forms if "Save" in form["buttons"]]
+    texts = {}
+    for field, text in form["fields"]:
+        texts.setdefault(field, []).append(text)
+    return texts
+
+
+def random_job(ways, project, kind, chance, name="j", share=0.6):
+    """Create a job with many awkward values. Those that don't fit the others are left out."""
+    job_id = create(ways, project, smallest_job(kind, name))
+    fields = fields_of(kind) + (["timezone", "description"] if kind == "notify" else COMMON_FIELDS)
+    for field in fields:
+        if chance.random() < share:
+            change = Change(field, chance.choice(VALUES[field]))
+            ways.api("PUT", f"/jobs/{job_id}", change.applied_to(as_body(ways.jobs(project)[name])))
+
+
+# --- the same change through each entrance --------------------------------------------------------
+
+
+def as_patch(change, before):
+    """Return the patch for a change. Its tables remove the keys that the new value lacks."""
+    old = before
+    for key in change.path:
+        old = (old or {}).get(key)
+
+    def replacing(old, new):
+        if not (isinstance(old, dict) and isinstance(new, dict)) or change.path[-1] == "data":
+            return new
+        if "kind" in new and new["kind"] != old["kind"]:
+            return dict.fromkeys(old.keys() & SHARED.keys() & _fields_of_action(new)) | new
+        return dict.fromkeys(old) | {key: replacing(old.get(key), new[key]) for key in new}
+
+    return change._replace(value=replacing(old, change.value)).applied_to({})
+
+
+def _fields_of_action(action):
+    return {field.partition(".")[2] for field in fields_of(action["kind"])}
+
+
+def wanted_body(change, before):
+    """Return the whole job after a change, by the manual's rules."""
+    body = change.applied_to(before)
+    if change.path[0] == "retry":
+        body["retry"] = {"max": 2} | body["retry"]  # the setting execution.retry_max
+    return body
+
+
+def apply_file(ways, body):
+    Path("jobs.json").write_text(json.dumps({"jobs": [body]}))
+    return ways.cli("apply", "-f", "jobs.json", "--project", "file") == 0
+
+
+def edit_by_command(ways, change, is_alert):
+    """Return whether the command line has accepted a change; None = it has no option for it."""
+    option = (ALERT_OPTIONS if is_alert else OPTIONS).get(change.field)
+    values = change.value if isinstance(change.value, list) else [change.value]
+    if change.field == "data":
+        option = "data"
+        values = [json.dumps(change.value)]
+    if option is None or values in ([], [" "]):  # a blank option is taken for an unset variable
+        return None
+    if change.field in {"dst.gap", "delivery", "leftovers"}:
+        values = [change.value.replace("_", "-")]
+    words = [f"--{option}={value}" for value in values]
+    return ways.cli("alert" if is_alert else "job", "edit", "j", "--project=command", *words) == 0
+
+
+def name_in_form(change, kind):
+    if kind == "notify":
+        return change.path[-1]
+    if change.field == "schedule":
+        return "cron"
+    for name, field in FIELDS.items():
+        if field.path == "/".join(change.path) and (not field.kinds or kind in field.kinds):
+            return name
+    return None
+
+
+def can_be_typed(change):
+    """Return whether a form has a text for the value. It can keep the others, but not take them."""
+    text = json.dumps(change.value)
+    if change.field in {"description", "schedule"}:
+        return change.value == change.value.strip() and "\r" not in change.value
+    unusual = ("\\r", "lines ", '" a"', '[" "]', '"a,b", "team', "1.23456789", "say", '["late"')
+    return not any(part in text for part in unusual)
+
+
+def edit_by_form(ways, change, kind, *, is_valid):
+    """Type what the form of the patched job shows. Return as ``edit_by_command`` does."""
+    name = name_in_form(change, kind)
+    if name is None or not (can_be_typed(change) if is_valid else change.field in INVALID):
+        return None
+    text = open_form(ways, "api")[name] if is_valid else str(change.value)
+    if change.field == "notify.to":  # the form hides URLs
+        text = "\n".join(change.value)
+    open_form(ways, "form")
+    return ways.press("Save", **{name: text}).status == 200
+
+
+def changes_for(kind, seed):
+    """Return a change of each field of a kind, and of its share of the others, in random order."""
+    chance = random.Random(f"{kind} {seed}")
+    common = random.Random(seed).sample(COMMON_FIELDS, len(COMMON_FIELDS))
+    share = ["timezone"] if kind == "notify" else common[JOB_KINDS.index(kind) :: len(JOB_KINDS)]
+    fields = [*fields_of(kind), *share]
+    changes = [Change(field, chance.choice(VALUES[field])) for field in fields]
+    changes += [Change(field, INVALID[field]) for field in fields if field in INVALID]
+    if kind == "queue":  # for Python, these two are equal
+        return [*chance.sample(changes, len(changes)), Change("data", [0]), Change("data", [False])]
+    return chance.sample(changes, len(changes))
+
+
+@pytest.mark.parametrize("seed", range(EFFORT))
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_entrance_stores_the_same_change_or_all_refuse_it(ways, kind, seed):
+    for project in ENTRANCES:
+        create(ways, project, smallest_job(kind))
+    for change in changes_for(kind, seed):
+        if change.field == "python.kwargs" and "null" in json.dumps(change.value):
+            continue  # in a patch, null removes a key
+        before = as_body(ways.jobs("api")["j"])
+        body = as_patch(change, before)
+        is_accepted = patch(ways, "api", body).status == 200
+        is_typed = is_accepted or change.value == INVALID.get(change.field)
+        results = {
+            "file": apply_file(ways, wanted_body(change, before)),
+            "command": edit_by_command(ways, change, is_alert=kind == "notify"),
+            "form": edit_by_form(ways, change, kind, is_valid=is_accepted) if is_typed else None,
+        }
+        for entrance, result in results.items():
+            if result is None:
+                patch(ways, entrance, body)
+            else:
+                assert result == is_accepted, (entrance, change, ways.cli.err)
+            assert stored(ways, entrance) == stored(ways, "api"), (entrance, change)
+
+
+WORDS = {
+    "http": f"--http {job_values.URL}",
+    "command": "-- true",
+    "script": "--script date.sh",
+    "container": "--container db -- true",
+    "queue": "--queue mail",
+    "external": "--external",
+}
+KIND_CHANGES = list(permutations(JOB_KINDS, 2))
+USUAL_KIND_CHANGES = [("command", "script"), ("script", "command"), ("container", "command")]
+USUAL_KIND_CHANGES += [("command", "http"), ("http", "external"), ("script", "container")]
+
+
+@pytest.mark.parametrize(("old", "new"), KIND_CHANGES if EFFORT > 1 else USUAL_KIND_CHANGES)
+def test_another_kind_keeps_what_processes_share_and_warns_of_a_lost_user(ways, old, new):
+    Path("date.sh").write_text(REQUIRED["script"]["text"])
+    job = smallest_job(old)
+    job["action"] |= {
+        name: SHARED[name] for name in SHARED.keys() & _fields_of_action(job["action"])
+    }
+    for project in ENTRANCES:
+        create(ways, project, job | {"overlap": "queue"})
+    action = smallest_job(new)["action"]
+    is_kept = {old, new} == {"command", "script"}
+    said = {"api": patch(ways, "api", {"action": action}).text}
+    overlap = {} if new == "external" else {"overlap": "queue"}
+    assert apply_file(ways, job | overlap | {"action": action | (SHARED if is_kept else {})})
+    said["file"] = ways.cli.err
+    if new in WORDS:
+        leaves = "--no-container" if (old, new) == ("container", "command") else ""
+        assert ways.cli(*shlex.split(f"job edit j --project command {leaves} {WORDS[new]}")) == 0
+        said["command"] = ways.cli.err
+    shown = open_form(ways, "api")
+    open_form(ways, "form")
+    typed = {name: shown[name] for name, field in FIELDS.items() if new in field.kinds}
+    said["form"] = ways.press("Save", kind=new, **typed).text
+    for entrance, text in said.items():
+        assert stored(ways, entrance) == stored(ways, "file"), entrance
+        has_lost_user = "user" in job["action"] and not is_kept
+        assert ("no longer runs as the user" in text) == has_lost_user, entrance
+
+
+@pytest.mark.parametrize(
+    ("setting", "kind", "expected"), [(2, "http", 2), (500, "http", 100), (0, "notify", 100)]
+)
+def test_a_first_retry_keeps_the_number_that_applied(ready, setting, kind, expected):
+    Path("everbell.toml").write_text(f"[execution]\nretry_max = {setting}\n")
+    with Interfaces(ready, ENTRANCES) as ways:
+        for project in ENTRANCES:
+            create(ways, project, smallest_job(kind))
+        patch(ways, "api", {"retry": {"delay": "5m"}})
+        assert ready("job", "edit", "j", "--project", "command", "--retry-delay", "5m") == 0
+        assert ways.jobs("api")["j"].definition.retry.max == expected
+        assert stored(ways, "command") == stored(ways, "api")
+        if kind == "notify":
+            return
+        open_form(ways, "form")
+        ways.press("Save", delay="5m", retries="7")
+        open_form(ways, "form")
+        ways.press("Save", retries="")
+        assert stored(ways, "form") == stored(ways, "api")
+
+
+# --- a form changes what was edited ---------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(EFFORT))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_form_changes_only_the_edited_field(ways, kind, seed):
+    random_job(ways, "form", kind, random.Random(f"{kind} {seed}"), share=0.8)
+    before = ways.jobs("form")["j"]
+    open_form(ways, "form")
+    assert "Saved j" in ways.press("Save").text
+    assert stored(ways, "form") == as_text(as_body(before))
+    assert ways.jobs("form")["j"].version == before.version
+    open_form(ways, "form")
+    assert ways.press("Save", name="").status == 422
+    assert "Saved k" in ways.press("Save", name="k").text
+    renamed = as_body(before) | {"name": "k"}
+    assert stored(ways, "form", "k") == as_text(renamed)
+
+
+LISTS = [field for field, values in VALUES.items() if isinstance(values[0], list)]
+LISTS = [field for field in LISTS if field not in {"retry.on", "notify.on", "python.args"}]
+
+
+@pytest.mark.parametrize("kind", ["command", "script", "http", "notify"])
+def test_an_edited_list_keeps_its_other_items(ways, kind):
+    """An empty line at the end makes the form read the text again, as a new item would."""
+    common = COMMON_FIELDS if kind == "command" else ()
+    job_id = create(ways, "form", smallest_job(kind))
+    for field in (*fields_of(kind), *common):
+        is_table = field.endswith((".env", ".headers"))
+        for value in VALUES[field] if field in LISTS or is_table else ():
+            change = Change(field, value)
+            assert ways.api("PUT", f"/jobs/{job_id}", change.applied_to(smallest_job(kind))).data
+            before = stored(ways, "form")
+            name = name_in_form(change, kind)
+            [text] = open_form(ways, "form")[name]
+            is_shell_line = field == "command.argv" and value[0] == "/bin/sh"
+            if not is_shell_line:  # it is one item, and keeps every character
+                assert ways.press("Save", **{name: f"{text}\n"}).status == 200, change
+                assert stored(ways, "form") == before, change
+
+
+# --- exports --------------------------------------------------------------------------------------
+
+
+def meanings(ways, project):
+    """Return the jobs of a project, with the names of the followers that would really start."""
+    jobs = ways.jobs(project)
+    names = {key: job.name for job in jobs.values() for key in (str(job.id), job.uuid, job.name)}
+    bodies = {name: as_body(job) for name, job in jobs.items()}
+    for body in bodies.values():
+        body["then"] = [link | {"job": names.get(link["job"])} for link in body["then"]]
+    return json.dumps(bodies, indent=1, sort_keys=True)
+
+
+@pytest.mark.parametrize("seed", range(EFFORT))
+@pytest.mark.parametrize("entrance", ["command", "api"])
+def test_an_export_means_the_same_on_another_server(
+    ways, installation, tmp_path, monkeypatch, entrance, seed
+):
+    chance = random.Random(seed)
+    for kind in KINDS:
+        random_job(ways, "file", kind, chance, name=kind, share=0.3)
+    report, mail = (ways.jobs("file")[name] for name in OTHER_JOBS)
+    then = [{"job": str(report.id)}, {"job": mail.uuid, "on": "failure"}]
+    create(ways, "file", smallest_job("http", "by-id") | {"then": then})
+    assert ways.cli("export", "--project", str(ways.ids["file"]), "--format", "json") == 0
+    exported = ways.cli.out
+    assert "like ids" not in ways.cli.err
+
+    other = shutil.copytree(installation, tmp_path / "other")
+    monkeypatch.chdir(other)
+    Path("everbell.toml").write_text(job_values.SETTINGS + '[server]\ntimezone = "Asia/Tokyo"\n')
+    with Interfaces(ways.cli, ("file", "second")) as elsewhere:
+        if entrance == "api":
+            answer = elsewhere.api("POST", "/apply", json.loads(exported))
+            assert answer.status == 200, answer.text
+        else:
+            Path("jobs.json").write_text(exported)
+            assert ways.cli("apply", "-f", "jobs.json") == 0, ways.cli.err
+        assert meanings(elsewhere, "file") == meanings(ways, "file")
+        without_version = {"project": "second", "jobs": [smallest_job("http")]}
+        assert elsewhere.api("POST", "/apply", without_version).status == 200
+        assert elsewhere.jobs("second")["j"].definition.timezone == "Asia/Tokyo"
+
+
+def test_an_export_warns_of_names_that_look_like_ids(ways):
+    assert ways.api("POST", "/projects", {"name": "2024"}).status == 201
+    create(ways, "2024", smallest_job("http") | {"then": [{"job": "999"}]})
+    assert ways.cli("export") == 0
+    assert "names of projects as ids first: 2024" in ways.cli.err
+    assert "another job may start: 999 after j" in ways.cli.err
