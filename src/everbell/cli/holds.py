@@ -39,7 +39,9 @@ def _options(function: Any) -> Any:
             help="With --until: what to do with runs missed during the hold"
             f" {default_help(Hold, 'then')}.",
         ),
-        click.option("--pause-retries", is_flag=True, help="Let retries of started runs wait too."),
+        click.option(
+            "--pause-retries", is_flag=True, help="Also pause retries until the hold ends."
+        ),
     )
     for option in reversed(options):
         function = option(function)
@@ -50,7 +52,8 @@ def _options(function: Any) -> Any:
 def hold() -> None:
     """Pause a job, a project or everything: no new runs start until the hold is released.
 
-    Runs that have started continue, with their retries, unless you add --pause-retries.
+    A hold never stops a running job. A run that fails is still retried during the hold, unless you
+    add --pause-retries.
     """
 
 

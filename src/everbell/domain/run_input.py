@@ -19,8 +19,8 @@ from everbell.domain.run import State
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
 _HOW_TO_READ = (
-    'with `everbell job edit`, put "$@" where the arguments belong, and any name after the line:'
-    """ sh -c '... "$@"' name"""
+    'a shell line receives arguments as "$@", so add that with `everbell job edit`, as in'
+    """ sh -c 'backup "$@" | gzip' sh (keep the last word: the shell takes it as its own name)"""
 )
 
 

@@ -30,7 +30,7 @@ class FailedWorkOut(Out, frozen=True, kw_only=True):
 
 
 class ExpiredWorkOut(Out, frozen=True, kw_only=True):
-    """How much work of a job was still undone when its runs left the history."""
+    """How much work of a job was still not done when its runs left the history."""
 
     job_id: int
     job: str

@@ -250,7 +250,7 @@ def why(it: Why, job: Job) -> WhyOut:
         return SlotOutcomeOut(
             at=iso(slot.at_us),
             local=iso_in(slot.at_us, zone),
-            words=slot.summary.text,
+            words=slot.summary.words,
             run=None if slot.run is None else run(slot.run, job),
         )
 

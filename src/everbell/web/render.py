@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from markupsafe import Markup
 from starlette.responses import HTMLResponse, Response
 
+from everbell.domain.ledger.why import state_text
 from everbell.domain.times import iso, time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases import holds
@@ -81,6 +82,7 @@ def _environment() -> Environment:
         "count": words.count,
         "managed": navigation.managed,
         "schedule_words": words.schedule_words,
+        "state_text": state_text,
         "SIGNS": strips.SIGNS,
         "WORDS": strips.WORDS,
         "THEMES": THEMES,

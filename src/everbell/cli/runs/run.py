@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from everbell.client.base import Output
     from everbell.client.records import Run
 from everbell.domain.ledger.marks import LATE_US
+from everbell.domain.ledger.why import state_text
 from everbell.domain.runs.waiting import WAIT_BY_CODE
 from everbell.shapes.parameter_lines import parameter_lines
 
@@ -157,7 +158,12 @@ def _row(run: dict[str, Any]) -> dict[str, Any]:
     why = "" if (run["trigger"], run["state"]) == ("chain", "succeeded") else run["why"]
     if run["count"] > 1:  # a row for several slots
         why = f"{run['count']} runs" + (f": {why}" if why else "")
-    return {**run, "why": why, "duration_ms": run["duration_ms"] and round(run["duration_ms"])}
+    duration_ms = run["duration_ms"] and round(run["duration_ms"])
+    return {**run, "state": _state_word(run), "why": why, "duration_ms": duration_ms}
+
+
+def _state_word(run: dict[str, Any]) -> str:
+    return state_text(run["state"], has_started=bool(run.get("started_at")))
 
 
 @run.command("get")
@@ -201,7 +207,7 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
         if (work := data.get("work")) and work["id"] != data["id"]:
             data["first_run"] = work["id"]
         if work and work["run"] != data["id"]:
-            data["deciding_run"] = f"{work['state']} (run {work['run']})"
+            data["deciding_run"] = f"{state_text(work['state'])} (run {work['run']})"
         answer = {"data": data}
     print_record(answer, [*DETAILS, *ONLY_FOR_PEOPLE] if state().form == "table" else DETAILS)
 
@@ -222,7 +228,7 @@ def _wait_text(code: str | None) -> str | None:
 
 
 def _named(run: dict[str, Any]) -> str:
-    return f"{run['id']} ({run['job']}, {run['state']})"
+    return f"{run['id']} ({run['job']}, {_state_word(run)})"
 
 
 def _followers(api: Api, run: dict[str, Any]) -> list[dict[str, Any]]:
@@ -282,7 +288,7 @@ def _print_logs(
     output = api.output(chosen, attempt)
     if not output:
         found = api.call("runs_get", chosen)["data"]
-        say(f"run {chosen} has no output; it is " + _state(found["state"], found["why"]))
+        say(f"run {chosen} has no output; it is " + _state(_state_word(found), found["why"]))
         if found["started_at"]:
             _explain_silence(api, found)
     elif sys.stdout.isatty():
@@ -465,7 +471,7 @@ def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
         print_answer(api.call("runs_get", run_id), [("ID", "id"), ("STATE", "state")])
     if ended is None:
         found = api.call("runs_get", run_id)["data"]
-        say(f"run {run_id} is still {_state(found['state'], found.get('why', ''))}")
+        say(f"run {run_id} is still {_state(_state_word(found), found.get('why', ''))}")
         return EXIT_PENDING
     return _show_result(ended)
 

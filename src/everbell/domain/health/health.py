@@ -425,7 +425,7 @@ def _explained(
                 cause = f"no node has both a free worker and the code for `{action.function}`"
             cause = facts.no_machine or facts.wait_text or cause
             return _stall(job, _waiting_code(facts), since_us, cause, run)
-        cause = f"run {run.id} is claimed, but its node doesn't start it"
+        cause = f"a node has taken run {run.id}, but doesn't start it"
         if run.attempt > 1:
             cause = f"run {run.id} waits for attempt {run.attempt} at {time_text(run.due_us)}"
             cause += f", {AS_ASKED}" if is_put_off(run) else ""

@@ -55,11 +55,24 @@ _REASONS = {
 _ORIGIN = {
     "schedule": "",
     "catch_up": ", caught up",
-    "manual": ", started manually",
     "retry": ", retried manually",
     "chain": ", started by another job",
     "backfill": ", backfilled",
 }
+
+
+def request_text(run: Run) -> str:
+    """Return the origin of a run with the trigger ``manual``. Its row doesn't name the caller."""
+    verb = "scheduled" if is_later(run.key) else "requested"
+    return f"{verb} by a user or program"
+
+
+def state_text(state: str, *, has_started: bool = False) -> str:
+    """Return the state of a run for people, who needn't know that a node has claimed it."""
+    if state != "claimed":
+        return state
+    # A short run stays claimed while it runs, to save a write.
+    return "running" if has_started else "waiting"
 
 
 def reason_text(run: Run) -> str:
@@ -109,6 +122,11 @@ class Summary(NamedTuple):
         """The whole sentence."""
         return self.state + self.detail
 
+    @property
+    def words(self) -> str:
+        """The whole sentence for people; ``text`` begins with the state's name in the API."""
+        return state_text(self.state) + self.detail
+
 
 def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -> Summary:
     """Return what happened to a run and why, based on the definition that it ran with.
@@ -119,7 +137,7 @@ def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -
     slots = f" (one of {run.count} consecutive slots)" if run.count > 1 else ""
     if run.state == "missed":
         return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
-    origin = _ORIGIN[run.trigger]
+    origin = f", {request_text(run)}" if run.trigger == "manual" else _ORIGIN[run.trigger]
     # Release 1.0.0 stored notes as they were, so the code alone proves nothing.
     if run.trigger == "manual" and run.reason_parts.code == START_URL and definition.start_by_url:
         origin = ", started by its start URL"

@@ -344,7 +344,7 @@ class _Explainer:
         for run in await self._store.list_runs(where, 1):
             summary = summarize(run, self._definition_of(run))
             if run.state == "queued" and is_later(run.key) and run.key.slot_us > self._now_us:
-                summary = Summary("scheduled", ", on request")
+                summary = Summary("scheduled", " by a user or program")
             return SlotOutcome(at_us=run.key.slot_us, summary=summary, run=run)
         return None
 

@@ -14,6 +14,7 @@ from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
+from everbell.domain.ledger.why import state_text
 from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.reasons import START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
@@ -158,7 +159,7 @@ async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Jo
     run = await find(services, actor, run_id)
     if run.state not in FINAL:
         raise ConflictError(
-            f"run {run.id} is {run.state}, not final",
+            f"run {run.id} is {state_text(run.state, has_started=bool(run.started_us))}, not final",
             hint="cancel it first, or wait for it to finish",
         )
     if is_future(run.key, services.clock.now_us()):

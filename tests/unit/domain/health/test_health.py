@@ -192,7 +192,16 @@ EXPLAINED = [
         *("waiting", 0, 0, None, "why a", "waiting for the shared limit `db` or `disk`"),
     ),
     (QUEUED[1:], {"run_on": "each"}, "waiting", 0, 0, None, "run cancel {0}", "run {0} can't"),
-    ([run(0, "claimed")], {}, "waiting", 0, 0, 0, "run cancel {0}", "run {0} is claimed, but"),
+    (
+        [run(0, "claimed")],
+        {},
+        "waiting",
+        0,
+        0,
+        0,
+        "run cancel {0}",
+        "a node has taken run {0}, but",
+    ),
     (
         [run(0, "claimed", attempt=2)],
         {},
