@@ -15,6 +15,7 @@ import pytest
 import everbell
 from everbell.domain.schedule.exclude import MAX_ENTRY
 from everbell.domain.schedule.parse import MAX_TEXT as MAX_SCHEDULE
+from everbell.domain.secrets import lookalikes
 from everbell.executors.notify.action_text import SEARCHED
 from support.patterns.ambiguity import Slowness, slowness
 from support.patterns.collect import UnreadablePattern, collect
@@ -29,6 +30,8 @@ LIMITED = {
     "domain/schedule/forms.py _DAYS_AND_TIME": MAX_SCHEDULE,
     "domain/schedule/phrases.py _RHYTHM": MAX_SCHEDULE,
     "domain/schedule/phrases.py _TIME_FIRST": MAX_SCHEDULE,
+    "domain/secrets/lookalikes.py _SECRETS": lookalikes.SEARCHED,
+    "domain/secrets/lookalikes.py _TOKEN": lookalikes.SEARCHED,
     "executors/notify/action_text.py _SECRETS": SEARCHED,
     "executors/notify/action_text.py _TOKEN": SEARCHED,
 }
@@ -55,6 +58,9 @@ EXAMPLES = {
     ],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
+    "domain/secrets/lookalikes.py _SECRETS": lambda module: [
+        secret.pattern for secret in module._SECRETS
+    ],
     "executors/notify/action_text.py _SECRETS": lambda module: [
         secret.pattern for secret in module._SECRETS
     ],
@@ -76,6 +82,7 @@ PASSED_TO = {
     "domain/jobs/action_rules.py CHAT": "fullmatch",
     "domain/jobs/action_rules.py MAIL": "fullmatch",
     "domain/jobs/action_rules.py WEB": "fullmatch",
+    "domain/secrets/lookalikes.py _SECRETS": "search",
     "executors/notify/action_text.py _SECRETS": "search",
 }
 

@@ -22,6 +22,8 @@ from everbell.cli.output import (
     print_json,
     print_record,
     print_wrapped,
+    some,
+    with_short_times,
 )
 from everbell.cli.runs.failed import summary_lines
 from everbell.cli.runs.outbox import outbox_of
@@ -63,6 +65,9 @@ CLUSTER: list[Column] = [
     ("MAY FAIL", "replication.may_fail"),
 ]
 SHOWN = 10
+GROUP_SIZE = 3
+"""This many jobs with one cause are shown as a group, which takes three lines too."""
+GROUP_NAMES = 5
 SECTIONS = (
     "nodes",
     "holds",
@@ -215,7 +220,8 @@ def status() -> None:
     _show_section("lingering", [f"{run['job']}  {run['why']}" for run in lingering])
     lines = []
     for one in waiting[:SHOWN]:
-        lines += [f"{one['id']}  {one['job']}", f"  {one['why'] or 'starts now'}"]
+        why = with_short_times(one["why"] or "starts now", one["timezone"])
+        lines += [f"{one['id']}  {one['job']}", f"  {why}"]
     show("waiting", lines, len(waiting), "run list --waiting", SHOWN)
     _show_outbox(backlogs)
     _show_section("future", ["`everbell run list --future` shows them"] if future else [], future)
@@ -238,13 +244,12 @@ def status() -> None:
     show("parked", lines, len(parked), "job list --parked")
     shown = {one["job_id"] for one in stalled}
     failed = [one for one in failing if one not in parked and one.get("id") not in shown]
-    lines = [_failure_text(one, causes.get(one.get("id"))) for one in failed]
-    show("failing", lines, len(failed), "job list --failing")
+    show("failing", failing_lines(failed, causes), len(failed), "job list --failing")
     if has_uncounted:
         click.echo("  not all jobs were checked, so more may be stalled or failing")
     if lines := summary_lines(undone, SHOWN):
         total = undone["failed"] + undone["retrying"] + undone["expired"]
-        _show_section("undone", [*lines, "`everbell failed list` shows them"], total)
+        _show_section("failed work", [*lines, "`everbell failed list` shows them"], total)
     lines = [
         f"{one['id']}  {one['scope']} {one['target_id'] or ''}  {one['reason']}" for one in holds
     ]
@@ -256,6 +261,53 @@ def _show_outbox(backlogs: list[dict[str, Any]]) -> None:
     lines = [f"{backlog['job']}  {backlog['summary']}" for backlog in backlogs]
     total = sum(backlog["due"] + backlog["future"] for backlog in backlogs)
     _show_section("outbox", lines, total)
+
+
+def failing_lines(jobs: list[dict[str, Any]], problems: dict[int, dict[str, Any]]) -> list[str]:
+    """Return the lines about failing jobs, with the largest groups of one cause first.
+
+    ``problems``: the items of the status's ``attention``, by job id.
+    """
+    jobs_by_cause: dict[str, list[dict[str, Any]]] = {}
+    for job in jobs:
+        cause = _shared_cause(job, problems.get(job.get("id", 0)))
+        jobs_by_cause.setdefault(cause, []).append(job)
+    lines = []
+    for cause, group in sorted(jobs_by_cause.items(), key=lambda item: -len(item[1])):
+        if not cause or len(group) < GROUP_SIZE:
+            lines += [_failure_text(job, problems.get(job.get("id", 0))) for job in group]
+            continue
+        example = group[0]
+        lines.append(f"{len(group)} jobs: {cause}")
+        lines.append(f"  {some([job['name'] for job in group], GROUP_NAMES)}")
+        lines.append(f"  for {example['name']}, see {problems[example['id']]['hint']}")
+    return lines
+
+
+def _shared_cause(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
+    """Return the part of a problem that other jobs may have too; "" = the cause is unknown."""
+    if problem is None:
+        return ""
+    cause = " ".join(problem["cause"].split())
+    if problem.get("code") == "failed":
+        # Leave out the number of failures, as in "its last 3 runs failed: exit code 1".
+        cause = cause.partition(": ")[2]
+    # With a job for each customer, the same error names another host each time.
+    if receiver := _receiver(job):
+        cause = cause.replace(receiver, "the receiver")
+    return f"{cause:.200}{_last_line(problem)}" if cause else ""
+
+
+def _receiver(job: dict[str, Any]) -> str:
+    """Return the host and port of a job's URL, as its errors name them; "" = it has none."""
+    action = job.get("action") or {}
+    scheme, _, rest = action.get("url", "").partition("://")
+    authority: str = rest.partition("/")[0].partition("?")[0]
+    address = authority.rpartition("@")[2].lower()
+    has_port = ":" in address.rpartition("]")[2]
+    if not address or has_port:
+        return address
+    return f"{address}:{443 if scheme.lower() == 'https' else 80}"
 
 
 def _failure_text(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
@@ -363,4 +415,5 @@ def _show_section(
 def stall_text(stall: dict[str, Any]) -> str:
     """Return since when a job is stalled, and why."""
     since = local_time(stall["since"], stall["timezone"])
-    return f"`{stall['job']}` is stalled since {since}: {stall['cause']}"
+    cause = with_short_times(stall["cause"], stall["timezone"])
+    return f"`{stall['job']}` is stalled since {since}: {cause}"

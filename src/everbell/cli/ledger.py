@@ -27,11 +27,13 @@ from everbell.cli.output import (
     print_json,
     print_wrapped,
     short_time,
+    with_short_times,
 )
 from everbell.cli.progress import progress
 from everbell.cli.runs.outbox import backlog_of, stored_job
 from everbell.cli.values import DURATION, TIME, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
+from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import NEEDS
 
 if TYPE_CHECKING:
@@ -72,14 +74,18 @@ def why(key: str, project: str | None, at: str | None) -> None:
     if failed and failed["reason"] == NEEDS and not failed["started_at"]:
         opening = "failed at {at}"  # without having run
     opening = opening.format(at=short_time(data["at"], zone))
-    print_wrapped(f"`{data['job']}` {opening}{data['detail']}")
+    # What a failed run has printed stays as it is, so that people can search for it.
+    has_printed = data["state"] in FAILED and data["slot"]["run"]["started_at"]
+    detail = data["detail"] if has_printed else with_short_times(data["detail"], zone)
+    print_wrapped(f"`{data['job']}` {opening}{detail}")
     for fact in data["facts"]:
-        print_wrapped(fact, indent=2)
+        print_wrapped(with_short_times(fact, zone), indent=2)
     _show_backlog(backlog)
     blocked = data["blocked"]
     for name in ("before", "after"):
         if slot := data[name]:
             words = slot["words"].replace(blocked, "see above") if blocked else slot["words"]
+            words = with_short_times(words, zone)
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
     if data["hint"]:
         print_wrapped(data["hint"])

@@ -49,10 +49,12 @@ def print_answer(
     body: dict[str, Any],
     columns: Sequence[Column],
     for_people: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+    spare: Sequence[str] = (),
 ) -> None:
     """Print an API response (the envelope) in the chosen format.
 
-    ``for_people`` rewrites a row for a table on a terminal.
+    ``for_people`` rewrites a row for a table on a terminal. ``spare``: the headings of further
+    columns that such a table can leave out if it is too wide.
     """
     form = state().form
     data = body.get("data")
@@ -75,7 +77,7 @@ def print_answer(
         for row in rows:
             click.echo("\t".join(" ".join(cell(pick(row, path)).split()) for _, path in columns))
     elif rows:
-        _print_table(columns, [for_people(row) for row in rows])
+        _print_table(columns, [for_people(row) for row in rows], spare)
     else:
         click.echo("none", err=True)
     note_rest(body)
@@ -140,6 +142,7 @@ _TEXTS = (
     "SCHEDULE",
     "DETAIL",
     "LINE",
+    "INPUT",
     "TAGS",
     "SCOPES",
     "TO",
@@ -157,7 +160,7 @@ _PREFERRED_WIDTHS = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12), "
 _NARROWEST = 8
 
 
-def _print_table(columns: Sequence[Column], rows: Sequence[Any]) -> None:
+def _print_table(columns: Sequence[Column], rows: Sequence[Any], spare: Sequence[str] = ()) -> None:
     grid = [[" ".join(cell(pick(row, path)).split()) for _, path in columns] for row in rows]
     headings = [heading for heading, _ in columns]
     if state().wide:
@@ -165,7 +168,7 @@ def _print_table(columns: Sequence[Column], rows: Sequence[Any]) -> None:
         widths = [max(len(line[i]) for line in table) for i in range(len(headings))]
     else:
         _shorten_times(headings, grid, [pick(row, "timezone") or "UTC" for row in rows])
-        table, widths = fit_columns([headings, *grid], max(40, _terminal_width()))
+        table, widths = fit_columns([headings, *grid], max(40, _terminal_width()), spare)
     colors = not os.environ.get("NO_COLOR")
     for number, line in enumerate(table):
         cells = [_fit(text, width) for text, width in zip(line, widths, strict=True)]
@@ -178,13 +181,15 @@ def _print_table(columns: Sequence[Column], rows: Sequence[Any]) -> None:
         click.echo(click.style(text, bold=True) if number == 0 and colors else text)
 
 
-def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], list[int]]:
+def fit_columns(
+    table: list[list[str]], room: int, spare: Sequence[str] = ()
+) -> tuple[list[list[str]], list[int]]:
     """Return the table and the widths of its columns, for a line of ``room`` characters.
 
     ``table`` begins with the headings. Empty columns are left out, and so are the project if it is
     the same in all rows, and times in UTC if others have that zone. If it is still too wide,
-    columns that matter less are left out, then the widest texts and names are cut. Times, ids and
-    states are never cut, and time zones stay if they differ.
+    columns that matter less and those in ``spare`` are left out, then the widest texts and names
+    are cut. Times, ids and states are never cut, and time zones stay if they differ.
     """
     widths = [max(len(line[i]) for line in table) for i in range(len(table[0]))]
     kept = []
@@ -202,7 +207,7 @@ def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], lis
     zones = {line[table[0].index("ZONE")] for line in table[1:]} if "ZONE" in table[0] else set()
     # Without their zones, equal schedules would seem to mean equal times. So tags make room.
     optionals = ["TAGS" if name == "ZONE" and len(zones) > 1 else name for name in _OPTIONAL]
-    for optional in optionals:
+    for optional in (*optionals, *spare):
         column = next((i for i in kept if f"{table[0][i]} ".startswith(f"{optional} ")), None)
         if column is not None and excess(_PREFERRED_WIDTHS) > 0:
             kept.remove(column)
@@ -264,6 +269,20 @@ def local_time(text: str, zone: str | None) -> str:
 def short_time(text: str, zone: str) -> str:
     """Return an ISO time for a sentence, without the date if it is today."""
     return local_time(text, zone).removeprefix(f"{_now(zone):%Y-%m-%d} ")
+
+
+def with_short_times(message: str, zone: str) -> str:
+    """Return a message with its ISO times as ``short_time`` writes them, except in `commands`."""
+
+    def shorten(time: re.Match[str]) -> str:
+        try:
+            return short_time(time[0], zone)
+        except (ValueError, OverflowError):  # part of a person's note
+            return time[0]
+
+    parts = message.split("`")
+    parts[::2] = [_ISO.sub(shorten, prose) for prose in parts[::2]]
+    return "`".join(parts)
 
 
 def _now(zone: str) -> datetime:

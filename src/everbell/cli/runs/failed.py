@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
@@ -28,6 +29,8 @@ COLUMNS: list[Column] = [
     ("EXPIRES", "expires_at"),
     ("WHY", "run.why"),
 ]
+PREVIEWS = 50
+"""How many rows of a table show their input. Each takes a request."""
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
 
@@ -59,8 +62,9 @@ def _selected(api: Api, job_key: str | None, **given: Any) -> dict[str, Any]:
 def failed() -> None:
     """List, retry and dismiss work that has failed.
 
-    A run with its own input or time, and the run of a one-time job, stay on this list until a retry
-    succeeds. For the past runs of a recurring job, use `everbell backfill`.
+    This list has the failed runs that no later run replaces: runs that were given input or a start
+    time, and runs of one-time jobs. Each stays until a retry succeeds, or until you dismiss it. For
+    the past runs of a recurring job, use `everbell backfill`.
     """
 
 
@@ -72,13 +76,36 @@ def list_(limit: int, **given: Any) -> None:
     api = connect(state(), reads=True)
     query = _selected(api, **given)
     answer = api.pages("failed_list", query, limit)
-    if answer["data"] or state().form != "table":
-        print_answer(answer, COLUMNS, lambda work: work | {"timezone": work["run"]["timezone"]})
-    if state().form == "table":
-        for line in summary_lines(api.call("failed_count", query=query)["data"]) or [
-            "no failed work"
-        ]:
-            say(plain(line))
+    if state().form != "table":
+        print_answer(answer, COLUMNS)
+        return
+    if works := answer["data"]:
+        previews = _previews(api, works[:PREVIEWS])
+        rows = [
+            work | {"timezone": work["run"]["timezone"], "input": previews.get(work["id"])}
+            for work in works
+        ]
+        columns = [*COLUMNS, ("INPUT", "input")]
+        spare = ("EXPIRES", "FAILED", "STATE") if any(previews.values()) else ()
+        print_answer(answer | {"data": rows}, columns, spare=spare)
+        if len(works) > PREVIEWS:
+            note(f"only the first {PREVIEWS} rows have their input; see `everbell run get ID`")
+    counted = api.call("failed_count", query=query)["data"]
+    for line in summary_lines(counted) or ["no failed work"]:
+        say(plain(line))
+
+
+def _previews(api: Api, works: list[dict[str, Any]]) -> dict[str, str]:
+    """Return a short form of each input, by the id of its work."""
+    from everbell.client.errors import NotFound
+    from everbell.shapes.input_previews import input_previews
+
+    inputs_by_job: dict[int, dict[str, dict[str, Any]]] = {}
+    for work in works:
+        with suppress(NotFound):  # the run has left the history since the list was read
+            run = api.call("runs_get", work["run"]["id"])["data"]
+            inputs_by_job.setdefault(run["job_id"], {})[work["id"]] = run.get("input") or {}
+    return input_previews(inputs_by_job)
 
 
 def summary_lines(counted: dict[str, Any], most_jobs: int | None = None) -> list[str]:

@@ -1,0 +1,50 @@
+"""Hides what looks like a password or a token in a text whose secrets aren't known. Pure."""
+
+from __future__ import annotations
+
+import re
+
+SEARCHED = 2000
+"""How many characters are searched and returned. Some of the patterns take quadratic time."""
+_VALUE = r"""(?:'[^']*'?|"[^"]*"?|\\.|[^\s'"\\])+"""
+_NAME = r"(?:pass|pwd|secret|token|key|auth|credential|signature)[\w.-]{0,40}"
+_REFERENCE = re.compile(r"""['"]?\$\{secret\.\w+\}['"]?""")
+_SECRETS = [
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        r"""(://[^\s/:@]*:)([^\s/]+)(?=@)""",
+        r"""(\b(?:bearer|basic) +)([^\s'"]+)""",
+        r"""([?&][\w.%-]{1,80}=)([^\s&'"]+)""",
+        rf"""((?<!\{{){_NAME}(?:["']?: *|=))(?!\*\*\*|bearer |basic )({_VALUE})""",
+        rf"""((?<!\S)--?[\w-]{{0,40}}{_NAME} +)(?!-)({_VALUE})""",
+        rf"""((?<!\S)(?:-u *|--user[ =])['"]?[^\s:]+:)({_VALUE})""",
+        rf"""(\b(?:mysql|mariadb|mongo|sshpass)[^|;&]*? (?-i:-p) ?)({_VALUE})""",
+        rf"""(\bredis-cli[^|;&]*? -a )({_VALUE})""",
+    )
+]
+"""Each has two groups: what announces a secret, and the secret."""
+_URL = re.compile(r"""(://[^\s/'"]+)(/[^\s'"?]*)""")
+_TOKEN = re.compile(r"(?=[^/]*[0-9A-Z])[\w:=+%-]{16,}")
+_SECRET_NAME = re.compile(_NAME, re.IGNORECASE)
+
+
+def is_secret_name(name: str) -> bool:
+    """Return whether the name of a field suggests that its value is a secret."""
+    return _SECRET_NAME.search(name) is not None
+
+
+def without_secrets(text: str) -> str:
+    """Return the beginning of a text on one line, with ``***`` for what looks like a secret."""
+    text = " ".join(text[:SEARCHED].split())
+    for pattern in _SECRETS:
+        text = pattern.sub(_hide_value, text)
+    return _URL.sub(_hide_tokens_in_path, text)
+
+
+def _hide_value(match: re.Match[str]) -> str:
+    # A reference only names a secret.
+    return match[0] if _REFERENCE.fullmatch(match[2]) else f"{match[1]}***"
+
+
+def _hide_tokens_in_path(url: re.Match[str]) -> str:
+    return url[1] + _TOKEN.sub("***", url[2])
