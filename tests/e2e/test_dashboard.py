@@ -311,3 +311,21 @@ def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visi
         ["needy", "coming", "checked", "all"],
     )
     assert tops == sorted(tops), "on a phone, problems and next runs come before the timeline"
+
+
+def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):
+    page = visit("jobs?project=demo", viewport={"width": 390, "height": 844})
+    expect(page.locator("#groups small").first).to_be_visible()
+    sixth = page.locator("#rows tr").nth(5).bounding_box()
+    sixth_bottom = sixth["y"] + sixth["height"]
+    assert sixth_bottom <= 844
+    assert page.locator("#pages").bounding_box()["y"] >= sixth_bottom, "the pager covers a job"
+
+    page = visit("runs")
+    for width in (390, 820, 1280):
+        page.set_viewport_size({"width": width, "height": 844})
+        boxes = [field.bounding_box() for field in page.locator("main .field input").all()]
+        first_line = [box for box in boxes if box["y"] == boxes[0]["y"]]
+        columns = {round(box["x"]) for box in first_line}
+        assert {round(box["x"]) for box in boxes} == columns, width
+        assert page.evaluate(messy.CUT_OFF) == [], width

@@ -2,36 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import get_args
+from typing import Any, get_args
 
+import msgspec
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.runs.expiry import expiry_us
 from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk
 from everbell.shapes.failed_work import FailedCountOut
+from everbell.shapes.input_previews import MAX_INPUT_BYTES, input_previews
+from everbell.usecases import views
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import failed_work
+from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.failed_work import Cursor, Handled, Selection
+from everbell.web.job_choice import ids_of_named_jobs, linked_job_name
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
-from everbell.web.words import count
+from everbell.web.words import count, size
 
 PAGES = 10
 """How many pages of the list one request handles. The browser then continues with the next."""
-_FILTERS = ("job", "project", "from", "to")
+_FILTERS = ("job", "name", "project", "from", "to")
 _Step = Callable[[Cursor], Awaitable[Handled]]
 
 
-def _selection(visit: Visit) -> Selection:
+async def _selection(visit: Visit) -> Selection:
     from_us, to_us = visit.instant("from", past=True), visit.instant("to", past=True)
     run_ids = [visit.text("id")] if visit.text("id") else None
-    return Selection(project_of(visit), visit.text("job") or None, from_us, to_us, run_ids)
+    project = project_of(visit)
+    job_key = visit.text("job") or None
+    has_name = job_key is None and bool(visit.text("name"))
+    job_ids = await ids_of_named_jobs(visit, "name", project) if has_name else []
+    return Selection(project, job_key, from_us, to_us, run_ids, job_ids)
 
 
 def _filters(visit: Visit) -> dict[str, str]:
@@ -48,7 +56,7 @@ async def list_failed(visit: Visit) -> Response:
     services, actor = visit.services, visit.actor
     listed, following, summary = list[FailedWork](), None, FailedCountOut()
     try:
-        selection = _selection(visit)
+        selection = await _selection(visit)
         listed, following = await failed_work.list_all(
             services, actor, selection, _cursor(visit), SHOWN
         )
@@ -65,6 +73,8 @@ async def list_failed(visit: Visit) -> Response:
             for work in listed
             if (job := by_id.get(work.key.job_id))
         ],
+        previews=await _previews(visit, listed),
+        linked_job=await linked_job_name(visit, project_of(visit)),
         following=following,
         undone=FailedCount(summary.failed, summary.retrying, summary.expired),
         expired_jobs=summary.expired_jobs,
@@ -73,10 +83,24 @@ async def list_failed(visit: Visit) -> Response:
     )
 
 
+async def _previews(visit: Visit, works: Sequence[FailedWork]) -> dict[str, str]:
+    """Return a short form of each input by run id. Raises ForbiddenError."""
+    too_large = {}
+    inputs_by_job: dict[int, dict[str, dict[str, Any]]] = {}
+    for work in works:
+        if work.input_bytes > MAX_INPUT_BYTES:
+            too_large[work.run.id] = f"{size(work.input_bytes)}; open the run to see it"
+        elif work.input_bytes:
+            run_input = await runs.input_of(visit.services, visit.actor, work.run)
+            inputs = inputs_by_job.setdefault(work.key.job_id, {})
+            inputs[work.run.id] = msgspec.to_builtins(views.run_input(run_input)) or {}
+    return too_large | await visit.services.offload.run(input_previews, inputs_by_job)
+
+
 @Route("GET POST", "failed/retry", Needs("retry runs", "run"))
 async def retry_failed(visit: Visit) -> Response:
     """Retry failed work, after saying how much that is, and what is left out."""
-    services, actor, selection = visit.services, visit.actor, _selection(visit)
+    services, actor, selection = visit.services, visit.actor, await _selection(visit)
     retry, cursor = partial(failed_work.retry, services, actor, selection), _cursor(visit)
     include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
     run = partial(_continue, visit, partial(retry, include=include), "queued again")
@@ -106,7 +130,7 @@ async def retry_failed(visit: Visit) -> Response:
 @Route("GET POST", "failed/dismiss", Needs("dismiss failed work", "write"))
 async def dismiss_failed(visit: Visit) -> Response:
     """Take failed work off the list, after saying how much that is."""
-    services, actor, selection = visit.services, visit.actor, _selection(visit)
+    services, actor, selection = visit.services, visit.actor, await _selection(visit)
     dismiss, cursor = partial(failed_work.dismiss, services, actor, selection), _cursor(visit)
     total = (await failed_work.count(services, actor, selection)).total
     sheet = Sheet(

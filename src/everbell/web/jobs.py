@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -26,7 +27,7 @@ from everbell.web import strips
 from everbell.web.render import page
 from everbell.web.rows import Next, RunRow, future_starts, links, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit, invalid
-from everbell.web.words import count
+from everbell.web.words import count, zone_name
 
 SIZES = ("20", "50", "100")
 """How many jobs a page can have."""
@@ -59,6 +60,17 @@ class Row(NamedTuple):
     hold: Hold | None
 
 
+class Zones(NamedTuple):
+    """The time zones of the schedules on a page.
+
+    ``usual``: the zone of most schedules; "" = all are in the reader's zone, so none is named.
+    ``others``: by job id, the zones that differ from it.
+    """
+
+    usual: str
+    others: dict[int, str]
+
+
 @Route("GET", "jobs")
 async def list_jobs(visit: Visit) -> Response:
     """List jobs. The copies of a job that runs on each machine are listed with ``copies=ID``."""
@@ -79,7 +91,7 @@ async def list_jobs(visit: Visit) -> Response:
         "jobs.html",
         rows=await asyncio.gather(*(row(visit, job, held, future.get(job.id)) for job in found)),
         owners=await projects.by_ids(services, {job.project_id for job in found}),
-        has_several_zones=len({job.definition.timezone for job in found}) > 1,
+        zones=_zones(visit, found),
         projects=known,
         project_count=project_count,
         inside=await _inside(visit, overview.in_group(where, group)),
@@ -94,6 +106,18 @@ async def list_jobs(visit: Visit) -> Response:
         shown=size,
         page_sizes=SIZES,
     )
+
+
+def _zones(visit: Visit, listed: Sequence[Job]) -> Zones:
+    by_job = {
+        job.id: zone_name(job.definition.timezone)
+        for job in listed
+        if job.definition.active_schedule
+    }
+    if set(by_job.values()) <= {zone_name(visit.zone)}:
+        return Zones("", {})
+    usual, _ = Counter(by_job.values()).most_common(1)[0]
+    return Zones(usual, {job_id: zone for job_id, zone in by_job.items() if zone != usual})
 
 
 async def job_filter(visit: Visit, group: Group) -> JobFilter:

@@ -10,6 +10,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.schedule import next_runs
 from everbell.web.render import page
 from everbell.web.visit import Route, Visit
+from everbell.web.words import zone_name
 
 SHOWN = 200
 
@@ -31,6 +32,6 @@ async def list_next_runs(visit: Visit) -> Response:
         "next.html",
         period=period,
         owners=await projects.by_ids(visit.services, {run.job.project_id for run in runs}),
-        shows_zones=len({run.job.definition.timezone for run in runs}) > 1,
+        shows_zones=len({zone_name(run.job.definition.timezone) for run in runs}) > 1,
         folded_above=FOLDED_ABOVE,
     )

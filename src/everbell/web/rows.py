@@ -9,7 +9,8 @@ from typing import NamedTuple
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
-from everbell.domain.ledger.why import delay_of, reason_text, shows_lateness
+from everbell.domain.ledger.why import delay_of, reason_text, request_text, shows_lateness
+from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.usecases.holds import held_by
@@ -25,7 +26,6 @@ FUTURE = 200
 """A list reads this many future runs, in one query."""
 _STATES = {"timed_out": "timed out", "lost": "lost", "cancelled": "cancelled"}
 _TRIGGERS = {
-    "manual": "on request",
     "retry": "as a retry",
     "chain": "after another job",
     "backfill": "as a backfill",
@@ -62,7 +62,9 @@ def next_start(job: Job, holds: Sequence[Hold], future_us: int | None = None) ->
         return Next(job.next_slot_us)
     if job.definition.on_each:
         return Next(text="On each machine")
-    return Next(text="No further run" if job.definition.active_schedule else unscheduled_words(job))
+    if job.definition.active_schedule:
+        return Next(text="No further run")
+    return Next(text=unscheduled_words(job) if AT_BOOT in job.definition.tags else "No run planned")
 
 
 class RunRow(NamedTuple):
@@ -102,7 +104,9 @@ def run_row(
         words, why = [why[:length]], ""
     if run.count > 1:
         words.insert(0, count(run.count, "planned run"))
-    if run.trigger in _TRIGGERS and mark == "ran":
+    if run.trigger == "manual" and mark == "ran":
+        words.append(f"({request_text(run)})")
+    elif run.trigger in _TRIGGERS and mark == "ran":
         words.append(_TRIGGERS[run.trigger])
     is_cancelled_before_start = run.state == "cancelled" and run.started_us is None
     if run.attempt > 1 and run.finished_us is not None and not is_cancelled_before_start:

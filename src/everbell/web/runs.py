@@ -7,20 +7,19 @@ from starlette.responses import Response
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import RunKey
-from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.ports.store import RunFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger import ledger
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.runs import future_runs
 from everbell.usecases.runs.runs import list_all
+from everbell.web.job_choice import ids_of_named_jobs, linked_job_name
 from everbell.web.render import page
 from everbell.web.rows import run_row
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Route, Visit
 
 SHOWN = 50
-MATCHES = 100
-"""How many jobs a part of a name may select."""
 GROUPS: dict[str, tuple[str, str, RunFilter]] = {
     "all": ("All", "", RunFilter(future=None)),
     "ran": ("Succeeded", "r", RunFilter(states=STATES["ran"])),
@@ -45,8 +44,6 @@ async def list_runs(visit: Visit) -> Response:
     group, found = visit.choice("show", GROUPS, "all"), text_search.FoundRuns([], {}, None)
     try:
         found = await _search(visit, GROUPS[group][2])
-    except NotFoundError as error:
-        visit.errors["job"] = error.message.capitalize()
     except UserError as error:
         visit.refuse(error)
     owners = await jobs.by_ids(services, actor, [run.key.job_id for run in found.runs])
@@ -66,20 +63,23 @@ async def list_runs(visit: Visit) -> Response:
         group=group,
         future=await future_runs.count(services, actor, RunFilter(future=True)),
         groups=GROUPS,
+        linked_job=await linked_job_name(visit),
     )
 
 
 async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
     services, actor = visit.services, visit.actor
-    key, node, cursor = visit.text("job"), visit.text("node"), visit.text("cursor")
-    job_id, job_ids = await _jobs_named(visit, key) if key else (None, ())
+    node = visit.text("node")
+    cursor = visit.text("cursor")
+    job_ids = await _chosen_job_ids(visit)
+    is_one_job = len(job_ids) == 1
     where = RunFilter(
         states=group.states,
         triggers=group.triggers,
         late=group.late,
-        job_id=job_id,
-        job_ids=job_ids,
-        without_alerts=not key,
+        job_id=job_ids[0] if is_one_job else None,
+        job_ids=() if is_one_job else tuple(job_ids),
+        without_alerts=not job_ids,
         from_us=visit.instant("from", past=True),
         to_us=visit.instant("to", past=True),
         running_at_us=visit.instant("running_at", past=True),
@@ -99,15 +99,12 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
     return text_search.FoundRuns(runs, {}, rest)
 
 
-async def _jobs_named(visit: Visit, text: str) -> tuple[int | None, tuple[int, ...]]:
-    """Return the job with a name or id, or else the jobs that have the text in their name."""
-    try:
-        return (await jobs.get(visit.services, visit.actor, text)).id, ()
-    except NotFoundError:
-        where = JobFilter(search=text[:200], without_alerts=True)
-        found, total = await jobs.list_all(visit.services, visit.actor, where, Page(limit=MATCHES))
-        if not found:
-            raise
-    if total > MATCHES:
-        raise invalid("job", f"{total:,} jobs have that in their name", "type more of it")
-    return (found[0].id, ()) if total == 1 else (None, tuple(job.id for job in found))
+async def _chosen_job_ids(visit: Visit) -> list[int]:
+    """Return the jobs that the address chooses; none = all jobs. Raises UserError."""
+    if key := visit.text("job"):
+        try:
+            return [(await jobs.get(visit.services, visit.actor, key)).id]
+        except NotFoundError:
+            # Bookmarks from earlier releases have a part of a name here.
+            return await ids_of_named_jobs(visit, "job")
+    return await ids_of_named_jobs(visit, "name") if visit.text("name") else []

@@ -39,7 +39,12 @@ def sentence(text: str) -> str:
 
 def unscheduled_words(job: Job) -> str:
     """Return what starts a job that has no schedule."""
-    return "When its machine starts" if AT_BOOT in job.definition.tags else "On request"
+    return "When its machine starts" if AT_BOOT in job.definition.tags else "No schedule"
+
+
+def zone_name(zone: str) -> str:
+    """Return the usual name of a time zone. Imported jobs have Linux's name for UTC."""
+    return "UTC" if zone == "Etc/UTC" else zone
 
 
 def schedule_words(job: Job) -> str:

@@ -93,13 +93,17 @@ class Handled(msgspec.Struct, frozen=True):
 
 
 class Selection(NamedTuple):
-    """Failed work as a caller names it. ``run_ids``: any run of each work; None = all."""
+    """Failed work as a caller names it. ``run_ids``: any run of each work; None = all.
+
+    ``job_ids``: several jobs in place of ``job``; empty = all.
+    """
 
     project: int | str | None = None
     job: int | str | None = None
     from_us: int | None = None
     to_us: int | None = None
     run_ids: Sequence[str] | None = None
+    job_ids: Sequence[int] = ()
 
 
 async def summary(services: Services, actor: Actor, selection: Selection) -> FailedCountOut:
@@ -282,7 +286,7 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
 
 async def _filter(services: Services, actor: Actor, selection: Selection) -> WorkFilter:
     """Return the filter for what the actor sees of a selection."""
-    project, job_key, from_us, to_us, run_ids = selection
+    project, job_key, from_us, to_us, run_ids, job_ids = selection
     if from_us is not None and to_us is not None and to_us < from_us:
         raise ValidationError.of(FieldProblem("/to", "is before `from`"))
     where = WorkFilter(project_ids=actor.project_ids, from_us=from_us, to_us=to_us)
@@ -290,8 +294,11 @@ async def _filter(services: Services, actor: Actor, selection: Selection) -> Wor
         where = replace(where, project_ids=((await projects.find(services, actor, project)).id,))
     if job_key is not None:
         job = await jobs.find(services, actor, job_key, project)
-        copies = await jobs.copies(services, job) if job.definition.on_each else ()
-        where = replace(where, job_ids=(job.id, *(copy.id for copy in copies)))
+        where = replace(where, job_ids=(job.id, *await _ids_of_copies(services, [job])))
+    elif job_ids:
+        # `project_ids` keeps out the work of any job that the actor can't see.
+        chosen = await services.store.get_jobs(list(job_ids))
+        where = replace(where, job_ids=tuple({*job_ids, *await _ids_of_copies(services, chosen)}))
     if run_ids is not None:
         keys = [RunKey.parse(run_id) for run_id in run_ids]
         for place, key in enumerate(keys):
@@ -299,6 +306,15 @@ async def _filter(services: Services, actor: Actor, selection: Selection) -> Wor
                 keys[place] = await work_key(services.store, await services.store.get_run(key))
         where = replace(where, keys=tuple(keys))
     return where
+
+
+async def _ids_of_copies(services: Services, originals: Sequence[Job]) -> list[int]:
+    """Return the copies of the jobs that run on each machine: the copies have the runs."""
+    copy_ids: list[int] = []
+    for job in originals:
+        if job.definition.on_each:
+            copy_ids += [copy.id for copy in await jobs.copies(services, job)]
+    return copy_ids
 
 
 async def _page(
