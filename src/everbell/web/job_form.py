@@ -41,7 +41,7 @@ WHEN = {
     "every": "At intervals",
     "cron": "Cron or words",
     "once": "Once",
-    "none": "Only on request",
+    "none": "No schedule",
 }
 COMMON = {
     *("", "kind", "name", "project", "method", "container", "service", "cwd"),

@@ -35,6 +35,7 @@ async def test_only_readers_of_the_audit_entry_learn_of_it(world, with_key, cred
         assert ("deleted" in response.text) == may_know
     page = await (await with_key(**credential)).open("jobs/1")
     assert (page.status, "was deleted" in page.text) == (404, may_know)
+    assert ("may have been deleted" in page.text) != may_know
 
 
 @pytest.mark.usefixtures("deleted")
