@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from collections.abc import Iterator
 from functools import partial
 
 from everbell.bootstrap.assembly import Program, not_ready_reason
@@ -41,6 +43,15 @@ async def refuse_shared_user(settings: Settings, store: Store) -> None:
         raise ConfigError(message, hint=hint)
 
 
+@contextlib.contextmanager
+def log_errors(purpose: str) -> Iterator[None]:
+    """Log an unexpected error in one step of a periodic check, so that the check continues."""
+    try:
+        yield
+    except Exception:  # service loop: nothing restarts it, so stalled jobs would go unreported
+        log.exception("can't %s", purpose)
+
+
 def start_watches(
     engine: NodeEngine,
     services: Services,
@@ -61,7 +72,7 @@ def start_watches(
 
     watches = [
         loop.create_task(keep_copies(services, engine.rest.ended)),
-        loop.create_task(watch_alerts(services, is_healthy, ping)),
+        loop.create_task(watch_alerts(services, is_healthy, ping, boundary=log_errors)),
     ]
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))

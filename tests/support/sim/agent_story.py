@@ -86,7 +86,8 @@ class Story:
         """Return the messages of the alert, the oldest first."""
         found = []
         for run in reversed(await self.store.list_runs(RunFilter(job_id=self._alert.id), 99)):
-            work = Mock(run=run, project_name="p", action=self._alert.definition.action)
+            action = self._alert.definition.action
+            work = Mock(run=run, work_id=run.id, project_name="p", action=action)
             found.append(await AlertReader(self.store, work).message(self.services.clock.now_us()))
         return [it for it in found if it is not None]
 

@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from everbell.bootstrap.node_start import log_errors
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import Definition, NotifyAction, Then
 from everbell.domain.run import Outcome
@@ -198,7 +199,8 @@ def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, c
         await receivers.alert(A)
         receivers.refusing.add(A)
         await receivers.run(await small.job("a"), FAILED)
-        watch = asyncio.create_task(alerts.watch(small.services, lambda: True, None))
+        checks = alerts.watch(small.services, lambda: True, None, boundary=log_errors)
+        watch = asyncio.create_task(checks)
         await edit_alert(small, to=(B,))
         await passes(130)
         watch.cancel()

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 
 from msgspec.structs import replace
@@ -57,10 +58,27 @@ Search = Callable[[Store, int, Sequence[Job]], Awaitable[list[Run]]]
 
 
 async def watch(
-    services: Services, is_ready: Callable[[], bool], ping: Callable[[], Awaitable[None]] | None
+    services: Services,
+    is_ready: Callable[[], bool],
+    ping: Callable[[], Awaitable[None]] | None,
+    *,
+    boundary: Callable[[str], AbstractContextManager[object]] = contextlib.nullcontext,
 ) -> None:
-    """Check every minute until cancelled. ``ping`` is called while jobs are started on time."""
-    with _apart("create the alert for notifications.to"):
+    """Check every minute until cancelled. ``ping`` is called while jobs are started on time.
+
+    Each step runs inside ``boundary``, which receives the step's purpose. An unexpected error ends
+    the checks, unless the boundary handles it.
+    """
+
+    @contextlib.contextmanager
+    def step(purpose: str) -> Iterator[None]:
+        with boundary(purpose):
+            try:
+                yield
+            except StoreError as error:
+                log.debug("can't %s, retrying: %s", purpose, error)
+
+    with boundary("create the alert for notifications.to"):
         try:
             await sync_configured_alert(services)
         except (StoreError, UserError) as error:
@@ -69,31 +87,20 @@ async def watch(
     after_failing = 0
     for number in itertools.count():
         if number % STOPPED_EVERY == 0:
-            with _apart("check the parked jobs for alerts"):
+            with step("check the parked jobs for alerts"):
                 await health_alerts.keep_stopped_in_view(services.store, services.clock.now_us())
-        with _apart("call the monitor"):
+        with step("call the monitor"):
             if ping is not None and is_ready() and await starts_on_time(services):
                 await ping()
-        with _apart("check the runs for alerts"):
+        with step("check the runs for alerts"):
             await report_runs(services)
-        with _apart("repeat the messages that didn't arrive"):
+        with step("repeat the messages that didn't arrive"):
             await report_again(services)
-        with _apart("check for stalled jobs"):
+        with step("check for stalled jobs"):
             after = await report_stalls(services, after)
-        with _apart("check the failing jobs for alerts"):
+        with step("check the failing jobs for alerts"):
             after_failing = await health_alerts.check_failing(services, after_failing)
         await services.clock.sleep(PERIOD_S)
-
-
-@contextlib.contextmanager
-def _apart(purpose: str) -> Iterator[None]:
-    """Log the error of one step of ``watch``, so that the other steps and later checks happen."""
-    try:
-        yield
-    except StoreError as error:
-        log.debug("can't %s, retrying: %s", purpose, error)
-    except Exception:  # service loop: nothing restarts it, so stalls would go unreported
-        log.exception("can't %s", purpose)
 
 
 async def sync_configured_alert(services: Services) -> None:
