@@ -4,16 +4,19 @@ import pytest
 
 from support.life.checker import check
 from support.life.checker.calendar import calendar_of, occurrences
+from support.life.checker.delivery import EDITED_ALERT, STEADY_URL
 from support.life.checker.record import (
     DAY,
     Call,
     Edit,
+    Gap,
     History,
     Hold,
     Job,
     Look,
     Mark,
     Message,
+    Notice,
     Phase,
     Process,
     Record,
@@ -102,6 +105,19 @@ class Forged:
         )
         return self.add("calls", Call(at, key, 1, BODY["action"], frozenset(), work=work))
 
+    def paged(self, *delays, quiet="", gap=None):
+        """Add a problem, which an address of the edited alert receives after these delays."""
+        action = {"kind": "notify", "per_hour": 30, "quiet": quiet}
+        body = BODY | {"name": EDITED_ALERT, "action": action, "schedule": None}
+        self.run().record.jobs[2] = Job(2, [Version(BEGIN, body, ROOT)])
+        self.record.addresses.append("ann@example.com")
+        self.add("notices", Notice(SLOT, STEADY_URL, "pay", "failed"))
+        for delay in delays:
+            self.add("notices", Notice(SLOT + delay, "ann@example.com", "pay", "failed"))
+        if gap is not None:
+            self.add("gaps", Gap("ann@example.com", "settings", SLOT + gap))
+        return self
+
     def hung(self):
         return self.run(took=5 * DAY).manual(DAY - 60).tell(DAY, "missed")
 
@@ -139,9 +155,15 @@ RIGHT = {
     "a history": Forged.history,
     "an open text": lambda it: it.saw(OPERATOR, "zq1x"),
     "a retry": Forged.call,
+    "a summary after quiet hours": lambda life: life.paged(7200, quiet="08:00-11:00"),
+    "an address that is refused": lambda life: life.paged(gap=-60),
     "failed work that is sent again": lambda life: life.resent("failed").look(900),
 }
 WRONG = [
+    ("problem didn't reach an address", lambda life: life.paged()),
+    ("problem didn't reach an address", lambda life: life.paged(7200)),
+    ("problem didn't reach an address", lambda life: life.paged(gap=DAY)),
+    ("problem reached an address twice", lambda life: life.paged(1, 3600)),
     ("work sent twice", lambda life: life.resent("succeeded")),
     ("wrong id of the work", lambda life: life.resent("failed", work="")),
     ("failed work miscounted", lambda life: life.resent("failed").look(80, "failed")),

@@ -22,7 +22,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--job", type=int, help="add the runs and messages of a job to the story")
     parser.add_argument("--verbose", action="store_true", help="show the nodes' logs")
     given = parser.parse_args(arguments)
-    logging.basicConfig(level=logging.INFO if given.verbose else logging.CRITICAL)
+    # Without --verbose, errors aren't shown, but must still reach ``AlertCheckErrors``.
+    handlers = None if given.verbose else [logging.NullHandler()]
+    logging.basicConfig(level=logging.INFO if given.verbose else logging.ERROR, handlers=handlers)
     if given.seeds:
         bad = sum(map(_soak, given.seeds))
         print(f"{len(given.seeds)} seeds, {bad} with violations")

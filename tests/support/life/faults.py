@@ -59,7 +59,7 @@ async def _start_nodes(step, names):
     await step.life.observer.read_drains()
 
 
-async def _interrupt(step, name, nodes, seconds):
+async def interrupt(step, name, nodes, seconds):
     how = step.pick("crash", "stop", "let finish")
     for node in nodes:
         _happened(step, name, f"node {node.name}: {how}")
@@ -70,12 +70,12 @@ async def _interrupt(step, name, nodes, seconds):
 
 @operation(needs_job=False)
 async def restart(step, _):
-    await _interrupt(step, "restart", step.world.nodes()[:1], step.pick(1, 75))
+    await interrupt(step, "restart", step.world.nodes()[:1], step.pick(1, 75))
 
 
 @operation(needs_job=False)
 async def outage(step, _):
-    await _interrupt(step, "outage", step.world.nodes(), step.duration())
+    await interrupt(step, "outage", step.world.nodes(), step.duration())
 
 
 @operation(weight=2, needs_job=False)

@@ -7,8 +7,9 @@ import itertools
 import random
 from typing import NamedTuple
 
+from everbell.bootstrap import node_start
 from support.asgi import AsgiClient
-from support.life import faults, operations
+from support.life import alert_edits, faults, operations
 from support.life.checker import check
 from support.life.checker.calendar import calendar_of, occurrences
 from support.life.checker.health import REPORTED
@@ -20,7 +21,7 @@ from support.life.plan import PLACES, Plan
 from support.life.step import Step
 from support.life.targets import ALERT_URL
 from support.life.users import Client
-from support.life.world import Loop, World
+from support.life.world import AlertCheckErrors, Loop, World
 
 CROSSING = (126, 110, 64, 48, 32, 8)
 """Seconds before a look at which time stops: enough for two checks of health and their messages."""
@@ -51,6 +52,8 @@ def live(plan: Plan) -> Result:
 
 async def _play(plan):
     life = Life(plan)
+    errors = AlertCheckErrors(life.world)
+    node_start.log.addHandler(errors)
     try:
         await life.begin()
         for planned in plan.steps:
@@ -64,6 +67,7 @@ async def _play(plan):
         await life.until(life.look_after(REPORTED) + 1)
         life.record.end = life.world.now()
     finally:
+        node_start.log.removeHandler(errors)
         await life.world.close()
     return life
 
@@ -83,7 +87,7 @@ class Life:
         self._looks, self._states, self._slots, self._planned = [], {}, {}, {}
 
     async def begin(self):
-        """Start the nodes, with an alert, the users, and another project that has its own texts."""
+        """Start the nodes, with alerts, the users, and another project that has its own texts."""
         world, root = self.world, self.root
         for number in range(self.plan.nodes):
             await world.start_node(f"n{number}")
@@ -100,6 +104,7 @@ class Life:
             {"name": "x", "action": other},
         ]
         await root.api("POST", "/jobs", jobs)
+        await alert_edits.begin(self)
         for role, project, is_person in self.plan.users:
             await operations.admit(
                 step, role, project, "POST /people" if is_person else "POST /credentials"

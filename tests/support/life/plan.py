@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-from support.life import faults, operations  # noqa: F401  (they declare the operations)
+from support.life import alert_edits, faults, operations  # noqa: F401  (they declare operations)
 from support.life.checker.record import DAY
 from support.life.fields import ACTIONS, FIELDS, PROJECT
 from support.life.step import OPERATIONS, Operation
@@ -74,6 +74,7 @@ PACES = (
         durations=(75, 420, 800, 1800),
         intervals=("* * * * *", "*/2 * * * *", "*/5 * * * *", "*/10 * * * *", None),
         tail_s=900,
+        operations=f"{_MONTHS.operations} edit_quiet_hours break_secret limit_recipients",
         fields="overlap run_on",
     ),
     Pace(

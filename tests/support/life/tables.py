@@ -54,7 +54,7 @@ _EXCUSED = {
         "POST /ui/projects/{id}/edit",
         "POST /ui/projects/{id}/delete",
     ],
-    "the checker expects one alert that never changes; other alerts are jobs of the kind notify": [
+    "alerts are created and edited as jobs of the kind notify": [
         "POST /ui/alerts/new",
         "POST /ui/alerts/{id}/edit",
         "POST /ui/alerts/{id}/test",
@@ -63,7 +63,6 @@ _EXCUSED = {
         "POST /ui/jobs/crontab"
     ],
     "it removes only what no job uses, or makes runs fail as a broken target does": [
-        "DELETE /secrets/{id}",
         "POST /ui/secrets/delete",
         "DELETE /limits/{id}",
         "POST /ui/limits/delete",

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections import defaultdict
 
 import msgspec
 
 from everbell.domain.run import Outcome
-from support.life.checker.record import MARKER, Call, Message
+from support.life.checker.delivery import STEADY_URL
+from support.life.checker.record import MARKER, Call, Message, Notice
 
-ALERT_URL = "https://ops.example/alerts"
+ALERT_URL = STEADY_URL
 CHECK_MARK = "-check"
 HIDDEN = ("env", "headers", "to")
 """A careful target doesn't print these fields."""
+_PROBLEM = re.compile(r"^([a-z][\w@.-]*) +(failed|was parked|missed|is stalled)\b", re.MULTILINE)
+"""The title of a message, or a line of a summary. Labels begin with a capital, titles of summaries
+with a number, and output is indented."""
+_UNLISTED = re.compile(r"^and +(\d+) more$", re.MULTILINE)
 
 
 class Target:
@@ -34,11 +40,26 @@ class Target:
     async def close(self):
         pass
 
+    def mail(self, message, _sender, recipients):
+        for address in recipients if self.is_recording else ():
+            self._note_problems(address, message.get_body(("plain",)).get_content())
+        return {}
+
+    def _note_problems(self, address, text):
+        """Record the problems in a message as a person reads them: a mail has nothing else."""
+        now = self.world.now()
+        notices = self.world.record.notices
+        lines = text.replace("\r\n", "\n")
+        notices += [Notice(now, address, job, kind) for job, kind in _PROBLEM.findall(lines)]
+        for count in _UNLISTED.findall(lines):
+            notices += [Notice(now, address)] * int(count)
+
     async def run(self, work, cancel, sink):
         now, action = self.world.now(), msgspec.to_builtins(work.action)
         if not self.is_recording:
             return Outcome(state="cancelled")
         if isinstance(work.data, dict) and "events" in work.data:
+            self._note_problems(action["url"], work.data["text"])
             for it in work.data["events"] if action["url"] == ALERT_URL else ():
                 flags = (it.get("stalled", False), it.get("may_still_run", False))
                 self.messages.append(Message(now, it["event"], it["run"], *flags))

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import contextvars
 import heapq
+import logging
 import random
 import re
 
@@ -29,6 +30,7 @@ from everbell.executors.external import ExternalExecutor
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.output import BoundedSink
 from everbell.ports.agents import Hint, Orders, Sync
+from everbell.ports.executor import ProgramMail
 from everbell.testing.virtual import OWNER, SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.offload import InPlace
 from support.asgi import AsgiClient
@@ -99,6 +101,18 @@ class _Store(FaultyStore):
         return super().__getattr__(verb)
 
 
+class AlertCheckErrors(logging.Handler):
+    """Records the errors that the periodic check of alerts survives, and only logs."""
+
+    def __init__(self, world):
+        super().__init__(logging.ERROR)
+        self._world = world
+
+    def emit(self, record):
+        violation = Violation(self._world.now(), "check of alerts failed", repr(record.exc_info))
+        self._world.record.errors.append(violation)
+
+
 class _Process:
     """``entry`` is the time in which it takes runs, as the checker knows it."""
 
@@ -142,7 +156,9 @@ class Node(_Process):
         store, clock = _Store(world, self.seed), _Clock(world.base_us)
         executors = dict.fromkeys((kind.name for kind in KINDS), world.target) | {
             "external": ExternalExecutor(clock, store),
-            "notify": NotifyExecutor(settings.notifications, clock, world.target, store),
+            "notify": NotifyExecutor(
+                settings.notifications, clock, world.target, store, ProgramMail(world.target.mail)
+            ),
         }
         executors.update(own_executors)
         self.store = store

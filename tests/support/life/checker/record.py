@@ -110,6 +110,25 @@ class Message(NamedTuple):
     is_takeover: bool = False
 
 
+class Notice(NamedTuple):
+    """A problem in the text that an address has received. ``job`` empty = a summary counts it."""
+
+    at: float
+    address: str
+    job: str = ""
+    kind: str = ""
+
+
+@dataclass
+class Gap:
+    """A time in which an address of the edited alert isn't listed, or can't be used."""
+
+    address: str
+    cause: str
+    begin: float
+    end: float = NEVER
+
+
 class Call(NamedTuple):
     """An attempt as its target received it. ``markers``: of its action, data and previous run."""
 
@@ -237,7 +256,10 @@ class History(NamedTuple):
 
 @dataclass
 class Record:
-    """``retries``: the users who retried a run, by the new run. ``errors``: of the server."""
+    """``retries``: the users who retried a run, by the new run. ``errors``: of the server.
+
+    ``addresses``: all that the edited alert has at some time.
+    """
 
     end: float = 0
     jobs: dict[int, Job] = field(default_factory=dict)
@@ -250,6 +272,9 @@ class Record:
     histories: list[History] = field(default_factory=list)
     retries: dict[str, User] = field(default_factory=dict)
     errors: list[Violation] = field(default_factory=list)
+    addresses: list[str] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
+    notices: list[Notice] = field(default_factory=list)
 
     def holds_of(self, job: Job) -> list[Hold]:
         body = job.body
