@@ -16,7 +16,6 @@ import everbell
 from everbell.domain.schedule.exclude import MAX_ENTRY
 from everbell.domain.schedule.parse import MAX_TEXT as MAX_SCHEDULE
 from everbell.domain.secrets import lookalikes
-from everbell.executors.notify.action_text import SEARCHED
 from support.patterns.ambiguity import Slowness, slowness
 from support.patterns.collect import UnreadablePattern, collect
 
@@ -32,8 +31,6 @@ LIMITED = {
     "domain/schedule/phrases.py _TIME_FIRST": MAX_SCHEDULE,
     "domain/secrets/lookalikes.py _SECRETS": lookalikes.SEARCHED,
     "domain/secrets/lookalikes.py _TOKEN": lookalikes.SEARCHED,
-    "executors/notify/action_text.py _SECRETS": SEARCHED,
-    "executors/notify/action_text.py _TOKEN": SEARCHED,
 }
 
 # Patterns that are linear for a reason that the analysis doesn't see.
@@ -61,9 +58,6 @@ EXAMPLES = {
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [
         secret.pattern for secret in module._SECRETS
     ],
-    "executors/notify/action_text.py _SECRETS": lambda module: [
-        secret.pattern for secret in module._SECRETS
-    ],
     "executors/notify/chat.py converted": lambda module: module._PASTED,
     "stores/postgres/transaction.py __init__": lambda _: [r"\b(r\.)?(wait|waited_us)\b"],
     "stores/restoring.py restarts": lambda _: [
@@ -83,7 +77,6 @@ PASSED_TO = {
     "domain/jobs/action_rules.py MAIL": "fullmatch",
     "domain/jobs/action_rules.py WEB": "fullmatch",
     "domain/secrets/lookalikes.py _SECRETS": "search",
-    "executors/notify/action_text.py _SECRETS": "search",
 }
 
 

@@ -224,6 +224,11 @@ class SimulateOut(Out, frozen=True, kw_only=True):
     next: str | None
 
 
+_FormatVersion = Annotated[
+    int, Meta(ge=0, le=FILE_FORMAT, extra_json_schema={"default": FILE_FORMAT})
+]
+
+
 class ApplyIn(In, frozen=True, kw_only=True):
     """All jobs of one owner. ``project`` is the default for jobs without one.
 
@@ -242,7 +247,7 @@ class ApplyIn(In, frozen=True, kw_only=True):
     """
 
     jobs: list[Any]
-    format_version: Annotated[int, Meta(ge=0, le=FILE_FORMAT)] | msgspec.UnsetType = msgspec.UNSET
+    format_version: _FormatVersion | msgspec.UnsetType = msgspec.UNSET
     owner: Owner = ""
     project: Key | None = None
     prune: bool | None = None

@@ -145,6 +145,20 @@ def test_a_follower_sends_its_own_text_and_reports_only_a_failure(outcome, text,
     story(tell)
 
 
+def test_a_follower_says_works_again_only_after_a_failure():
+    async def tell(small):
+        receivers = Receivers(small)
+        action = NotifyAction(to=(B,), jobs=("another",))
+        await jobs.create(small.services, LOCAL, [Draft(definition=Definition("say", action))])
+        backup = await small.job("backup", then=(Then(job="say", on="always"),))
+        for outcome in (FAILED, DONE, DONE):
+            await receivers.run(backup, outcome)
+        await passes(5)
+        assert receivers.titles(B) == ["backup failed", "backup works again", "backup succeeded"]
+
+    story(tell)
+
+
 def test_failing_since_ignores_the_failures_after_its_event():
     async def tell(small):
         receivers = Receivers(small)

@@ -261,7 +261,7 @@ def test_a_run_that_is_suddenly_short_is_reported_once(before, then, count):
         assert {run.state for run in await small.rows(job)} == {"succeeded"}
         assert receivers.titles(MAIL) == ["backup ended much sooner than usual"] * count
         for *_, text in receivers.received:
-            assert "Took 1m30s Usually 5m" in " ".join(text.split())
+            assert "Took 1m30s Usual duration 5m" in " ".join(text.split())
 
     story(tell)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 
 from everbell.domain.job import (
@@ -14,28 +13,10 @@ from everbell.domain.job import (
     QueueAction,
     ScriptAction,
 )
+from everbell.domain.secrets.lookalikes import SEARCHED, without_secrets
 
-SHOWN, SEARCHED = 200, 2000
-"""How many characters are shown, and how many are searched for secrets before."""
-_VALUE = r"""(?:'[^']*'?|"[^"]*"?|\\.|[^\s'"\\])+"""
-_NAME = r"(?:pass|pwd|secret|token|key|auth|credential|signature)[\w.-]{0,40}"
-_REFERENCE = re.compile(r"""['"]?\$\{secret\.\w+\}['"]?""")
-_SECRETS = [
-    re.compile(pattern, re.IGNORECASE)
-    for pattern in (
-        r"""(://[^\s/:@]*:)([^\s/]+)(?=@)""",
-        r"""(\b(?:bearer|basic) +)([^\s'"]+)""",
-        r"""([?&][\w.%-]{1,80}=)([^\s&'"]+)""",
-        rf"""((?<!\{{){_NAME}(?:["']?: *|=))(?!\*\*\*|bearer |basic )({_VALUE})""",
-        rf"""((?<!\S)--?[\w-]{{0,40}}{_NAME} +)(?!-)({_VALUE})""",
-        rf"""((?<!\S)(?:-u *|--user[ =])['"]?[^\s:]+:)({_VALUE})""",
-        rf"""(\b(?:mysql|mariadb|mongo|sshpass)[^|;&]*? (?-i:-p) ?)({_VALUE})""",
-        rf"""(\bredis-cli[^|;&]*? -a )({_VALUE})""",
-    )
-]
-"""Each has two groups: what announces a secret, and the secret."""
-_URL = re.compile(r"""(://[^\s/'"]+)(/[^\s'"?]*)""")
-_TOKEN = re.compile(r"(?=[^/]*[0-9A-Z])[\w:=+%-]{16,}")
+SHOWN = 200
+"""How many characters are shown."""
 
 
 def action_text(action: Action) -> tuple[str, str] | None:
@@ -61,8 +42,5 @@ def _line(argv: tuple[str, ...]) -> str:
 
 
 def _shown(text: str) -> str:
-    text = " ".join(text[:SEARCHED].split())
-    for pattern in _SECRETS:
-        text = pattern.sub(lambda it: it[0] if _REFERENCE.fullmatch(it[2]) else f"{it[1]}***", text)
-    text = _URL.sub(lambda it: it[1] + _TOKEN.sub("***", it[2]), text)
+    text = without_secrets(text)
     return text if len(text) <= SHOWN else f"{text[:SHOWN]}..."

@@ -18,6 +18,7 @@ from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
@@ -150,8 +151,8 @@ class Message(NamedTuple):
 
     ``mailed`` replaces the output in mail; ``is_whole``: it is all of the stored output.
     ``node``: for programs, the problem of a node; such a message has no events.
-    ``note``: the job's own text, beside the report of a failure. ``unlisted_levels``: those of the
-    events that a summary only counts.
+    ``note``: the job's own text, beside the report of the previous run. ``unlisted_levels``: those
+    of the events that a summary only counts.
     """
 
     title: str
@@ -289,14 +290,14 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
         if took_s > 0 or event.on == "short":
             facts.append(("Took" if run.finished_us else "Running for", duration_text(took_s)))
     if report.usual_s is not None:
-        facts.append(("Usually", duration_text(round(report.usual_s))))
+        facts.append(("Usual duration", duration_text(round(report.usual_s))))
     if report.since_us is not None:
         name = "Failed since" if event.on == "recovered" else "Failing since"
         facts.append((name, local_text(report.since_us, zone)))
     if report.comparison is not None:
         compared = report.comparison.facts(lambda at_us: local_text(at_us, zone))
         facts += [(name.capitalize(), value) for name, value in compared]
-    where = "" if project == "default" else f" --project {quote(project)}"
+    where = project_flag(project)
     job = quote(event.job)
     commands = []
     if run is not None and run.started_us:
@@ -397,7 +398,7 @@ def several_events(
             mailed.append(f"{event.job}:\n{readable(report.mailed) or end}")
     if len(events) > len(reports):
         facts.append(("and", f"{len(events) - len(reports)} more"))
-    where = "" if project == "default" else f" --project {quote(project)}"
+    where = project_flag(project)
     commands = [*_repairs(reports), ("Failing jobs", f"everbell job list --failing{where}")]
     message = Message(title, facts, "\n\n".join(outputs), commands, [_data(it) for it in reports])
     is_whole = all(report.is_whole for report in reports)

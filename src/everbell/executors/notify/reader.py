@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Sequence
+from itertools import takewhile
 from zoneinfo import ZoneInfo
 
 from everbell.core.alerts.periods import close_period
@@ -93,9 +94,10 @@ class AlertReader:
             self.events = _events_of(key, period, run)  # a retry keeps the parent
         else:
             parent = await self._run(run.parent) if run.parent else None
-            if parent is None or parent.state not in FAILED:
+            event = None if parent is None else await self._event_of(parent)
+            if event is None:
                 return await self._own_message(parent)
-            self.events = [await self._failure_of(parent)]
+            self.events = [event]
             self._note = self._own_text()
         if not self.events:
             return None
@@ -153,16 +155,31 @@ class AlertReader:
         facts = [("Project", self._project), ("Machine", self._machine(None, None))]
         return Message(title or f"test message of {self._work.job_name}", facts, rest)
 
-    async def _failure_of(self, parent: Run) -> AlertEvent:
-        """Return the event for a failed run that has started this job through ``then``."""
+    async def _event_of(self, parent: Run) -> AlertEvent | None:
+        """Return the event of a run that has started this job through ``then``.
+
+        None = the run has neither failed nor ended a series of failures.
+        """
+        has_failed = parent.state in FAILED
+        failures = 1 if has_failed else await self._failures_ended_by(parent)
+        if not failures:
+            return None
         return AlertEvent(
-            on="failure",
+            on="failure" if has_failed else "recovered",
             run=parent.id,
             job_id=parent.key.job_id,
             job=await self._job_name(parent),
             at_us=parent.finished_us or self._work.run.due_us,
-            failures=1,
+            failures=failures,
         )
+
+    async def _failures_ended_by(self, run: Run) -> int:
+        """Return how many runs in a row had failed before a successful one."""
+        if run.state != "succeeded":
+            return 0
+        where = RunFilter(job_id=run.key.job_id, states=(*sorted(FAILED), "succeeded"))
+        before = await self._store.list_runs(where, STREAK_MAX, run.key)
+        return len(list(takewhile(lambda earlier: earlier.state in FAILED, before)))
 
     async def _job_name(self, run: Run) -> str:
         jobs = await self._store.get_jobs([run.key.job_id])
