@@ -97,7 +97,7 @@ VALUES: dict[str, list[Any]] = {
     **_inside("expect", {"text": _TEXTS, "no_text": [["ERROR"], ["FATAL ", "{"]]}),
     **_inside("http", {"url": [f"{URL}?a=1&b=2"], "method": ["PUT"], "batch": [True]}),
     **_inside("http", {"headers": [{"X-A": "b: c"}, {"X-B": ""}], "format": ["scheduler0"]}),
-    **_inside("http", {"success": [["2xx", "404"]], "body": ["a\r\nb\r\n", " {}\n", "a\rb"]}),
+    **_inside("http", {"success": [["2xx", "404"]], "body": ["a\r\nb\r\n", " {}\n", "a\r\0b"]}),
     **_inside("command", {"argv": _COMMANDS, **_STARTED_HERE}),
     **_inside("script", {"text": ["#!/bin/sh\r\ndate\r\n", "\ndate"], "args": _ARGUMENTS}),
     **_inside("script", {"interpreter": ["bash"], **_STARTED_HERE}),

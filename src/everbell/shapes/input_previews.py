@@ -44,6 +44,10 @@ def _previews_of_job(inputs: Mapping[RunId, Mapping[str, Any]]) -> dict[RunId, s
     values_by_run = {run: _values_by_path(run_input) for run, run_input in inputs.items()}
     distinct_values = {pair for values in values_by_run.values() for pair in values.items()}
     variety = Counter(path for path, _ in distinct_values)
+    # That a run lacks a value tells it apart too.
+    variety.update(
+        [path for path in variety if any(path not in values for values in values_by_run.values())]
+    )
 
     shown_by_run: dict[RunId, dict[str, str]] = {}
     for run, values in values_by_run.items():

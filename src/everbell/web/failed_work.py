@@ -18,7 +18,7 @@ from everbell.usecases import views
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.failed_work import Cursor, Handled, Selection
-from everbell.web.job_choice import ids_of_named_jobs, linked_job_name
+from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page
 from everbell.web.rows import run_row
@@ -38,7 +38,8 @@ async def _selection(visit: Visit) -> Selection:
     project = project_of(visit)
     job_key = visit.text("job") or None
     has_name = job_key is None and bool(visit.text("name"))
-    job_ids = await ids_of_named_jobs(visit, "name", project) if has_name else []
+    named = await named_jobs(visit, "name", project) if has_name else []
+    job_ids = [job.id for job in named]
     return Selection(project, job_key, from_us, to_us, run_ids, job_ids)
 
 

@@ -79,7 +79,8 @@ async def restore_version(visit: Visit) -> Response:
 
     async def preview(*, with_action: bool) -> versions.Reversal:
         earlier = await versions.restorable(services, actor, job, version, with_action=with_action)
-        return versions.restoring(job.definition, earlier, with_action=with_action)
+        in_project = await versions.project_option(services, job)
+        return versions.restoring(job.definition, earlier, in_project, with_action=with_action)
 
     if done := await submit(visit, restore, ()):
         return done

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import UserError
+from everbell.domain.job import Job
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
@@ -15,7 +16,7 @@ MATCHES = 100
 SEARCHED_LENGTH = 200
 
 
-async def ids_of_named_jobs(visit: Visit, field: str, project: str | None = None) -> list[int]:
+async def named_jobs(visit: Visit, field: str, project: str | None = None) -> list[Job]:
     """Return the jobs with the name in a field, or else those whose name contains that text.
 
     A whole name wins, because `sync-1` could otherwise never be seen without `sync-10`.
@@ -34,7 +35,7 @@ async def ids_of_named_jobs(visit: Visit, field: str, project: str | None = None
         raise invalid(field, "no job has that in its name")
     if total > MATCHES:
         raise invalid(field, f"{total:,} jobs have that in their name", "type more of it")
-    return [job.id for job in matching]
+    return matching
 
 
 async def linked_job_name(visit: Visit, project: str | None = None) -> str:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
@@ -14,6 +15,9 @@ from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.serving.json_text import decode_json
 from everbell.shapes.merge_patch import Body, Whole
 from everbell.web.forms import MAX_FIELD_CHARS
+
+_LIKE_JSON = re.compile(r'\s*(?:\[\s*["{]|{\s*["}])')
+"""The beginning of a list of texts or tables, or of a table."""
 
 
 class Field(NamedTuple):
@@ -97,7 +101,9 @@ def _stored_value(field: Field, job: Body) -> Any:
 def _text(field: Field, value: Any) -> str:
     if value is None:
         return ""
-    return json_text(value) if _needs_json(field, value) else field.write(value)
+    text = json_text(value) if _needs_json(field, value) else field.write(value)
+    # A browser would replace it, and so the field would look edited.
+    return text.replace("\0", "\ufffd")
 
 
 def _needs_json(field: Field, value: Any) -> bool:
@@ -114,6 +120,8 @@ def _needs_json(field: Field, value: Any) -> bool:
 def _read(field: Field, text: str) -> Any:
     if not text.strip():
         return field.if_empty
+    if field.has_items and not field.is_verbatim and _LIKE_JSON.match(text):
+        return json_of(text.strip())
     return field.read(text if field.is_verbatim else text.strip())
 
 
@@ -121,9 +129,13 @@ def _edited_value(field: Field, text: str, stored_value: Any) -> Any:
     """Return the value of a field that was edited. Raises ValueError."""
     # Only edited fields have a limit, so a job with a longer value from elsewhere can be edited.
     refuse_long_text(text, field.max_chars)
-    if text.lstrip().startswith(("[", "{")) and _needs_json(field, stored_value):
-        return json_of(text.strip())
-    return _read(field, text)
+    is_like_json = _LIKE_JSON.match(text) is not None
+    # A verbatim text, such as an expected output, may itself look like JSON.
+    is_json = is_like_json and _needs_json(field, stored_value)
+    value = json_of(text.strip()) if is_json else _read(field, text)
+    # Only a check that is typed as a command or a URL is merged, and so keeps its user or headers.
+    is_whole_table = isinstance(value, dict) and (field.has_items or is_like_json)
+    return Whole(value) if is_whole_table else value
 
 
 def patch_of(fields: Fields, job: Body, texts: Mapping[str, str], edited: Collection[str]) -> Body:
@@ -157,4 +169,4 @@ def _put(patch: Body, path: str, value: Any) -> None:
     table = patch
     for outer_name in outer_names:
         table = table.setdefault(outer_name, {})
-    table[name] = Whole(value) if isinstance(value, dict) else value
+    table[name] = value

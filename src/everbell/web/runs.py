@@ -5,6 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError, UserError
+from everbell.domain.job import Job
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
@@ -14,7 +15,7 @@ from everbell.usecases.ledger import ledger
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.runs import future_runs
 from everbell.usecases.runs.runs import list_all
-from everbell.web.job_choice import ids_of_named_jobs, linked_job_name
+from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.visit import Route, Visit
@@ -101,10 +102,16 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
 
 async def _chosen_job_ids(visit: Visit) -> list[int]:
     """Return the jobs that the address chooses; none = all jobs. Raises UserError."""
+    chosen = await _chosen_jobs(visit)
+    copy_ids = await jobs.ids_of_copies(visit.services, chosen)
+    return list(dict.fromkeys([*(job.id for job in chosen), *copy_ids]))
+
+
+async def _chosen_jobs(visit: Visit) -> list[Job]:
     if key := visit.text("job"):
         try:
-            return [(await jobs.get(visit.services, visit.actor, key)).id]
+            return [await jobs.get(visit.services, visit.actor, key)]
         except NotFoundError:
             # Bookmarks from earlier releases have a part of a name here.
-            return await ids_of_named_jobs(visit, "job")
-    return await ids_of_named_jobs(visit, "name") if visit.text("name") else []
+            return await named_jobs(visit, "job")
+    return await named_jobs(visit, "name") if visit.text("name") else []

@@ -18,6 +18,18 @@ def test_the_values_that_differ_are_shown():
     assert second == "user: 8; …"
 
 
+def test_names_that_only_resemble_a_secret_and_missing_keys_tell_runs_apart():
+    assert previews({"data": {"author": 1, "s3_key": 2}}, {"data": {"author": 3, "s3_key": 4}}) == [
+        "author: 1; s3_key: 2",
+        "author: 3; s3_key: 4",
+    ]
+    common = dict.fromkeys("abc", 1)
+    assert previews({"data": common | {"x": 1}}, {"data": common | {"y": 1}}) == [
+        "x: 1; …",
+        "y: 1; …",
+    ]
+
+
 def test_long_values_are_shown_where_they_begin_to_differ():
     first, second = previews(*({"args": ["/srv/" + "long/" * 60 + name]} for name in ("a", "b")))
     assert first.endswith("long/a")

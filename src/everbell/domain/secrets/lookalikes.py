@@ -25,7 +25,13 @@ _SECRETS = [
 """Each has two groups: what announces a secret, and the secret."""
 _URL = re.compile(r"""(://[^\s/'"]+)(/[^\s'"?]*)""")
 _TOKEN = re.compile(r"(?=[^/]*[0-9A-Z])[\w:=+%-]{16,}")
-_SECRET_NAME = re.compile(_NAME, re.IGNORECASE)
+_SECRET_NAME = re.compile(
+    # Short words count only as whole words, so that `author`, `passenger` and `s3_key` are shown.
+    r"passw|passphrase|secret|token|credential|signature|authorization"
+    r"|(?:api|access|private|license|ssh)[_-]?key|(?<![a-z])(?:pass|pwd|auth)(?![a-z])"
+    r"|(?:^|\.)key$",
+    re.IGNORECASE,
+)
 
 
 def is_secret_name(name: str) -> bool:

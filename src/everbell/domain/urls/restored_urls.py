@@ -26,41 +26,50 @@ def with_current_urls(wanted: Definition, current: Definition) -> Definition:
     )
 
 
-def url_notes(wanted: Definition, current: Definition) -> list[str]:
-    """Return what a user must know about a job's URLs when it goes back to ``wanted``."""
-    notes = (_start_url_note(wanted, current), _ping_url_note(wanted, current))
+def url_notes(wanted: Definition, current: Definition, in_project: str) -> list[str]:
+    """Return what a user must know about a job's URLs when it goes back to ``wanted``.
+
+    ``in_project`` is the ``project_flag`` for the suggested commands.
+    """
+    edit = edit_command(wanted.name, in_project)
+    notes = (_start_url_note(wanted, current, edit), _ping_url_note(wanted, current, edit))
     return [note for note in notes if note]
 
 
-def how_to_close(job_name: str) -> str:
-    """Return how each interface closes the start URL of a job."""
+def edit_command(job_name: str, in_project: str) -> str:
+    """Return the beginning of the command that changes a job."""
+    return f"everbell job edit {quote(job_name)}{in_project}"
+
+
+def how_to_close(edit: str) -> str:
+    """Return how each interface closes the start URL of a job with this ``edit_command``."""
     return (
-        f"to close it, run `everbell job edit {quote(job_name)} --no-start-url`,"
+        f"to close it, run `{edit} --no-start-url`,"
         " remove it on the job's page, or set `start_by_url` to false"
     )
 
 
-def _start_url_note(wanted: Definition, current: Definition) -> str:
+def _start_url_note(wanted: Definition, current: Definition, edit: str) -> str:
     if current.start_by_url and not wanted.start_by_url:
         return (
             "the job's start URL stays open, because undo and restore never close one;"
-            f" {how_to_close(wanted.name)}"
+            f" {how_to_close(edit)}"
         )
     if wanted.start_by_url and not current.start_by_url:
         return (
             "the job gets no start URL, because undo and restore never open one; for a new one,"
-            f" run `everbell job edit {quote(wanted.name)} --start-url`,"
+            f" run `{edit} --start-url`,"
             " create it on the job's page, or set `start_by_url` to true"
         )
     if current.start_by_url and wanted.start_url_number != current.start_url_number:
         return (
             "the job keeps its current start URL, because a replaced URL never works again;"
-            f" {how_to_close(wanted.name)}"
+            f" {how_to_close(edit)}"
         )
     return ""
 
 
-def _ping_url_note(wanted: Definition, current: Definition) -> str:
+def _ping_url_note(wanted: Definition, current: Definition, edit: str) -> str:
     """An external job can't work without a ping URL, so that URL comes and goes with the action."""
     wanted_number = _ping_number(wanted)
     current_number = _ping_number(current)
@@ -75,7 +84,7 @@ def _ping_url_note(wanted: Definition, current: Definition) -> str:
         )
     return (
         "the job keeps its current ping URL, because a replaced URL never works again;"
-        f" to replace it, run `everbell job edit {quote(wanted.name)} --new-ping-url`"
+        f" to replace it, run `{edit} --new-ping-url`"
     )
 
 

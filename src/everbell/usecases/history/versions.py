@@ -18,8 +18,14 @@ from everbell.domain.database.stored import outline
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import US, Definition, Job, JobVersion, Record
 from everbell.domain.jobs.changes import FieldChange, field_changes, undone
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.records import KEPT_ACTIONS
-from everbell.domain.urls.restored_urls import how_to_close, url_notes, with_current_urls
+from everbell.domain.urls.restored_urls import (
+    edit_command,
+    how_to_close,
+    url_notes,
+    with_current_urls,
+)
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.history import earlier_actions
@@ -190,16 +196,24 @@ class Reversal(Record, frozen=True, kw_only=True):
     notes: tuple[str, ...]
 
 
-def _reversal(current: Definition, wanted: Definition) -> Reversal:
+def _reversal(current: Definition, wanted: Definition, in_project: str) -> Reversal:
     """Return the step from a job's definition to an earlier one. Its owner and its URLs stay."""
     definition = replace(with_current_urls(wanted, current), owner=current.owner)
-    return Reversal(definition=definition, notes=tuple(url_notes(wanted, current)))
+    return Reversal(definition=definition, notes=tuple(url_notes(wanted, current, in_project)))
 
 
-def restoring(current: Definition, earlier: Definition, *, with_action: bool) -> Reversal:
-    """Return what restoring a version from ``restorable`` does."""
+async def project_option(services: Services, job: Job) -> str:
+    """Return the ``project_flag`` for the commands that notes about a job suggest."""
+    project = await services.store.get_project(job.project_id)
+    return project_flag(project.name)
+
+
+def restoring(
+    current: Definition, earlier: Definition, in_project: str, *, with_action: bool
+) -> Reversal:
+    """Return what restoring a version from ``restorable`` does; see ``project_option``."""
     work = earlier_actions.work_of(earlier if with_action else current)
-    return _reversal(current, replace(earlier, **work))
+    return _reversal(current, replace(earlier, **work), in_project)
 
 
 async def restore(
@@ -218,13 +232,15 @@ async def restore(
     """
     actor.require("write")
     earlier = await restorable(services, actor, job, version, with_action=with_action)
+    in_project = await project_option(services, job)
     if with_action:
-        notes = restoring(job.definition, earlier, with_action=True).notes
+        notes = restoring(job.definition, earlier, in_project, with_action=True).notes
     else:
         notes = await _notes_without_action(services, actor, job, version, earlier)
 
     def edit(current: Job) -> Draft:
-        return _draft(current, restoring(current.definition, earlier, with_action=with_action))
+        reversal = restoring(current.definition, earlier, in_project, with_action=with_action)
+        return _draft(current, reversal, in_project)
 
     stored = await jobs.change(services, actor, job.id, edit, expected)
     for note in notes:
@@ -236,7 +252,8 @@ async def _notes_without_action(
     services: Services, actor: Actor, job: Job, version: int, earlier: Definition
 ) -> tuple[str, ...]:
     """Return the warnings for restoring a version without its work; first if that work differs."""
-    without_work = restoring(job.definition, earlier, with_action=False)
+    in_project = await project_option(services, job)
+    without_work = restoring(job.definition, earlier, in_project, with_action=False)
     versions = await services.store.job_versions(job.id)
     records = await services.store.earlier_actions(job.id)
     from_version = [stored for stored in versions if stored.version >= version]
@@ -247,11 +264,11 @@ async def _notes_without_action(
             return without_work.notes
         note = f"the action was not restored, and may differ: {_unavailable(version)}"
         return (note, *without_work.notes)
-    with_work = restoring(job.definition, whole[version], with_action=True)
+    with_work = restoring(job.definition, whole[version], in_project, with_action=True)
     if not field_changes(without_work.definition, with_work.definition):
         # The actions may still differ in their ping URL, which only these notes mention.
         return with_work.notes
-    command = f"everbell job restore {quote(earlier.name)} {version} --with-action"
+    command = f"everbell job restore {quote(earlier.name)} {version}{in_project} --with-action"
     note = (
         f"the action was not restored, and version {version} has another action, check or data;"
         f" to restore those too, run `{command}`"
@@ -279,7 +296,7 @@ async def undoing(services: Services, actor: Actor, job: Job, version: int) -> R
     else:
         definitions = [outline(stored.definition) for stored in compared]
     reverted = undone(job.definition, definitions[0], definitions[-1])
-    return _reversal(job.definition, reverted)
+    return _reversal(job.definition, reverted, await project_option(services, job))
 
 
 async def undo(
@@ -290,18 +307,19 @@ async def undo(
     ``services.warn`` receives what happens to the job's URLs.
     """
     reversal = await undoing(services, actor, job, version)
-    draft = _draft(job, reversal)
+    draft = _draft(job, reversal, await project_option(services, job))
     stored = await jobs.change(services, actor, job.id, lambda _: draft, expected or job.version)
     for note in reversal.notes:
         services.warn(note)
     return stored
 
 
-def _draft(job: Job, reversal: Reversal) -> Draft:
+def _draft(job: Job, reversal: Reversal, in_project: str) -> Draft:
     """Return the draft to store. Raises ValidationError if only closing the start URL allows it."""
     definition = reversal.definition
     if definition.start_by_url and not definition.may_have_start_url:
         message = "is set, but the earlier version is a kind of job that can't have a start URL"
-        problem = FieldProblem("/start_by_url", message, hint=how_to_close(job.name))
+        hint = how_to_close(edit_command(job.name, in_project))
+        problem = FieldProblem("/start_by_url", message, hint=hint)
         raise ValidationError.of(problem)
     return Draft(definition=definition, enabled=job.enabled)

@@ -58,6 +58,8 @@ async def missing_job(
     deletions: list[Deletion] = []
     with suppress(StoreError):
         deletions = await _deletions(services, as_key(key), project_id)
+        if not deletions and isinstance(as_key(key), int):  # the name may consist of digits
+            deletions = await _deletions(services, str(key), project_id)
     if not deletions:
         return error
     last = max(deletions, key=lambda deletion: deletion.at_us)

@@ -330,6 +330,15 @@ async def copies(services: Services, job: Job) -> list[Job]:
     return found
 
 
+async def ids_of_copies(services: Services, originals: Sequence[Job]) -> list[int]:
+    """Return the copies of the jobs that run on each machine: the copies have the runs."""
+    copy_ids: list[int] = []
+    for job in originals:
+        if job.definition.on_each:
+            copy_ids += [copy.id for copy in await copies(services, job)]
+    return copy_ids
+
+
 async def _disable_copies(services: Services, job: Job) -> None:
     """Disable the copies of a job that runs on each machine."""
     for copy in await copies(services, job) if job.definition.on_each else ():

@@ -294,11 +294,13 @@ async def _filter(services: Services, actor: Actor, selection: Selection) -> Wor
         where = replace(where, project_ids=((await projects.find(services, actor, project)).id,))
     if job_key is not None:
         job = await jobs.find(services, actor, job_key, project)
-        where = replace(where, job_ids=(job.id, *await _ids_of_copies(services, [job])))
+        where = replace(where, job_ids=(job.id, *await jobs.ids_of_copies(services, [job])))
     elif job_ids:
         # `project_ids` keeps out the work of any job that the actor can't see.
         chosen = await services.store.get_jobs(list(job_ids))
-        where = replace(where, job_ids=tuple({*job_ids, *await _ids_of_copies(services, chosen)}))
+        where = replace(
+            where, job_ids=tuple({*job_ids, *await jobs.ids_of_copies(services, chosen)})
+        )
     if run_ids is not None:
         keys = [RunKey.parse(run_id) for run_id in run_ids]
         for place, key in enumerate(keys):
@@ -306,15 +308,6 @@ async def _filter(services: Services, actor: Actor, selection: Selection) -> Wor
                 keys[place] = await work_key(services.store, await services.store.get_run(key))
         where = replace(where, keys=tuple(keys))
     return where
-
-
-async def _ids_of_copies(services: Services, originals: Sequence[Job]) -> list[int]:
-    """Return the copies of the jobs that run on each machine: the copies have the runs."""
-    copy_ids: list[int] = []
-    for job in originals:
-        if job.definition.on_each:
-            copy_ids += [copy.id for copy in await jobs.copies(services, job)]
-    return copy_ids
 
 
 async def _page(

@@ -109,6 +109,21 @@ async def test_a_line_break_can_be_deleted(world, admin):
     assert argv == ["tar", "-cf", "x.tar", "/srv"]
 
 
+async def test_another_command_as_check_keeps_its_user(world, admin):
+    check = {"kind": "command", "argv": ["true"], "user": "nobody"}
+    await world.local.patch("/jobs/1", {"check": check})
+    await admin.open("jobs/1/edit")
+    await admin.press("Save", check="test -f /x")
+    stored = (await world.local.get("/jobs/1")).data["check"]
+    assert (stored["argv"], stored["user"]) == (["test", "-f", "/x"], "nobody")
+
+
+async def test_a_list_can_be_typed_as_json(world, admin):
+    await admin.open("jobs/1/edit")
+    await admin.press("Save", tags='["a,b", "c"]')
+    assert (await world.local.get("/jobs/1")).data["tags"] == ["a,b", "c"]
+
+
 async def test_a_new_limit_replaces_none(world, admin):
     await admin.open("limits/set")
     assert (await admin.press("Save", name="db", most="1")).invalid == ["name"]

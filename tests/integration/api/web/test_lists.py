@@ -3,7 +3,9 @@
 import re
 
 import pytest
+from msgspec.structs import replace
 
+from everbell.ports.store import NewJob
 from everbell.shapes import input_previews
 from everbell.web import runs as runs_page
 from support.failing import end_queued
@@ -47,6 +49,16 @@ async def test_the_field_for_a_name_never_reads_an_id(world, admin, path):
     assert listed_jobs(linked) == ["other"]
     assert ["job", str(number)] in filter_fields(linked)
     assert re.search(r"selected>other</option>", linked.html)
+
+
+async def test_the_name_of_a_job_for_each_machine_finds_the_runs_of_its_copies(world, admin):
+    await world.job(name="sweep", run_on="each")
+    original = await world.store.get_job(1)
+    definition = replace(original.definition, name="sweep@a", run_on="host=a")
+    new = NewJob(uuid="copy", project_id=1, definition=definition, next_slot_us=None, copy_of=1)
+    [copy] = await world.store.add_jobs([new], world.clock.us)
+    assert (await world.local.post(f"/jobs/{copy.id}/runs")).status == 201
+    assert listed_jobs(await admin.open("runs?name=sweep")) == ["sweep@a"]
 
 
 async def test_tabs_and_pages_of_runs_keep_the_name(world, admin, monkeypatch):
