@@ -22,7 +22,7 @@ from everbell.web.visit import Visit
 SHOWN_CHARS = 300
 """How much of the other request's value a message shows."""
 _CHANGED = (
-    "not saved: this was changed while the form was open. To replace that change with what you see"
+    "not saved: it was changed while this form was open. To replace that change with what you see"
     " here, save again"
 )
 
@@ -84,8 +84,8 @@ def _compare(form: MultiDict, stored: Mapping[str, str], layout: Layout) -> _Com
     posted |= {name: " ".join(form.getlist(name)) for name in layout.checkboxes}
     seen = {name: _digest(text) for name, text in stored.items()}
     seen |= dict(entry.partition(":")[::2] for entry in form.get("seen", "").split())
-    mine = {name for name, text in posted.items() if _digest(text) != seen[name]}
-    mine.difference_update(layout.unused)
+    typed = {name for name, text in posted.items() if _digest(text) != seen[name]}
+    mine = typed.difference(layout.unused)
     theirs = {name for name, text in stored.items() if _digest(text) != seen[name]}
     conflicts = {
         name: _current_value(stored[name])
@@ -97,7 +97,8 @@ def _compare(form: MultiDict, stored: Mapping[str, str], layout: Layout) -> _Com
         if posted.get(choice.name) != stored[choice.name] and group & mine and group & theirs:
             conflicts[choice.name] = choice.conflict
             mine |= group
-    for name in stored.keys() - mine:
+    # What was typed into an unused field stays, in case the person goes back to it.
+    for name in stored.keys() - mine - (typed - theirs):
         form.setlist(name, stored[name].split() if name in layout.checkboxes else [stored[name]])
     form["seen"] = digests(stored)
     return _Comparison(mine, conflicts)

@@ -39,7 +39,7 @@ NEEDS = {
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
-        finished.delete""",
+        finished.delete patches.change""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
         audit.list_all credentials.create credentials.get credentials.list_all

@@ -36,6 +36,7 @@ async def change(
     ``expected`` is the version that the job must have. Choices that a caller with ``caller_format``
     doesn't receive are kept. ``services.warn`` receives the warnings. Raises as ``jobs.change``.
     """
+    actor.require("write")
     [shown] = await views.jobs(services, actor, [job])
 
     def edit(current: Job) -> Draft:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import pytest
 
 ALERT = {"kind": "notify", "to": ["https://example.com/hook"], "tags": ["team billing"]}
-CHANGED = "was changed while the form was open"
+CHANGED = "was changed while this form was open"
 
 
 class Form(NamedTuple):

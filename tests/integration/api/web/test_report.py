@@ -72,7 +72,7 @@ async def test_the_pages_show_what_runs_used(target, admin):
     text = (await admin.click("Peak memory")).text
     assert text.index("1.0 GB") < text.index("900 ms")
     await admin.click("memory")
-    assert "up to 1.0 GB" in (await admin.click("peak memory")).text
+    assert "tallest: 1.0 GB" in (await admin.click("peak memory")).text
 
 
 async def queries_of_report(world, monkeypatch, cost_s):
