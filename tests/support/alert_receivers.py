@@ -27,7 +27,8 @@ class Receivers:
     """Stands for all addresses of an alert. Those in ``down`` fail, and ``refusing`` for good.
 
     The node's policy refuses the URLs in ``forbidden``, and those in ``forbidden_by_name`` once it
-    has resolved their host. Those in ``hanging`` never answer.
+    has resolved their host. Those in ``hanging`` never answer. The mail server defers the mail for
+    the recipients in ``full``.
     """
 
     def __init__(self, small):
@@ -37,6 +38,7 @@ class Receivers:
         self.forbidden = set()
         self.forbidden_by_name = set()
         self.hanging = set()
+        self.full = set()
         self.received = []
         self.bodies = []
         self.events = []
@@ -81,9 +83,11 @@ class Receivers:
         if MAIL in self.down:
             raise ConnectionRefusedError
         text = message.get_body(("plain",)).get_content()
-        accepted = [address for address in to if address not in self.refusing]
+        answers = dict.fromkeys(self.full, "452 mailbox full")
+        answers |= dict.fromkeys(self.refusing, "550 no such user")
+        accepted = [address for address in to if address not in answers]
         self.received += [(address, message["subject"], text) for address in accepted]
-        return {address: "550 no such user" for address in to if address not in accepted}
+        return {address: answers[address] for address in to if address in answers}
 
     def titles(self, address):
         return [title for to, title, _ in self.received if to == address]

@@ -214,8 +214,8 @@ class NotifyAction(Record, frozen=True, tag_field="kind", tag="notify"):
 
     @property
     def has_several_channels(self) -> bool:
-        """Whether the addresses can fail independently. All mail goes through one server."""
-        return len(self.to) > 1 and any("://" in it or "${" in it for it in self.to)
+        """Whether the addresses can fail independently. Even one mailbox can be full alone."""
+        return len(self.to) > 1
 
 
 NEW_ALERT_ON: tuple[AlertOn, ...] = (*NotifyAction(to=()).on, "short")

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 
 import pytest
+from msgspec.structs import replace
 
+from everbell.config.schema import Notifications
+from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction
 from everbell.executors.notify import chat, mail
 from everbell.shapes.job import Draft
 from everbell.usecases import secrets
-from everbell.usecases.alerts import undelivered
+from everbell.usecases.alerts import alerts, undelivered
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
@@ -184,5 +188,49 @@ def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other():
         await receivers.alert(B, f"{B}/2", A)
         await receivers.run(await small.job("a"), FAILED, 700)
         assert receivers.titles(A) == ["a failed"]
+
+    story(tell)
+
+
+def with_configured_addresses(small, *to):
+    """Return services that have the setting notifications.to, and check addresses as a node."""
+    executor = small.cluster.lives[0].engine.dependencies.executors["notify"]
+    small.services.checks["notify"] = executor.check
+    settings = replace(small.services.settings, notifications=Notifications(to=to))
+    return dataclasses.replace(small.services, settings=settings)
+
+
+@pytest.mark.parametrize("unusable", ["b@example.com.", "nobody"])
+@pytest.mark.parametrize("before", [(), (OTHER_MAIL,)])
+def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_other(
+    unusable, before, caplog
+):
+    async def tell(small):
+        receivers = Receivers(small)
+        for to in (before, (unusable, MAIL)):
+            await alerts.sync_configured_alert(with_configured_addresses(small, *to))
+        await receivers.run(await small.job("a"), FAILED, 5)
+        assert receivers.titles(MAIL) == ["a failed"]
+        assert len(receivers.received) == 1
+        assert unusable in caplog.text
+
+    story(tell)
+
+
+def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypatch):
+    async def unavailable(*_):
+        raise StoreUnavailable("down")
+
+    async def tell(small):
+        receivers = Receivers(small)
+        services = with_configured_addresses(small, MAIL)
+        with monkeypatch.context() as outage:
+            outage.setattr(small.store, "get_project", unavailable)
+            checks = asyncio.create_task(alerts.watch(services, lambda: True, None))
+            await passes(1)
+        await passes(alerts.PERIOD_S)
+        await receivers.run(await small.job("a"), FAILED, 5)
+        checks.cancel()
+        assert receivers.titles(MAIL) == ["a failed"]
 
     story(tell)

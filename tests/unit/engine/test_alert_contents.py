@@ -223,3 +223,19 @@ def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, c
     monkeypatch.setattr(alerts, "report_runs", broken)
     story(tell)
     assert "can't check the runs for alerts" in caplog.text
+
+
+def test_a_follower_counts_failures_in_the_order_in_which_the_runs_ended():
+    async def tell(small):
+        receivers = Receivers(small)
+        follower = Definition(name="say", action=NotifyAction(to=(A,), jobs=("other",)))
+        await jobs.create(small.services, LOCAL, [Draft(definition=follower)])
+        job = await small.job("a", then=(Then(job="say", on="always"),))
+        await receivers.run(job, FAILED)
+        await receivers.run(job, DONE)
+        # The retry has the slot of the first run, but ends after the second.
+        await runs.retry(small.services, LOCAL, (await small.rows(job))[0].id)
+        await passes(2)
+        assert receivers.titles(A) == ["a failed", "a works again", "a succeeded"]
+
+    story(tell)

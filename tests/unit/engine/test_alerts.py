@@ -359,10 +359,12 @@ def test_the_alert_of_the_settings_follows_them():
     story(tell)
 
 
-@pytest.mark.parametrize(("other", "tried"), [("https://example.com", 2), ("b@example.com", 1)])
-def test_messages_wait_for_earlier_ones_only_if_there_is_one_channel(other, tried):
+@pytest.mark.parametrize(
+    ("others", "tried"), [(["https://example.com"], 2), (["b@example.com"], 2), ([], 1)]
+)
+def test_messages_wait_for_earlier_ones_only_if_there_is_one_address(others, tried):
     async def tell(small):
-        await make_alert(small, to=("a@example.com", other))
+        await make_alert(small, to=("a@example.com", *others))
         small.script["ops", "work"] = small.script["a", "work"] = [(0, FAILED)]
         await small.start(await small.job("a"))
         await passes(PERIOD_S + 10)

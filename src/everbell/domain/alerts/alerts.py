@@ -153,6 +153,29 @@ def summary_due_us(action: NotifyAction, timezone: str, period: Period) -> int:
     return (quiet or period).end_us + MARGIN_US
 
 
+def is_collecting(summary: Run, alert: Job, now_us: int) -> bool:
+    """Return whether a message is a summary that waits for the time that the settings give now.
+
+    Such a summary must keep its time: nodes of 1.4 add events to its period until then.
+    """
+    if summary.key.trigger_id != REST or summary.attempt > 1 or summary.due_us <= now_us:
+        return False
+    action = alert.definition.action
+    if summary.version == alert.version or not isinstance(action, NotifyAction):
+        return True
+    # The alert was edited. The key has the start of the period, but not its kind.
+    timezone = alert.definition.timezone
+    start_us = summary.key.slot_us
+    periods = [Period(start_us, start_us + period_us(action), is_quiet=False)]
+    if urgent_per_hour(action):
+        periods.append(Period(start_us, start_us + URGENT_US, is_quiet=True))
+    if quiet_hours := quiet_at(action.quiet, timezone, start_us):
+        periods.append(quiet_hours)
+    times_us = [summary_due_us(action, timezone, period) for period in periods]
+    # A period that continues another one starts microseconds later, but has the same end.
+    return any(abs(summary.due_us - time_us) < US for time_us in times_us)
+
+
 def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
     """Return the quiet hours that contain a time."""
     found = QUIET.fullmatch(quiet)

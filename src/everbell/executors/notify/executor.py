@@ -24,10 +24,10 @@ from everbell.core.alerts.receipts import (
 )
 from everbell.core.attempts.outcomes import refused
 from everbell.core.attempts.sequence import Worker, with_lease
-from everbell.core.runs import read_work
-from everbell.domain.alerts.alerts import MARGIN_US, REST, period_us, sent_scope
+from everbell.core.runs import read_work, work_key
+from everbell.domain.alerts.alerts import is_collecting, sent_scope
 from everbell.domain.errors import RefusedError, StoreError
-from everbell.domain.job import US, Action, HttpAction, Job, NotifyAction
+from everbell.domain.job import US, Action, HttpAction, NotifyAction
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run
 from everbell.domain.runs.keys import is_retry
@@ -40,7 +40,7 @@ from everbell.executors.notify.message import (
     Message,
     with_links,
 )
-from everbell.executors.notify.reader import AlertReader
+from everbell.executors.notify.reader import AlertReader, Backlog
 from everbell.executors.output import BoundedSink
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink, ProgramMail, SendMail
@@ -50,8 +50,10 @@ THREADS = 4
 """Maximum concurrent emails. The threads are separate, so a slow mail server delays no job."""
 INCIDENTS = 20
 """How many incidents are sent together; a retry continues after the last such group."""
-SUMMARY_WAIT_S = 30.0
-"""How long a message waits for an earlier summary whose period is still running."""
+SOON_US = 30 * US
+"""An earlier message that is due within this time may start while another run is sending it."""
+ACTIVE_WAITS_S = (1.0, 2.0, 4.0)
+"""The waits for other active messages to end. They are short, as an address may hang for long."""
 _SENT = Outcome(state="succeeded")
 _WAITING = Outcome(state="failed", error="an earlier message about the same job is not sent yet")
 _LOCAL_ADVICE = (
@@ -73,6 +75,13 @@ class _Sending(NamedTuple):
     sink: OutputSink
     scope: Topic | None = None
     receipts: Receipts = Receipts()
+
+
+class _SentFirst(NamedTuple):
+    """The ``earlier`` messages that a message follows, and the first ``failure`` to send one."""
+
+    earlier: Sequence[Run]
+    failure: Outcome | None
 
 
 class NotifyExecutor:
@@ -128,12 +137,16 @@ class NotifyExecutor:
                 return Outcome(state="skipped", reason="nothing_else")
             sink.write("out", self._finished(message).text().encode())
             sending = _Sending(work, reader, message, cancel, sink)
-            earlier = await reader.earlier()
-            if earlier and (alert := await self._blocked_alert(work, earlier)):
-                if failed := await self._send_first(sending, alert, earlier):
-                    return failed
-                earlier = []
-            return await self._send(sending, earlier)
+            backlog = await self._read_backlog(reader)
+            failure = None
+            earlier = backlog.earlier
+            # Another active message may be sending the same earlier ones, which would arrive twice.
+            if earlier and not backlog.has_active:
+                earlier, failure = await self._send_first(sending, earlier)
+            outcome = await self._send(sending, earlier)
+            if failure is not None and outcome.error == _WAITING.error:
+                return failure  # it says why the earlier message hasn't arrived
+            return outcome
         except StoreError as error:
             return Outcome(state="failed", error=f"database unavailable: {error}")
 
@@ -150,41 +163,83 @@ class NotifyExecutor:
         message = message._replace(commands=commands)
         return with_links(message, self._pages) if self._pages else message
 
-    async def _blocked_alert(self, work: AttemptRequest, earlier: Sequence[Run]) -> Job | None:
-        """Return the alert, if its earlier messages can't start until this one has ended."""
-        assert self._store is not None
-        if any(run.state != "queued" for run in earlier):
-            return None
-        alerts = await self._store.get_jobs([work.run.key.job_id])
-        return next((alert for alert in alerts if alert.definition.active_limit == 1), None)
+    async def _read_backlog(self, reader: AlertReader) -> Backlog:
+        """Return the backlog; the newest active message first waits briefly for the others to end.
 
-    async def _send_first(
-        self, sending: _Sending, alert: Job, earlier: Sequence[Run]
-    ) -> Outcome | None:
-        """Send earlier messages, which can't start now; return the failure that stopped it."""
+        Retries can start at the same moment each time. Then none of them would ever be the only
+        active message, which may send the earlier ones.
+        """
+        backlog = await reader.backlog(self._clock.now_us())
+        for wait_s in ACTIVE_WAITS_S:
+            if not backlog.earlier or not backlog.has_active or backlog.has_newer_active:
+                break
+            await self._clock.sleep(wait_s)
+            backlog = await reader.backlog(self._clock.now_us())
+        return backlog
+
+    async def _send_first(self, sending: _Sending, waiting: Sequence[Run]) -> _SentFirst:
+        """Send those of the earlier, ``waiting`` messages that won't start soon on their own.
+
+        They wait for a retry, for a time from settings that the alert no longer has, or for the
+        alert's only place, which this message holds. Their own runs later find the receipts.
+        """
         assert self._store is not None
-        for run in earlier:
-            if run.key.trigger_id == REST and run.attempt == 1:
-                wait_us = max(run.due_us - self._clock.now_us(), 0)
-                if wait_us <= SUMMARY_WAIT_S * US:
-                    await self._clock.sleep(wait_us / US)
-                elif not _waits_for_old_settings(run, alert, wait_us):
-                    continue
-            work = replace(sending.work, run=run, work_id=run.id)
-            reader = AlertReader(self._store, work)
-            if message := await reader.message(self._clock.now_us()):
-                first = sending._replace(work=work, reader=reader, message=message)
-                outcome = await self._send(first, ())
-                if outcome.state != "succeeded" and outcome.retryable:
-                    return outcome
-        return None
+        own = sending.work.run
+        alerts = await self._store.get_jobs([own.key.job_id])
+        if not alerts:
+            return _SentFirst(waiting, None)
+        alert = alerts[0]
+        has_one_place = alert.definition.active_limit == 1
+        earlier: list[Run] = []
+        failure = None
+        for run in waiting:
+            now_us = self._clock.now_us()
+            wait_us = run.due_us - now_us
+            is_due_soon = wait_us <= SOON_US
+            if not is_collecting(run, alert, now_us):
+                is_blocked = run.state == "queued" and (has_one_place or _is_passed_over(run, own))
+                starts_soon = is_due_soon and not is_blocked
+                # After a failure, each attempt would read the whole backlog of an outage in vain.
+                is_left_to_retry = failure is not None and run.attempt > 1
+                is_sent_first = not starts_soon and not is_left_to_retry
+            elif not has_one_place:
+                is_sent_first = False
+            elif is_due_soon:
+                await self._clock.sleep(wait_us / US)
+                is_sent_first = True
+            else:
+                continue  # waiting in the only place would delay the messages about all other jobs
+            if is_sent_first:
+                outcome = await self._send_for(run, sending, earlier)
+                if failure is None and outcome.state != "succeeded" and outcome.retryable:
+                    failure = outcome
+            earlier.append(run)
+        return _SentFirst(earlier, failure)
+
+    async def _send_for(self, run: Run, sending: _Sending, earlier: Sequence[Run]) -> Outcome:
+        """Send the message of another run during the attempt of ``sending``."""
+        assert self._store is not None
+        message_key = await work_key(self._store, run)
+        work = replace(sending.work, run=run, work_id=message_key.id)
+        reader = AlertReader(self._store, work)
+        message = await reader.message(self._clock.now_us())
+        if message is None:
+            return _SENT
+        other = sending._replace(work=work, reader=reader, message=message)
+        return await self._send(other, earlier)
 
     async def _send(self, sending: _Sending, earlier: Sequence[Run]) -> Outcome:
         """Send a message to the addresses for which the ``earlier`` ones are done."""
         assert self._store is not None
         scope = await self._receipt_scope(sending.work.run)
-        of_earlier = await read_receipts(self._store, [scope, *map(sent_scope, earlier)])
-        receipts = of_earlier.pop(scope)
+        shared_scopes = {sent_scope(run): await self._receipt_scope(run) for run in earlier}
+        stored = await read_receipts(self._store, {scope, *shared_scopes, *shared_scopes.values()})
+        receipts = stored[scope]
+        # A retry by hand shares what has arrived, but tries again where an address has refused.
+        of_earlier = [
+            Receipts(stored[own].keys | stored[shared].reached)
+            for own, shared in shared_scopes.items()
+        ]
         sending = sending._replace(scope=scope, receipts=receipts)
 
         addresses = self._rules.judge(sending.work)
@@ -193,7 +248,7 @@ class NotifyExecutor:
         for address in addresses:
             name = address.name
             is_in_order = all(
-                other.is_settled(name, is_mail=address.is_mail) for other in of_earlier.values()
+                other.is_settled(name, is_mail=address.is_mail) for other in of_earlier
             )
             if receipts.has_received(name, is_mail=address.is_mail):
                 outcomes[address] = _SENT
@@ -204,7 +259,7 @@ class NotifyExecutor:
 
         for group in _in_groups(due, sending.work.run.attempt):
             delivered = await self._deliver(sending, group)
-            await self._note(scope, delivered)
+            await self._note(sending.work.run, scope, delivered)
             outcomes |= delivered
         if _has_all_mail_arrived(outcomes):
             with contextlib.suppress(StoreError):
@@ -234,8 +289,11 @@ class NotifyExecutor:
             first_since_success = other
         return sent_scope(first_since_success)
 
-    async def _note(self, scope: Topic, outcomes: Mapping[Address, Outcome]) -> None:
-        """Store the receipts of the addresses that need no further attempt."""
+    async def _note(self, run: Run, scope: Topic, outcomes: Mapping[Address, Outcome]) -> None:
+        """Store the receipts of the addresses that need no further attempt.
+
+        A refusal only counts for this run, so it is never in the ``scope`` of another run.
+        """
         assert self._store is not None
         for address, outcome in outcomes.items():
             now_us = self._clock.now_us()
@@ -244,7 +302,7 @@ class NotifyExecutor:
                 if outcome.state == "succeeded":
                     await note_received(self._store, scope, address.name, now_us)
                 elif not outcome.retryable:
-                    await note_refused(self._store, scope, address.name, now_us)
+                    await note_refused(self._store, sent_scope(run), address.name, now_us)
 
     async def _deliver(self, sending: _Sending, group: Sequence[Address]) -> dict[Address, Outcome]:
         """Send a message to a group from ``_in_groups``; return the outcome of each address."""
@@ -384,14 +442,13 @@ class NotifyExecutor:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def _waits_for_old_settings(summary: Run, alert: Job, wait_us: int) -> bool:
-    """Return whether a summary waits for quiet hours, or a period, that the alert no longer has.
+def _is_passed_over(earlier: Run, own: Run) -> bool:
+    """Return whether a message hasn't started, although it was due before the retry of ``own``.
 
-    Any other summary must keep its time: nodes of 1.4 add events to its period until then.
+    Then ``own`` holds the alert's only place, whatever ``active_limit`` says: the limit is stored
+    with the alert, and a node of 1.4 stores 1 for an alert with several mail addresses.
     """
-    if summary.version == alert.version or not isinstance(alert.definition.action, NotifyAction):
-        return False
-    return wait_us > period_us(alert.definition.action) + MARGIN_US
+    return own.attempt > 1 and earlier.attempt == 1 and earlier.due_us < own.due_us
 
 
 def _in_groups(addresses: Sequence[Address], attempt: int) -> list[list[Address]]:

@@ -6,6 +6,7 @@ import contextlib
 import socket
 from collections.abc import Sequence
 from itertools import takewhile
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.core.alerts.periods import close_period
@@ -14,6 +15,7 @@ from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare, last_line
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import repair_after
+from everbell.core.runs import work_keys
 from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import (
     FIRST,
@@ -53,6 +55,24 @@ UNSENT_MAX = 500
 """How many of the newest unfinished messages are kept in order."""
 
 
+class Backlog(NamedTuple):
+    """The other unfinished messages of an alert, as one message sees them.
+
+    ``earlier``: the runs that must reach an address first, in their order.
+    ``has_active``: whether a node is sending any other message, whether earlier or not.
+    ``has_newer_active``: whether one of these has a later key than this message.
+    """
+
+    earlier: Sequence[Run] = ()
+    has_active: bool = False
+    has_newer_active: bool = False
+
+
+def _end_order(run: Run) -> tuple[int, RunKey]:
+    """Return what sorts finished runs by their end. A retry has the slot of an older run."""
+    return run.finished_us or run.key.slot_us, run.key
+
+
 def _events_of(key: RunKey, period: Sequence[AlertEvent], first: Run | None) -> list[AlertEvent]:
     """Return those events of a period that one of its two messages reports, oldest first.
 
@@ -71,6 +91,8 @@ class AlertReader:
     def __init__(self, store: Store, work: AttemptRequest) -> None:
         self._store = store
         self._work = work
+        # A retry by hand has its own key. The key of the first run says which message it is.
+        self._key = RunKey.parse(work.work_id) if work.work_id else work.run.key
         self._project = work.project_name
         self._zone = ZoneInfo("UTC")
         self._hosts: dict[str, str] = {}
@@ -82,8 +104,7 @@ class AlertReader:
     async def message(self, now_us: int) -> Message | None:
         """Return the message of a run; None = there is nothing to report. Raises StoreError."""
         run = self._work.run
-        # A retry by hand has its own key. The key of the first run says which message it is.
-        key = RunKey.parse(self._work.work_id) if self._work.work_id else run.key
+        key = self._key
         if key.trigger_id == REST:
             period = await close_period(self._store, scope_of(key), now_us)
             first = await self._run(RunKey(key.slot_us, key.job_id, FIRST).id)
@@ -119,14 +140,20 @@ class AlertReader:
         message = one_event(await self._report(event, 0), self._project, self._zone)
         return message._replace(note=self._note)
 
-    async def earlier(self) -> list[Run]:
-        """Return the unfinished messages that must be sent before this one, in their order."""
-        own = self._work.run
-        if own.key.trigger_id not in MESSAGES:
-            return []
-        where = RunFilter(job_id=own.key.job_id, states=UNFINISHED, future=None)
-        found = [*await self._store.list_runs(where, UNSENT_MAX), own]
-        runs = {run.key: run for run in found if run.key.trigger_id in MESSAGES}
+    async def backlog(self, now_us: int) -> Backlog:
+        """Return the other unfinished messages. Call ``message`` first. Raises StoreError."""
+        if self._key.trigger_id not in MESSAGES:
+            return Backlog()
+        where = RunFilter(job_id=self._key.job_id, states=UNFINISHED, future=None)
+        unfinished = await self._store.list_runs(where, UNSENT_MAX)
+        # A retry by hand takes the place of the message that it repeats.
+        message_keys = await work_keys(self._store, unfinished)
+        runs = {
+            message_keys[run.key]: run
+            for run in unfinished
+            if message_keys[run.key].trigger_id in MESSAGES
+        }
+        runs[self._key] = self._work.run
         periods: dict[Topic, list[AlertEvent]] = {scope_of(key): [] for key in runs}
         for scope, _, value in await self._store.recall(periods):
             periods[Topic(scope)].append(decode_event(value))
@@ -137,8 +164,18 @@ class AlertReader:
             # The first message of a period may have ended, while its summary still waits.
             first = runs.get(first_key) or await self._run(first_key.id)
             events[key] = _events_of(key, period, first)
-        events[own.key] = self.events
-        return [runs[key] for key in earlier_messages(own.key, events)]
+        events[self._key] = self.events
+        # A run stays claimed while it waits for its retry, so the state alone doesn't decide.
+        active = [
+            key
+            for key, run in runs.items()
+            if key != self._key and run.state != "queued" and run.due_us <= now_us
+        ]
+        return Backlog(
+            earlier=[runs[key] for key in earlier_messages(self._key, events)],
+            has_active=bool(active),
+            has_newer_active=any(key > self._key for key in active),
+        )
 
     def _own_text(self) -> str:
         """Return the text of the job, or the one that was given for this run."""
@@ -178,7 +215,9 @@ class AlertReader:
         if run.state != "succeeded":
             return 0
         where = RunFilter(job_id=run.key.job_id, states=(*sorted(FAILED), "succeeded"))
-        before = await self._store.list_runs(where, STREAK_MAX, run.key)
+        finished = await self._store.list_runs(where, STREAK_MAX)
+        before = [other for other in finished if _end_order(other) < _end_order(run)]
+        before.sort(key=_end_order, reverse=True)
         return len(list(takewhile(lambda earlier: earlier.state in FAILED, before)))
 
     async def _job_name(self, run: Run) -> str:

@@ -22,8 +22,9 @@ from everbell.domain.alerts.alerts import (
     reports,
 )
 from everbell.domain.cluster.formats import oldest_format, without_new_choices
-from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
+from everbell.domain.errors import ConflictError, NotFoundError, RefusedError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
+from everbell.domain.jobs.action_rules import alert_problems
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import may_plan
@@ -78,14 +79,13 @@ async def watch(
             except StoreError as error:
                 log.debug("can't %s, retrying: %s", purpose, error)
 
-    with boundary("create the alert for notifications.to"):
-        try:
-            await sync_configured_alert(services)
-        except (StoreError, UserError) as error:
-            log.warning("can't create the alert for notifications.to: %s", error)
+    is_alert_synced = False
     after = 0
     after_failing = 0
     for number in itertools.count():
+        if not is_alert_synced:
+            with boundary("create the alert for notifications.to"):
+                is_alert_synced = await _try_to_sync(services)
         if number % STOPPED_EVERY == 0:
             with step("check the parked jobs for alerts"):
                 await health_alerts.keep_stopped_in_view(services.store, services.clock.now_us())
@@ -103,6 +103,18 @@ async def watch(
         await services.clock.sleep(PERIOD_S)
 
 
+async def _try_to_sync(services: Services) -> bool:
+    """Keep the alert for ``notifications.to``, or log why not; return False to be called again."""
+    try:
+        await sync_configured_alert(services)
+    except StoreError as error:
+        log.warning("can't create the alert for notifications.to, retrying: %s", error)
+        return False
+    except UserError as error:  # the settings stay the same until the node restarts
+        log.warning("can't create the alert for notifications.to: %s", error)
+    return True
+
+
 async def sync_configured_alert(services: Services) -> None:
     """Keep the alert for ``notifications.to``. Raises StoreError and UserError."""
     action = NotifyAction(to=services.settings.notifications.to)
@@ -115,10 +127,14 @@ async def keep_alert(
 ) -> None:
     """Create an alert of a project, or change its addresses; without addresses, disable it.
 
-    Several nodes may do this at the same time. Raises StoreError and UserError.
+    Addresses that this node can't use are logged and left out. Several nodes may do this at the
+    same time. Raises StoreError, and UserError, for example if no address is usable.
     """
     assert isinstance(wanted.action, NotifyAction)
-    to = wanted.action.to
+    configured = wanted.action.to
+    # Without a usable address, the alert must not be disabled: saving it raises the error.
+    to = _usable_addresses(services, wanted.name, configured) or configured
+    wanted = replace(wanted, action=replace(wanted.action, to=to))
     try:
         project = await services.store.get_project(owner)
     except NotFoundError:
@@ -133,11 +149,38 @@ async def keep_alert(
     for job in found:
         action = job.definition.action
         assert isinstance(action, NotifyAction)
+        if job.enabled and action.to == configured:
+            continue  # another node has accepted all addresses, and may be able to use them
         if (action.to, job.enabled) != (to, True) and (to or job.enabled):
             changed = replace(job.definition, action=replace(action, to=to or action.to))
             draft = Draft(definition=changed, enabled=bool(to))
             with contextlib.suppress(ConflictError):
                 await jobs.change(services, MACHINES, job.id, partial(_always, draft))
+
+
+def _usable_addresses(services: Services, alert_name: str, to: Sequence[str]) -> tuple[str, ...]:
+    """Return the addresses that this node accepts, and log each other one."""
+    usable = []
+    for number, address in enumerate(to, 1):
+        if refusal := _refusal(services, address):
+            # A URL may be a secret, so its number names it. The refusal names a mail address.
+            log.warning("can't use address %d of the alert %s: %s", number, alert_name, refusal)
+        else:
+            usable.append(address)
+    return tuple(usable)
+
+
+def _refusal(services: Services, address: str) -> str:
+    """Return why this node wouldn't save an alert with an address; "" = it would."""
+    action = NotifyAction(to=(address,))
+    if problem := next(alert_problems(action), None):
+        return f"it {problem.message}; {problem.hint}"
+    try:
+        if check := services.checks.get("notify"):
+            check(action)
+    except (RefusedError, UserError) as error:
+        return f"{error.message}; {error.hint}" if error.hint else error.message
+    return ""
 
 
 def _always(draft: Draft, _: Job) -> Draft:
