@@ -1,7 +1,7 @@
 """Removes the values of secrets from the output, errors and log lines of a run.
 
 Each attempt with secrets gets a ``Redaction``, which replaces their values with ``MASK`` in a text.
-A value may appear in several forms, for example encoded for a URL; ``forms`` lists them.
+``search`` finds a value even if some of its characters are escaped, for example for a URL.
 ``RedactedWriter`` applies a redaction to output that arrives in pieces.
 """
 
@@ -13,7 +13,9 @@ from collections.abc import Iterable
 import msgspec
 
 from everbell.core.attempts.output import has_invisible, readable
-from everbell.core.secrets.forms import encoded_forms, secret_parts
+from everbell.core.secrets.escapes import GROWTH_MAX
+from everbell.core.secrets.forms import secret_parts
+from everbell.core.secrets.search import Values
 from everbell.domain.run import Outcome
 from everbell.ports.executor import CaptureSink, OutputSink
 
@@ -30,10 +32,13 @@ at least ``PART_MIN`` bytes, or more than half of the secret. Only the first ``P
 secret are compared."""
 LINE_MAX = 64 * 1024
 """Longer lines of output are stored in parts."""
+RECHECKED_MAX = 8 * 1024
+"""Up to this many bytes that may begin a multi-line secret are searched again with each new line.
+More are searched only when they have grown by an eighth, so that the time stays linear."""
 
 
 class Redaction:
-    """Hides values in the forms in which the node sends them, and in which targets repeat them.
+    """Hides values, whether their characters are plain or escaped.
 
     Of a value that is a URL, the path, query and tokens are hidden too, and of a value with several
     lines, each line. ``urls`` are addresses whose host is not secret.
@@ -51,27 +56,48 @@ class Redaction:
         outer_lines: set[str] = set()
         inner_lines: set[str] = set()
         for value in texts:
-            forms |= encoded_forms(value)
+            forms.add(value)
+            forms.add(" ".join(value.split()))  # echo $VALUE
             lines = [line.strip() for line in value.splitlines()]
             if len(lines) > 1:
                 outer_lines |= {line for line in (lines[0], lines[-1]) if len(line) >= LINE_MIN}
                 inner_lines |= {line for line in lines[1:-1] if len(line) >= LINE_MIN}
             else:
-                forms.add(value)
                 self._beginnings.append(value.encode()[:PART_MAX])
         longest_first = sorted(inner_lines, key=lambda line: (-len(line), line))
         forms.update(outer_lines, longest_first[:LINES_MAX])
         # These are hidden only where they are a whole line of the output.
         self._whole_lines = {line.encode() for line in longest_first[LINES_MAX:]}
-        # These are hidden wherever they appear. The longest first, because one secret may be part
-        # of another.
-        self._forms = sorted((form.encode() for form in forms), key=len, reverse=True)
-        self.longest = max((len(form) for form in self._forms), default=0)
+        # These are hidden wherever they appear.
+        self._values = Values(form.encode() for form in forms)
+        self._multiline_values = Values(
+            form.encode() for form in forms if "\n" in form or "\r" in form
+        )
+        # The most bytes that a value can have in output.
+        self.longest = GROWTH_MAX * self._values.longest
+
+    def finished_bytes(self, lines: bytes) -> int:
+        """Return how many bytes of these whole lines can be hidden without the output after them.
+
+        The lines after those bytes may be the beginning of a multi-line value.
+        """
+        finished = len(lines)
+        for span in reversed(self._multiline_values.spans(lines, unfinished=True)):
+            if span.end > finished:
+                finished = _after_last_line_end(lines, min(span.start, finished))
+        return finished
+
+    def boundary_near(self, data: bytes, position: int) -> int:
+        """Return ``position``, or if that is inside a value, the start or end of the value."""
+        for span in self._values.spans(data):
+            if span.start < position < span.end:
+                return span.start or span.end
+        return position
 
     def data(self, data: bytes, *, cut: bool = False) -> bytes:
         """Return whole lines without the values; ``cut``: the text may end within a value."""
         data = self._hide(data, cut=cut)
-        if not self._forms or not has_invisible(data):
+        if not self._values or not has_invisible(data):
             return data
         return self._hide_as_shown(data, cut=cut)
 
@@ -94,11 +120,16 @@ class Redaction:
         return b"".join(lines)
 
     def _hide(self, data: bytes, *, cut: bool) -> bytes:
-        for form in self._forms:
-            data = data.replace(form, MASK.encode())
+        between_values = []
+        position = 0
+        for span in self._values.spans(data):
+            between_values.append(data[position : span.start])
+            position = span.end
+        between_values.append(data[position:])
+        data = MASK.encode().join(between_values)
         if self._whole_lines:
-            lines = data.split(b"\n")
-            data = b"\n".join(self._hide_whole_line(line) for line in lines)
+            lines = data.splitlines(keepends=True)
+            data = b"".join(self._hide_whole_line(line) for line in lines)
         return self._hide_partial_secret(data) if cut else data
 
     def text(self, text: str) -> str:
@@ -130,41 +161,73 @@ class Redaction:
         return data
 
 
+def _after_last_line_end(data: bytes, end: int) -> int:
+    """Return the position after the last line end before ``end``; 0 = there is none."""
+    return max(data.rfind(b"\n", 0, end), data.rfind(b"\r", 0, end)) + 1
+
+
 class RedactedWriter:
     """An ``OutputSink`` that hides values before it passes output on.
 
-    It processes whole lines, because a value may arrive in pieces.
+    It processes whole lines, because a value may arrive in pieces. Lines that may begin a
+    multi-line value wait for the next lines, so the result doesn't depend on the pieces.
     """
 
     def __init__(self, sink: OutputSink, redaction: Redaction) -> None:
         self._sink = sink
         self._redaction = redaction
-        self._held: dict[str, bytearray] = {}  # the unfinished last line of each stream
+        self._held: dict[str, bytearray] = {}  # what each stream hasn't passed on yet
+        self._waiting_bytes: dict[str, int] = {}  # how much of that has been searched in vain
 
     def write(self, stream: str, data: bytes) -> None:
-        """Pass on the complete lines without their secrets, and keep back an unfinished line."""
+        """Pass on the complete lines without their secrets, and keep back what is unfinished."""
         if stream == "result":  # the return value of a function, as JSON
             self._sink.write(stream, self._result(data))
             return
         held = self._held.setdefault(stream, bytearray())
-        line_end = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
+        line_end = _after_last_line_end(data, len(data))
         whole_bytes = len(held) + line_end if line_end else 0
         held += data
         if whole_bytes:
-            self._sink.write(stream, self._redaction.data(bytes(held[:whole_bytes])))
-            del held[:whole_bytes]
+            self._pass_lines(stream, whole_bytes)
         if len(held) > LINE_MAX + 2 * self._redaction.longest:
-            # The end may be the beginning of a value: keep it until more output arrives.
-            hidden = self._redaction.data(bytes(held))
-            safe_bytes = len(hidden) - self._redaction.longest
-            self._sink.write(stream, hidden[:safe_bytes])
-            held[:] = hidden[safe_bytes:]
+            self._pass_part(stream)
+
+    def _pass_lines(self, stream: str, whole_bytes: int) -> None:
+        """Pass on the first ``whole_bytes`` that are held, except lines that must wait."""
+        waiting_bytes = self._waiting_bytes.get(stream, 0)
+        if waiting_bytes > RECHECKED_MAX and whole_bytes < waiting_bytes + waiting_bytes // 8:
+            return
+        held = self._held[stream]
+        lines = bytes(held[:whole_bytes])
+        finished_bytes = self._redaction.finished_bytes(lines)
+        self._waiting_bytes[stream] = whole_bytes - finished_bytes
+        if finished_bytes:
+            self._sink.write(stream, self._redaction.data(lines[:finished_bytes]))
+            del held[:finished_bytes]
+
+    def _pass_part(self, stream: str) -> None:
+        """Pass on most of a very long line. Its end stays, because a value may begin there."""
+        held = self._held[stream]
+        data = bytes(held)
+        self._waiting_bytes[stream] = 0
+        if has_invisible(data):
+            # A value with color codes in it has no known position, so hide it before the cut.
+            hidden = self._redaction.data(data)
+            cut = max(len(hidden) - self._redaction.longest, 0)
+            self._sink.write(stream, hidden[:cut])
+            held[:] = hidden[cut:]
+            return
+        cut = self._redaction.boundary_near(data, len(data) - self._redaction.longest)
+        self._sink.write(stream, self._redaction.data(data[:cut]))
+        del held[:cut]
 
     def flush(self) -> None:
-        """Pass on the last lines, which have no line end."""
+        """Pass on all that was kept back."""
         for stream, held in self._held.items():
             self._sink.write(stream, self._redaction.data(bytes(held), cut=True))
             held.clear()
+        self._waiting_bytes.clear()
 
     def _result(self, data: bytes) -> bytes:
         """Hide the values in a JSON value, and keep it valid JSON."""

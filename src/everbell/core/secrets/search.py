@@ -1,0 +1,230 @@
+"""Finds secret values in output, where each of their characters may be plain or escaped.
+
+Nothing is compiled for a value: a regular expression for a private key would stall the event loop.
+Instead, a search starts from the escapes that the output really has. Most output has none for the
+characters of a value, and then ``bytes.find`` does all the work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from everbell.core.secrets.escapes import Escape, escapes_in
+
+_HEAD_BYTES = 64
+"""The anchor of a value is chosen in its first bytes, so that the value starts near the anchor."""
+_REMEMBERED_ANCHORS = 32
+"""For how many sets of escapes the anchors are kept. The lines of a log have few such sets."""
+_STEPS_PER_BYTE = 4
+_FREE_STEPS = 20_000
+"""The work that a search may do. An escaped value needs about one step for each byte. Only a value
+that repeats itself, in output that nearly repeats it, needs more than the limit. Such output counts
+as secret altogether, which keeps the time linear without letting a value through."""
+_BYTES_PER_STEP = 1024
+"""Comparing this many bytes at once takes about as long as one step."""
+
+
+class Span(NamedTuple):
+    """The bytes ``[start, end)`` of the output."""
+
+    start: int
+    end: int
+
+
+class _Anchor(NamedTuple):
+    """A part of a value for which the output has no escapes, so it must be there as it is."""
+
+    value: bytes
+    text: bytes
+    offset: int
+
+
+class _TooManyStepsError(Exception):
+    """A search has used up its steps."""
+
+
+class Values:
+    """The values to search for. Creating this takes one pass over them."""
+
+    def __init__(self, values: Iterable[bytes]) -> None:
+        self._values = {value for value in values if value}
+        self._all_bytes = frozenset[int]().union(*self._values)
+        self._anchors: dict[frozenset[int], list[_Anchor]] = {}
+        self.longest = max(map(len, self._values), default=0)
+
+    def __bool__(self) -> bool:
+        return bool(self._values)
+
+    def spans(self, output: bytes, *, unfinished: bool = False) -> list[Span]:
+        """Return where the values are, in order. Values that overlap share one span.
+
+        ``unfinished``: the output ends with a line end, and more may follow. A value that has begun
+        there gets a span that ends after the output.
+        """
+        if not self._values:
+            return []
+        escapes = [
+            escape for escape in escapes_in(output) if self._all_bytes.issuperset(escape.meaning)
+        ]
+        spans: list[Span] = []
+        for value in self._values:
+            if value in output:
+                spans += _plain_spans(value, output)
+        if not escapes and not unfinished:
+            return _merged(spans)
+        search = _Search(output, escapes, unfinished=unfinished)
+        try:
+            for anchor in self._anchors_despite(escapes):
+                if anchor.text in output:
+                    spans += search.spans(anchor)
+        except _TooManyStepsError:
+            end = len(output) + 1 if unfinished else len(output.rstrip(b"\r\n"))
+            return [Span(0, end)]
+        return _merged(spans)
+
+    def _anchors_despite(self, escapes: Iterable[Escape]) -> list[_Anchor]:
+        """Return the anchor of each value, for output that has these escapes."""
+        escaped = frozenset(b"".join(escape.meaning for escape in escapes))
+        anchors = self._anchors.get(escaped)
+        if anchors is None:
+            if len(self._anchors) >= _REMEMBERED_ANCHORS:
+                self._anchors.clear()
+            marks = _marks_of(escaped)
+            anchors = [_anchor_of(value, marks) for value in self._values]
+            self._anchors[escaped] = anchors
+        return anchors
+
+
+def _marks_of(marked: Iterable[int]) -> bytes:
+    """Return a table for ``bytes.translate`` that gives 1 for these bytes, and 0 for the others."""
+    marks = bytearray(256)
+    for byte in marked:
+        marks[byte] = 1
+    return bytes(marks)
+
+
+def _anchor_of(value: bytes, marks: bytes) -> _Anchor:
+    """Return the longest part of a value's beginning that has no marked byte."""
+    head = value[:_HEAD_BYTES].splitlines()[0]  # the other lines may not have arrived yet
+    head_marks = head.translate(marks)
+    unmarked = max(head_marks.split(b"\1"), key=len)
+    offset = head_marks.find(unmarked)
+    return _Anchor(value, head[offset : offset + len(unmarked)], offset)
+
+
+class _Search:
+    """Follows values through one piece of output that has ``escapes``."""
+
+    def __init__(self, output: bytes, escapes: Iterable[Escape], *, unfinished: bool) -> None:
+        self._output = output
+        self._unfinished = unfinished
+        self._steps_left = _FREE_STEPS + _STEPS_PER_BYTE * len(output)
+        # For each byte at which an escape can begin: the byte itself, and those escapes.
+        self._spellings: dict[int, list[Escape]] = {}
+        self._longest_escape = 1
+        for escape in escapes:
+            byte = escape.meaning[:1]
+            self._spellings.setdefault(byte[0], [Escape(byte, byte)]).append(escape)
+            self._longest_escape = max(self._longest_escape, len(escape.written))
+        self._marks = _marks_of(self._spellings)
+
+    def spans(self, anchor: _Anchor) -> Iterator[Span]:
+        """Yield where a value is escaped or unfinished. Raises _TooManyStepsError."""
+        value = anchor.value
+        marks = value.translate(self._marks)
+        if 1 not in marks and not self._unfinished:
+            return
+        for start in self._starts(anchor):
+            end = self._follow(value, marks, start)
+            is_plain = end == start + len(value) and self._output.startswith(value, start)
+            if end and not is_plain:
+                yield Span(start, end)
+
+    def _starts(self, anchor: _Anchor) -> Iterator[int]:
+        """Yield the positions at which a value may start: shortly before its anchor."""
+        value = anchor.value
+        offset = anchor.offset
+        if not anchor.text:
+            yield from self._first_characters(value, Span(0, len(self._output)))
+            return
+        searched_until = 0
+        for position in self._positions(anchor.text, Span(0, len(self._output))):
+            earliest = max(position - offset * self._longest_escape, searched_until)
+            searched_until = max(position - offset + 1, 0)
+            yield from self._first_characters(value, Span(earliest, searched_until))
+
+    def _first_characters(self, value: bytes, within: Span) -> Iterator[int]:
+        """Yield the positions of each spelling of a value's first character."""
+        plain = Escape(value[:1], value[:1])
+        for spelling in self._spellings.get(value[0], [plain]):
+            self._spend(1)
+            yield from self._positions(spelling.written, within)
+
+    def _positions(self, text: bytes, within: Span) -> Iterator[int]:
+        """Yield each position in a span at which a text starts."""
+        end = within.end + len(text) - 1
+        position = self._output.find(text, within.start, end)
+        while position >= 0:
+            self._spend(1)
+            yield position
+            position = self._output.find(text, position + 1, end)
+
+    def _follow(self, value: bytes, marks: bytes, start: int) -> int:
+        """Return where the longest spelling of a value from ``start`` ends; 0 = there is none.
+
+        Output can have several readings: two backslashes are one escaped backslash, or two plain
+        ones. Each reading is a position in the output, and how many bytes of the value precede it.
+        """
+        output = self._output
+        end = 0
+        readings = [(start, 0)]
+        seen = set(readings)
+        while readings:
+            position, matched = readings.pop()
+            if matched == len(value):
+                end = max(end, position)
+                continue
+            spellings = self._spellings.get(value[matched])
+            if spellings is None:
+                next_mark = marks.find(1, matched)
+                plain = value[matched:next_mark] if next_mark >= 0 else value[matched:]
+                spellings = [Escape(plain, plain)]
+            self._spend(1 + len(spellings) // 4 + len(spellings[0].written) // _BYTES_PER_STEP)
+            if self._unfinished and self._ends_within(spellings[0].written, position):
+                return len(output) + 1
+            for written, meaning in spellings:
+                if output.startswith(written, position) and value.startswith(meaning, matched):
+                    reading = (position + len(written), matched + len(meaning))
+                    if reading not in seen:
+                        seen.add(reading)
+                        readings.append(reading)
+        return end
+
+    def _ends_within(self, text: bytes, position: int) -> bool:
+        """Return whether the output from a position is only the beginning of a text."""
+        is_shorter = len(self._output) - position < len(text)
+        return is_shorter and text.startswith(self._output[position:])
+
+    def _spend(self, steps: int) -> None:
+        self._steps_left -= steps
+        if self._steps_left < 0:
+            raise _TooManyStepsError
+
+
+def _plain_spans(value: bytes, output: bytes) -> Iterator[Span]:
+    start = output.find(value)
+    while start >= 0:
+        end = start + len(value)
+        yield Span(start, end)
+        start = output.find(value, end)
+
+
+def _merged(spans: Iterable[Span]) -> list[Span]:
+    merged: list[Span] = []
+    for span in sorted(spans):
+        if not merged or span.start >= merged[-1].end:
+            merged.append(span)
+        elif span.end > merged[-1].end:
+            merged[-1] = Span(merged[-1].start, span.end)
+    return merged

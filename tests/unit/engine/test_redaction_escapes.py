@@ -1,0 +1,188 @@
+"""A secret stays hidden in the spellings of other languages, however its output is split."""
+
+import html
+import json
+import os
+import random
+import shlex
+import shutil
+import subprocess
+import time
+from base64 import encodebytes
+from html.entities import codepoint2name, html5
+from urllib.parse import quote, quote_plus
+
+import markupsafe
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from everbell.core.secrets.escapes import GROWTH_MAX
+from everbell.core.secrets.redaction import LINE_MAX, RedactedSink, Redaction
+from everbell.executors.output import BoundedSink
+from support.effort import EFFORT
+
+VALUES = [
+    "wJalrXUtnFEMI/K7MDENG+bPxRfi",
+    'pa$$w0rd `x` <a&b> "c" it\'s!z',
+    "grüß-€-😀\x1b\tend",
+    "a\\n%41&amp;\\\\+ b\\",
+    "admin\nhunter2",
+]
+KEY_LINES = encodebytes(random.Random(1).randbytes(2400)).decode()
+KEY = f"-----BEGIN KEY-----\n{KEY_LINES}-----END KEY-----"
+
+
+def stored(values, *writes):
+    sink = RedactedSink(BoundedSink(10_000_000), Redaction(values))
+    for data in writes:
+        sink.write("out", data)
+    return b"".join(data for _, data in sink.finish())
+
+
+def splits(output):
+    """Yield the output in each pair of writes, and byte by byte."""
+    for position in range(len(output)):
+        yield [output[:position], output[position:]]
+    yield [bytes([byte]) for byte in output]
+
+
+def assert_hidden(value, spelled):
+    for writes in splits(f"before\n<{spelled}>\nafter".encode()):
+        assert stored([value], *writes) == b"before\n<***>\nafter", spelled
+
+
+@pytest.mark.parametrize("value", VALUES)
+def test_the_encoders_of_python(value):
+    for spelled in (
+        value,
+        json.dumps(value)[1:-1],
+        json.dumps(value, ensure_ascii=False)[1:-1],
+        repr(value)[1:-1],
+        ascii(value)[1:-1],
+        repr(value.encode())[2:-1],
+        quote(value),
+        quote_plus(value),
+        html.escape(value),
+        html.escape(quote(value, safe="&'")),
+        value.encode("ascii", "xmlcharrefreplace").decode(),
+        str(markupsafe.escape(value)),
+        shlex.quote(f" {value} ")[2:-2],
+    ):
+        assert_hidden(value, spelled)
+
+
+NODE = """const value = process.env.VALUE
+console.log(JSON.stringify(value), encodeURIComponent(value), encodeURI(value))
+console.log(new URLSearchParams({v: value}).toString())"""
+PROGRAMS = [
+    (["node", "-e", NODE], "C.UTF-8"),
+    (["jq", "-nr", "env.VALUE | @json, @uri, @html, @sh"], "C.UTF-8"),
+    (["jq", "-na", "env.VALUE"], "C.UTF-8"),
+    (["bash", "-c", 'export -p | grep " VALUE="; printf "%q\\n" "$VALUE"'], "C.UTF-8"),
+    (["bash", "-c", 'export -p | grep " VALUE="; printf "%q\\n" "$VALUE"'], "C"),
+]
+
+
+@pytest.mark.parametrize(
+    ("argv", "locale"), [(argv, locale) for argv, locale in PROGRAMS if shutil.which(argv[0])]
+)
+@pytest.mark.parametrize("value", VALUES)
+def test_the_encoders_of_other_programs(value, argv, locale):
+    env = {"PATH": os.environ["PATH"], "LC_ALL": locale, "VALUE": value}
+    output = subprocess.run(argv, env=env, capture_output=True, check=True).stdout
+    for writes in splits(output):
+        rest = stored([value], *writes).replace(b"declare -x VALUE=", b"").replace(b"v=", b"")
+        assert set(rest) <= set(b"*\"'$ \n"), output
+
+
+@pytest.mark.parametrize(
+    "spelled",
+    [
+        r"k\/a+b&c'd",  # PHP's json_encode
+        "k/a+b&amp;c&#039;d",  # PHP's htmlspecialchars
+        r"k/a+b\u0026c'd",  # Go's encoding/json
+        r"k/a\u002Bb\u0026c\u0027d",  # .NET's System.Text.Json
+        "k%2fa%2bb%26c%27d",
+        "k&sol;a&plus;b&#X26;c&apos;d",
+    ],
+)
+def test_samples_of_other_encoders(spelled):
+    assert_hidden("k/a+b&c'd", spelled)
+
+
+def spellings(character):
+    number = ord(character)
+    units = character.encode("utf-16-be").hex(" ", 2).split()
+    yield character
+    yield json.dumps(character)[1:-1]
+    yield "".join(f"\\u{unit.upper()}" for unit in units)
+    yield "".join(f"%{byte:02x}" for byte in character.encode())
+    yield quote_plus(character)
+    yield f"&#{number};"
+    yield f"&#x{number:X};"
+    if number in codepoint2name:
+        yield f"&{codepoint2name[number]};"
+
+
+@given(st.text("an41u\\%&;+ '\"\né😀", max_size=10), st.data())
+def test_spellings_can_be_mixed(middle, data):
+    value = f"S{middle}Z"
+    choices = [st.sampled_from(list(spellings(character))) for character in value]
+    assert_hidden(value, "".join(data.draw(choice) for choice in choices))
+
+
+def test_every_split_gives_the_same_result():
+    generator = random.Random(2)
+    for _ in range(150 * EFFORT):
+        values = ["".join(generator.choices("ab\n\r/", k=5)) for _ in range(2)]
+        parts = [*values, "a", "b", "\n", "\\n", "%2F", "\\/", values[0][:3]]
+        output = "".join(generator.choices(parts, k=10)).encode()
+        expected = stored(values, output)
+        for writes in splits(output):
+            assert stored(values, *writes) == expected, (values, writes)
+
+
+def test_only_the_beginning_of_a_value_waits():
+    sink = RedactedSink(BoundedSink(1000), Redaction(["admin\nhunter2"]))
+    sink.write("out", b"starting\nuser admin\n")
+    assert sink.drain() == [("out", b"starting\n")]
+    sink.write("out", b"done\n")
+    assert sink.drain() == [("out", b"user admin\ndone\n")]
+
+
+def test_output_that_only_resembles_a_value_stays():
+    output = b"k%2Fa+c k\\/a k%2Ea+b &nothing; \\ud83d \\UFFFFFFFF &#99999999; 100%\n"
+    assert stored(["k/a+b"], output) == output
+
+
+def test_an_escaped_key_is_hidden_in_a_very_long_line():
+    spelled = quote(KEY, safe="").encode()
+    filler = b"." * (LINE_MAX // 3)
+    output = (filler + spelled) * 20
+    writes = [output[start : start + 5000] for start in range(0, len(output), 5000)]
+    assert stored([KEY], *writes) == (filler + b"***") * 20
+
+
+def test_a_long_value_is_hidden_when_it_arrives_line_by_line():
+    value = "\n".join(f"{number:05}" for number in range(10_000))
+    assert stored([value], *f"<{value}>\n".encode().splitlines(keepends=True)) == b"<***>\n"
+
+
+def test_no_entity_is_longer_than_the_writer_expects():
+    assert max((len(name) + 1) / len(text.encode()) for name, text in html5.items()) <= GROWTH_MAX
+
+
+@pytest.mark.parametrize(
+    ("values", "output"),
+    [
+        (["\\" * 4000 + "x"], b"\\" * 65_536),
+        ([f"{'a' * 4000}{number}" for number in range(30)], b"%61" * 20_000),
+        (["a\n" * 4000 + "x"], b"a\n" * 30_000),
+    ],
+    ids=["backslashes", "escapes", "lines"],
+)
+def test_output_that_nearly_matches_everywhere_costs_little(values, output):
+    started_s = time.process_time()
+    stored(values, output + b"\n")
+    assert time.process_time() - started_s < 3  # without the limit on steps, it takes minutes
