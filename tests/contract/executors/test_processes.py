@@ -10,7 +10,6 @@ import pytest
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import CommandAction, ScriptAction
-from everbell.executors.process import programs
 from everbell.executors.process.commands import CommandExecutor
 from support.executor_contract import ListSink, assignment, settled
 
@@ -221,7 +220,7 @@ async def test_a_replaced_program_changes_only_the_next_run(command, tmp_path):
 # --- what can't be started ----------------------------------------------------------------------
 
 
-async def test_what_is_missing_is_said_before_it_is_started(command, tmp_path):
+async def test_the_check_and_the_run_name_what_is_missing(command, tmp_path):
     plain = tmp_path / "plain"
     plain.write_text("#!/bin/sh\n")
     for action, words in (
@@ -229,6 +228,9 @@ async def test_what_is_missing_is_said_before_it_is_started(command, tmp_path):
         (CommandAction(argv=(str(tmp_path / "x"),)), f"no program {tmp_path}/x on this node"),
         (CommandAction(argv=(str(plain),)), f"{plain} is not executable"),
         (CommandAction(argv=(str(tmp_path),)), f"{tmp_path} is a directory, not a program"),
+        (CommandAction(argv=("ls | wc",)), "'ls | wc' is a shell command, not a program"),
+        (CommandAction(argv=("ls /tmp",)), "'ls /tmp' is a shell command, not a program"),
+        (CommandAction(argv=("true",), cwd=str(plain)), f"no directory {plain} on this node"),
         (CommandAction(argv=("true",), cwd="/no/where"), "no directory /no/where on this node"),
         (CommandAction(argv=("true",), user="no-such-user"), "no user 'no-such-user' on this node"),
     ):
@@ -310,28 +312,27 @@ async def test_python(script):
     assert sink.text() == "5\n"
 
 
-async def test_python_without_python3_on_the_path(execution, monkeypatch):
-    monkeypatch.setattr(programs, "find_program", _nothing)
+async def test_python_without_python3_on_the_path(execution):
     sink = ListSink()
-    action = ScriptAction(text="import sys; print(sys.executable)", interpreter="python")
+    text = "import sys; print(sys.executable)"
+    action = ScriptAction(text=text, interpreter="python", env={"PATH": "/no/where"})
+    CommandExecutor(execution).check(action)
     await go(CommandExecutor(execution), action, sink)
     assert Path(sink.text().strip()).samefile(sys.executable)
 
 
-def _nothing(name, path, cwd):
-    raise RefusedError(f"no program {name!r} on this node", hint="install it")
-
-
-async def test_interpreters(execution, monkeypatch):
+async def test_interpreters(execution):
     executor = CommandExecutor(execution)
     with pytest.raises(ValidationError) as unknown:
         executor.check(ScriptAction(text="x", interpreter="pyton"))
     assert unknown.value.suggestions == ("python",)
     assert "bash, node, python, sh" in unknown.value.hint
-    monkeypatch.setattr(programs, "find_program", _nothing)
+    action = ScriptAction(text="x", interpreter="node", env={"PATH": "/no/where"})
     with pytest.raises(RefusedError) as missing:
-        executor.check(ScriptAction(text="x", interpreter="node"))
+        executor.check(action)
     assert "execution.interpreters" in missing.value.hint
+    outcome = await go(executor, action)
+    assert (outcome.error, outcome.retryable) == (missing.value.message, False)
 
 
 BASH = "#!/bin/bash\nset -o pipefail\necho ${BASH_VERSION:+bash}; false | true\n"

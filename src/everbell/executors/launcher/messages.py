@@ -31,7 +31,9 @@ class Order(NamedTuple):
     """A program to start before ``expires_s``, a time of ``now_s``.
 
     ``leftovers``: as in a job; it is ``wait`` with ``keep_background``. ``measures``: the fields of
-    the report are followed by those of ``Used``.
+    the report are followed by those of ``Used``. ``searches``: ``program`` is a name to look
+    up as a shell would, and the program's full path becomes the first of ``argv``. ``fallback``:
+    the full path of the program to start if that search fails.
     """
 
     program: bytes
@@ -46,13 +48,16 @@ class Order(NamedTuple):
     expires_s: float
     leftovers: str = "wait"
     measures: bool = False
+    searches: bool = False
+    fallback: bytes = b""
 
 
 class Report(NamedTuple):
     """How a run ended. ``code`` is the program's exit code, or minus the number of a signal.
 
     ``failed_step`` (``enter`` or ``start``) and ``errno``: the program could not be started.
-    Without ``errno``, ``failed_step`` describes an unexpected error.
+    Without ``errno``, ``failed_step`` is in ``lookup.PROBLEMS`` if the order's search failed, or
+    else describes an unexpected error.
     ``interrupted``: it was still running when the node stopped it. ``stopped``: names of the
     processes that were stopped after it exited; ``were_working``: they were not idle.
     ``survivors``: names of the processes that could not be killed.

@@ -10,6 +10,7 @@ import signal
 import sys
 from typing import NamedTuple, NoReturn
 
+from everbell.executors.launcher import lookup
 from everbell.executors.launcher.messages import Order
 
 CAUGHT = (signal.SIGCHLD, signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
@@ -86,6 +87,8 @@ def discard_output(pipe: int) -> None:
 
 def _failure(step: str, error: Exception) -> tuple[str, int]:
     """Return ``failed_step`` and ``errno`` of a report."""
+    if isinstance(error, lookup.NoProgramError):
+        return error.problem, 0
     if isinstance(error, OSError | ValueError):
         return step, getattr(error, "errno", None) or errno.EINVAL
     cause = f"{type(error).__name__}: {error}"[:CAUSE_MAX]
@@ -120,6 +123,23 @@ def _standard_input(data: bytes | None) -> int:
         return os.dup(file.fileno())
 
 
+def _with_program(order: Order) -> Order:
+    """Return the order with the full path of its program. Raises NoProgramError.
+
+    This process must already have the user and the directory of the job.
+    """
+    if not order.searches:
+        return order
+    try:
+        program = lookup.find_program(order.program, order.env[b"PATH"], order.cwd)
+    except lookup.NoProgramError:
+        if not order.fallback:
+            raise
+        program = order.fallback
+    # The full path, because Python finds its environment by its first argument.
+    return order._replace(program=program, argv=[program, *order.argv[1:]])
+
+
 def _spawn(order: Order, files: list[int]) -> int:
     """Start a program as the node's user, without the cost of copying this process."""
     try:
@@ -127,6 +147,7 @@ def _spawn(order: Order, files: list[int]) -> int:
     except OSError as error:
         raise StartError("enter", error.errno) from None
     try:
+        order = _with_program(order)
         return os.posix_spawn(
             order.program,
             order.argv,
@@ -165,6 +186,7 @@ def _become(order: Order, files: list[int]) -> NoReturn:
         step = "enter"  # as the job's user: root may enter any directory
         os.chdir(order.cwd)
         step = "start"
+        order = _with_program(order)
         os.execve(order.program, order.argv, order.env)  # noqa: S606
     except Exception as error:  # noqa: BLE001  (executor boundary)
         step, number = _failure(step, error)

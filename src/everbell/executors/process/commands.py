@@ -47,7 +47,7 @@ class CommandExecutor:
             user = find_user(self._settings, action, work.run.project_id)
             if work.ends_with_account:
                 check_account(user)
-            program = program_of(self._settings, action, user)
+            program = program_of(self._settings, action)
             has_daemons = action.keep_background or work.leftovers == "stop_group"
             async with self._directories.use(action, sink, is_reusable=not has_daemons) as (
                 cwd,
@@ -56,7 +56,7 @@ class CommandExecutor:
                 with _arguments(action, program, user) as argv:
                     spawn = Spawn(
                         argv=(*program.argv, *argv),
-                        program=program.file,
+                        program=program,
                         env=environment.environment(self._settings, action, user, work),
                         cwd=cwd,
                         user=user,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import errno
 import fcntl
 import os
 import shutil
@@ -17,7 +16,6 @@ from pathlib import Path
 import msgspec
 
 from everbell.config.schema import Execution
-from everbell.domain.errors import MissingOnNode
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.run_input import Parent
 from everbell.domain.times import iso
@@ -139,18 +137,6 @@ def remove_leftovers() -> None:
                     shutil.rmtree(path)
             finally:
                 os.close(handle)
-
-
-def check_directory(cwd: str | None) -> None:
-    """Raise MissingOnNode if the working directory does not exist."""
-    try:
-        exists = cwd is None or Path(cwd).is_dir()
-    except OSError as error:
-        if error.errno != errno.ENAMETOOLONG:
-            raise
-        exists = False
-    if not exists:
-        raise MissingOnNode(f"no directory {cwd} on this node", hint="create it, or correct `cwd`")
 
 
 def standard_input(work: AttemptRequest) -> bytes | None:

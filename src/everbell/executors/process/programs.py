@@ -1,4 +1,8 @@
-"""Finds the program of a command or a script."""
+"""Chooses the program of a command or a script, and says why it can't be started.
+
+At the start of a run, only the launcher examines files (``launcher.lookup``), because the job's
+user may see other files than the node. The checks here are for a job that is being saved.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +10,9 @@ import difflib
 import os
 import re
 import shlex
-import shutil
+import stat
 import sys
-from typing import NamedTuple
+from pathlib import Path
 
 from everbell.config.schema import Execution
 from everbell.domain.attempts.shebang import read_shebang
@@ -16,11 +20,13 @@ from everbell.domain.errors import (
     Bug,
     FieldProblem,
     MissingInProcess,
+    MissingOnNode,
     RefusedError,
     ValidationError,
 )
-from everbell.domain.job import Action, CommandAction, ScriptAction
+from everbell.domain.job import Action, CommandAction, Record, ScriptAction
 from everbell.domain.jobs.kinds import check_action
+from everbell.executors.launcher import lookup
 from everbell.executors.process import environment
 from everbell.executors.process.users import User, find_user
 
@@ -28,31 +34,85 @@ NOT_A_PROGRAM = "it is not a program for this system and has no #! line"
 _SHELL_LINE = re.compile(r"[\s|&;<>]")
 
 
-def find_program(name: str, path: str, cwd: str | None) -> str:
-    """Return the full path of a program: searched in ``path``, or relative to ``cwd``.
+class Program(Record, frozen=True, kw_only=True, gc=False):
+    """What starts a command or a script."""
 
-    Raises RefusedError if it isn't executable, MissingInProcess if it doesn't exist.
+    name: str
+    """The program, as the job or the settings write it."""
+    file: str
+    """What the launcher looks up: ``name``, or a full path if ``name`` is relative to the node."""
+    argv: tuple[str, ...]
+    """The arguments before the job's own."""
+    interpreter: str = ""
+    """The name of a script's interpreter in the settings."""
+    is_from_shebang: bool = False
+    fallback: str = ""
+    """The full path of the program to start if ``file`` leads to no program."""
+
+
+def check_command(settings: Execution, action: Action) -> None:
+    """Raise ValidationError for an invalid field, RefusedError for a missing program.
+
+    A path that this process may not examine is accepted: the job's user may have the right.
     """
-    if _SHELL_LINE.search(name) and not os.path.exists(name):  # noqa: PTH110
-        hint = f"a pipe, a redirection or several words need a shell: sh -c {shlex.quote(name)}"
-        raise RefusedError(f"{name[:100]!r} is a shell command, not a program", hint=hint)
-    if os.sep not in name:
-        found = shutil.which(name, path=path)
-        if found is None:
-            raise MissingInProcess(
-                f"no program {name!r} on this node", hint="install it, or give its full path"
-            )
-        return os.path.abspath(found)  # noqa: PTH100 - a Path would resolve nothing more
-    full = os.path.abspath(os.path.join(cwd or os.curdir, name))  # noqa: PTH100, PTH118
-    if os.path.isdir(full):  # noqa: PTH112
-        raise RefusedError(f"{full} is a directory, not a program", hint="name the program in it")
-    if not os.path.isfile(full):  # noqa: PTH113
-        raise MissingInProcess(
-            f"no program {full} on this node", hint="install it, or fix the path"
-        )
-    if not os.access(full, os.X_OK):
-        raise RefusedError(f"{full} is not executable", hint=f"chmod +x {full}")
-    return full
+    command = process_action(action)
+    check_action(command)
+    user = find_user(settings, command, 0)
+    if command.cwd is not None:
+        _check_directory(command.cwd)
+    program = program_of(settings, command)
+    search_path = environment.base_environment(settings, command, user)["PATH"]
+    _check_program(program, search_path, command.cwd, user)
+
+
+def _check_directory(cwd: str) -> None:
+    try:
+        is_directory = stat.S_ISDIR(Path(cwd).stat().st_mode)
+    except PermissionError:
+        return
+    except (OSError, ValueError):
+        is_directory = False
+    if not is_directory:
+        raise missing_directory(cwd)
+
+
+def _check_program(program: Program, search_path: str, cwd: str | None, user: User | None) -> None:
+    """Raise RefusedError if this process can tell that the launcher will start no program."""
+    is_path = os.sep in program.file
+    is_other_user = user is not None and user.ids is not None
+    problem = lookup.MISSING
+    for file in _candidate_paths(program, search_path, cwd):
+        problem = lookup.problem_of(file)
+        if problem == lookup.NOT_EXECUTABLE and is_other_user and _has_execute_bit(file):
+            return
+        # A closed directory in the PATH is common, and must not hide a misspelled name. So it only
+        # counts if the job has another user, and the name isn't a line for a shell.
+        may_be_inside = is_other_user and not _SHELL_LINE.search(program.name)
+        if problem == lookup.DENIED and (is_path or may_be_inside):
+            return
+        if not problem:
+            check_format(str(Path(os.fsdecode(file))))
+            return
+    if not program.fallback:
+        raise refusal(program, problem if is_path else lookup.MISSING, cwd, user)
+
+
+def _candidate_paths(program: Program, search_path: str, cwd: str | None) -> list[bytes]:
+    """Return the full paths of the files that the launcher will try."""
+    try:
+        files = lookup.candidates(os.fsencode(program.file), os.fsencode(search_path))
+    except ValueError:  # text that the system's encoding lacks
+        return []
+    if cwd is None:  # the job starts in an empty directory
+        return [file for file in files if file.startswith(b"/")]
+    return [os.path.join(os.fsencode(cwd), file) for file in files]  # noqa: PTH118 - bytes
+
+
+def _has_execute_bit(file: bytes) -> bool:
+    try:
+        return bool(os.stat(file).st_mode & 0o111)  # noqa: PTH116 - bytes
+    except OSError:
+        return False
 
 
 def check_format(program: str) -> None:
@@ -78,21 +138,6 @@ def check_format(program: str) -> None:
         )
 
 
-class Program(NamedTuple):
-    """The ``file`` to start, the arguments before the job's own, and a script's interpreter."""
-
-    file: str
-    argv: tuple[str, ...]
-    interpreter: str = ""
-
-
-def check_command(settings: Execution, action: Action) -> None:
-    """Raise ValidationError for an invalid field, RefusedError for a missing program."""
-    found = process_action(action)
-    check_action(found)
-    check_format(program_of(settings, found, find_user(settings, found, 0)).file)
-
-
 def process_action(action: Action) -> CommandAction | ScriptAction:
     """Return an action that is a command or a script."""
     if not isinstance(action, CommandAction | ScriptAction):
@@ -100,42 +145,106 @@ def process_action(action: Action) -> CommandAction | ScriptAction:
     return action
 
 
-def program_of(
-    settings: Execution, action: CommandAction | ScriptAction, user: User | None
-) -> Program:
-    """Return what starts an action. Raises RefusedError, ValidationError (interpreter)."""
-    environment.check_directory(action.cwd)
-    path = environment.base_environment(settings, action, user)["PATH"]
-    if isinstance(action, CommandAction):
-        name = action.argv[0]
-        return Program(find_program(name, path, action.cwd), (name,))
-    return _interpreter(settings, action, path)
+def program_of(settings: Execution, action: CommandAction | ScriptAction) -> Program:
+    """Return what starts an action, without examining a file.
+
+    Raises ValidationError for an unknown interpreter, MissingInProcess like ``_from_node``.
+    """
+    if isinstance(action, ScriptAction):
+        return _interpreter(settings, action)
+    name = action.argv[0]
+    return Program(name=name, file=_from_job(name, action.cwd), argv=(name,))
 
 
-def _interpreter(settings: Execution, script: ScriptAction, path: str) -> Program:
+def _interpreter(settings: Execution, script: ScriptAction) -> Program:
     """Return the interpreter from the job or the ``#!`` line, or else ``sh``."""
     line = None if script.interpreter else read_shebang(script.text)
-    if line is not None and line.name not in settings.interpreters:
-        line = None  # programs of the first release rely on sh; the API warns
-    name = script.interpreter or (line.name if line else "sh")
-    program = settings.interpreters.get(name)
-    if program is None:
-        raise _unknown(settings, name)
+    if line is not None and line.name in settings.interpreters:
+        # The exact program with its argument: `bash -e`, or the Python of an environment.
+        return Program(
+            name=line.program,
+            file=_from_job(line.program, script.cwd),
+            argv=(line.program, line.argument) if line.argument else (line.program,),
+            interpreter=line.name,
+            is_from_shebang=True,
+        )
+    # Programs of the first release rely on sh for a #! line that isn't allowed. The API warns.
+    interpreter = script.interpreter or "sh"
+    name = settings.interpreters.get(interpreter)
+    if name is None:
+        raise _unknown(settings, interpreter)
+    is_default_python = interpreter == "python" and name == "python3"
+    return Program(
+        name=name,
+        file=_from_node(name),  # a job's `cwd` must not change what a path in the settings means
+        argv=(interpreter,),
+        interpreter=interpreter,
+        fallback=(sys.executable or "") if is_default_python else "",
+    )
+
+
+def _from_job(name: str, cwd: str | None) -> str:
+    """Return what to look up for a name that a job writes.
+
+    A job without ``cwd`` starts in an empty directory, so its relative path starts at the node's.
+    """
+    return _from_node(name) if cwd is None else name
+
+
+def _from_node(name: str) -> str:
+    """Return a relative path as a full one from the node's directory, and other names unchanged.
+
+    Raises MissingInProcess if that directory was deleted.
+    """
+    if os.sep not in name or name.startswith(os.sep):
+        return name
     try:
-        if line is not None:
-            # The exact program with its argument: `bash -e`, or the Python of an environment.
-            words = (line.program, *([line.argument] if line.argument else ()))
-            return Program(find_program(line.program, path, None), words, name)
-        return Program(find_program(program, path, None), (name,), name)
-    except RefusedError as error:
-        if line is None and name == "python" and program == "python3" and sys.executable:
-            return Program(sys.executable, (name,), name)
-        raise type(error)(
-            f"the interpreter {name!r} is missing on this node: {error.message}",
-            hint=f"change the script's #! line, or install {line.program}"
-            if line
-            else f"install {program}, or set its path under execution.interpreters",
-        ) from None
+        return f"{Path.cwd()}{os.sep}{name}"
+    except FileNotFoundError:
+        message = f"no program {name} on this node: the node's working directory was deleted"
+        raise MissingInProcess(message, hint="give its full path") from None
+
+
+def missing_directory(cwd: str) -> MissingOnNode:
+    """Return the error for a working directory that doesn't exist."""
+    return MissingOnNode(f"no directory {cwd} on this node", hint="create it, or correct `cwd`")
+
+
+def refusal(program: Program, problem: str, cwd: str | None, user: User | None) -> RefusedError:
+    """Return the error for a program with a problem of ``lookup.PROBLEMS``."""
+    error = _file_refusal(program, problem, cwd, user)
+    if not program.interpreter:
+        return error
+    hint = f"install {program.name}, or set its path under execution.interpreters"
+    if program.is_from_shebang:
+        hint = f"change the script's #! line, or install {program.name}"
+    message = f"the interpreter {program.interpreter!r} is missing on this node: {error.message}"
+    return type(error)(message, hint=hint)
+
+
+def _file_refusal(
+    program: Program, problem: str, cwd: str | None, user: User | None
+) -> RefusedError:
+    name = program.name
+    is_path = os.sep in name
+    is_missing = problem == lookup.MISSING or not is_path
+    if is_missing and _SHELL_LINE.search(name):
+        hint = f"a pipe, a redirection or several words need a shell: sh -c {shlex.quote(name)}"
+        return RefusedError(f"{name[:100]!r} is a shell command, not a program", hint=hint)
+    if not is_path:
+        message = f"no program {name!r} on this node"
+        if problem == lookup.DENIED and user is not None:
+            message += f"; the PATH has a directory that the user {user.name!r} may not search"
+        return MissingInProcess(message, hint="install it, or give its full path")
+    path = Path(cwd or os.sep, program.file)
+    if problem == lookup.DIRECTORY:
+        return RefusedError(f"{path} is a directory, not a program", hint="name the program in it")
+    if problem == lookup.NOT_EXECUTABLE:
+        return RefusedError(f"{path} is not executable", hint=f"chmod +x {path}")
+    if problem == lookup.DENIED:
+        hint = "let the job's user enter its directories"
+        return RefusedError(f"{path} can't be started: permission denied", hint=hint)
+    return MissingInProcess(f"no program {path} on this node", hint="install it, or fix the path")
 
 
 def _unknown(settings: Execution, name: str) -> ValidationError:

@@ -15,10 +15,11 @@ from msgspec.structs import replace
 from everbell.domain.job import Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, WatchLater
+from everbell.executors.launcher import lookup
 from everbell.executors.launcher.connection import Launch, Launcher, marks_of
 from everbell.executors.launcher.leftovers import kill_leftovers
 from everbell.executors.launcher.messages import Order, Report, now_s
-from everbell.executors.process.programs import NOT_A_PROGRAM
+from everbell.executors.process.programs import NOT_A_PROGRAM, Program, missing_directory, refusal
 from everbell.executors.process.users import User
 from everbell.ports.executor import (
     AttemptRequest,
@@ -35,16 +36,18 @@ NAMED_MAX = 5
 
 _SHORTAGES = frozenset({errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM, errno.ENOSPC})
 """Errors because of temporary shortages on this machine, after which a retry may succeed."""
+_NO_DIRECTORY = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
+"""Errors which mean that a path leads to no directory."""
 
 
 class Spawn(Record, frozen=True):
-    """A program to start. ``program`` is its full path.
+    """A program to start. ``program`` is its full path, or a ``Program`` that the launcher finds.
 
     ``cwd`` None, ``user`` None and ``umask`` -1 are those of the node.
     """
 
     argv: tuple[str, ...]
-    program: str
+    program: str | Program
     env: dict[str, str]
     cwd: str | None
     user: User | None
@@ -110,10 +113,12 @@ class ProcessRunner:
 
     def _order(self, spawn: Spawn, work: AttemptRequest) -> Order:
         encode = os.fsencode
+        program = spawn.program
         return Order(
-            program=encode(spawn.program),
-            # With the full path, because Python finds its environment by its first argument.
-            argv=[encode(word) for word in (spawn.program, *spawn.argv[1:])],
+            program=encode(program if isinstance(program, str) else program.file),
+            searches=isinstance(program, Program),
+            fallback=b"" if isinstance(program, str) else encode(program.fallback),
+            argv=[encode(word) for word in spawn.argv],
             env={encode(name): encode(value) for name, value in spawn.env.items()},
             cwd=encode(spawn.cwd or Path.cwd()),
             ids=spawn.user.ids if spawn.user else None,
@@ -215,6 +220,11 @@ def _own_directory_problem() -> str:
 
 
 def _not_started(spawn: Spawn, step: str, number: int, program: str = "") -> Outcome:
+    if step in lookup.PROBLEMS and isinstance(spawn.program, Program):
+        error = refusal(spawn.program, step, spawn.cwd, spawn.user).message
+        return Outcome(state="failed", error=error, retryable=False)
+    if step == "enter" and spawn.cwd is not None and number in _NO_DIRECTORY:
+        return Outcome(state="failed", error=missing_directory(spawn.cwd).message, retryable=False)
     reason = os.strerror(number).lower() if number else step
     if number == errno.ENOEXEC:
         reason = NOT_A_PROGRAM
