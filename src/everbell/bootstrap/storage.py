@@ -44,7 +44,7 @@ from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
 from everbell.stores.sqlite import compact as sqlite_compact
 from everbell.telemetry.clock import SystemClock, SystemEntropy
-from everbell.usecases.database.upgrade import convert_first_jobs
+from everbell.usecases.database.upgrade import convert_first_jobs, correct_phrases
 from everbell.usecases.projects.projects import make_default
 
 if TYPE_CHECKING:
@@ -371,6 +371,7 @@ async def open_connections(
                 "the database is not the one used at the last start; was it restored or replaced?"
             )
         await convert_first_jobs(store, SystemClock(), str(Path.cwd()))
+        await correct_phrases(store, SystemClock(), loaded.settings.engine.history_days)
         async with queues.opened(redis, SystemClock(), me, loaded.directory) as parts:
             yield store, parts
     finally:

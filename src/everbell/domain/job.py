@@ -542,9 +542,10 @@ def compile_schedule(definition: Definition, uuid: str, created_us: int) -> Sche
 def _parse(definition: Definition, uuid: str, anchor_us: int, end_us: int | None) -> Schedule:
     # Imported here: settings and short commands need this module, but no schedules.
     from everbell.domain.schedule import parse_schedule
+    from everbell.domain.schedule.ordinals import as_stored
 
     return parse_schedule(
-        definition.active_schedule or "",
+        as_stored(definition.active_schedule or ""),
         definition.timezone,
         anchor_us=anchor_us,
         start_us=definition.start_us,

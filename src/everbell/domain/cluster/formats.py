@@ -123,6 +123,8 @@ class Since:
     """They leave slots that never ran out of a bulk retry."""
     STORED_STARTS: Final = 5
     """They store the start of every run that has had a crash."""
+    CLEAR_PHRASES: Final = 6
+    """They store ``the first and last weekday`` with the noun after each ordinal."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))

@@ -6,9 +6,11 @@ nothing. Where that contradicts the new calendar, the new version gets a pin.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import date
 from itertools import count
 from shlex import quote
 from typing import NamedTuple
@@ -24,6 +26,7 @@ from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import due_slots, skip_marks
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import DAY_S, EPOCH, MAX_US, aware
+from everbell.domain.schedule.days import month_length, nearest_weekday
 from everbell.domain.schedule.occurrences import (
     REACH_US,
     Month,
@@ -32,12 +35,15 @@ from everbell.domain.schedule.occurrences import (
     months_around,
     occurrences,
 )
+from everbell.domain.schedule.ordinals import as_meant
 from everbell.domain.schedule.phrases import counts_days, counts_weeks
 from everbell.domain.times import local_text, time_text
 
 DAY_US = DAY_S * US
 PINS_MAX = 1000
 _NOTES_MAX = 3
+_DATE_NAME = re.compile(r"([0-9]+)-([0-9]+)-([0-9]+)( [0-9]+)?")
+"""The name of an occurrence that is a date: year, month, day, and perhaps a time of day."""
 Times = Mapping[str, int | None]
 """The slot of each occurrence, by name; None = it has none."""
 
@@ -74,8 +80,18 @@ def replans(old: Job, new: Job) -> bool:
 def follows_days(*definitions: Definition) -> bool:
     """Return whether occurrences may have names, so that ``carry_over`` needs the whole past."""
     return any(
-        it.on_day_off or it.pins or counts_days(it.active_schedule or "") for it in definitions
+        definition.on_day_off
+        or definition.pins
+        or counts_days(definition.active_schedule or "")
+        or _is_misread(definition)
+        for definition in definitions
     )
+
+
+def _is_misread(definition: Definition) -> bool:
+    """Return whether a stored phrase has a date where its author meant a weekday."""
+    text = definition.active_schedule or ""
+    return as_meant(text) != text
 
 
 def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = True) -> Carried:
@@ -104,6 +120,8 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     if is_named and calendar is not None:
         months = _months(past, now_us)
         was, wanted = _times(old, months), occurrences(calendar, months)
+        if _is_misread(old.definition):
+            was = _named_as_weekdays(was, wanted)
         moment = _Moment(old, past, now_us)
         times = _decide(was, wanted, moment)
         moved = {at: to for name, at in was.items() if at and (to := times.get(name)) and to != at}
@@ -194,6 +212,7 @@ def _has_names(old: Job, new: Job, before: Schedule, calendar: Schedule) -> bool
     if not (old.definition.repeat and new.definition.repeat):
         return False
     is_needed = can_move(before) or can_move(calendar) or any(it.name for it in old.definition.pins)
+    is_needed = is_needed or _is_misread(old.definition)
     return is_needed and can_name(before) and can_name(calendar)
 
 
@@ -210,6 +229,25 @@ def _times(job: Job, months: Sequence[Month]) -> Times:
     none = {it.calendar_us for it in pins if not it.name}
     found = {name: None if at in none else at for name, at in occurrences(calendar, months).items()}
     return found | {it.name: it.at_us for it in pins if it.name}
+
+
+def _named_as_weekdays(was: Times, wanted: Times) -> Times:
+    """Give the first or last day of each month the name of the weekday that replaces it.
+
+    Otherwise, a job that ran on Saturday the 1st would run again on Monday the 3rd.
+    """
+    renamed = dict(was)
+    for name in was.keys() - wanted.keys():
+        parts = _DATE_NAME.fullmatch(name)
+        if parts is None:  # a pin of an earlier version that counted working days
+            continue
+        year, month, day = map(int, parts.group(1, 2, 3))
+        length = month_length(year, month)
+        weekday = nearest_weekday(day, length, date(year, month, 1).isoweekday() % 7)
+        new_name = f"{year}-{month}-{weekday}{parts[4] or ''}"
+        if day in {1, length} and new_name in wanted and new_name not in was:
+            renamed[new_name] = renamed.pop(name)
+    return renamed
 
 
 class _Moment(NamedTuple):

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import INTERNAL, Definition, Job, compile_schedule
 from everbell.domain.rights.masking import unmasked
+from everbell.domain.schedule.ordinals import as_meant
 from everbell.domain.urls.job_urls import replaced_url_notes, without_revoked_url
 
 _SCHEDULE_FIELDS = (
@@ -28,8 +29,20 @@ _SCHEDULE_FIELDS = (
 def with_stored_parts(new: Definition, stored: Job) -> Definition:
     """Return a definition with the hidden values, URL numbers and internal fields of a job."""
     new = without_revoked_url(unmasked(new, stored.definition), stored)
+    new = with_clear_phrases(new, stored)
     new = _with_stored_start(new, stored, stored.updated_us)
     return replace(new, **{it: getattr(stored.definition, it) for it in INTERNAL})
+
+
+def with_clear_phrases(new: Definition, stored: Job | None = None) -> Definition:
+    """Return a definition whose phrases all releases read alike; see ``schedule.ordinals``."""
+    if stored is not None and has_same_run(stored.definition, new):
+        return new  # another text would give a one-time job a second run
+    schedule = new.schedule and as_meant(new.schedule)
+    override = new.override and as_meant(new.override)
+    if (schedule, override) == (new.schedule, new.override):
+        return new
+    return replace(new, schedule=schedule, override=override)
 
 
 def change_notes(old: Definition, new: Definition) -> list[str]:

@@ -83,11 +83,16 @@ def _wrong_count(options: Options, words: list[tuple[str, int]], at: int) -> Non
 
 
 def build_cron(
-    options: Options, words: list[tuple[str, int]], whole: str, times: tuple[int, ...] = ()
+    options: Options,
+    words: list[tuple[str, int]],
+    whole: str,
+    times: tuple[int, ...] = (),
+    warnings: tuple[str, ...] = (),
 ) -> WallSchedule:
     """Return the schedule of separate fields; missing seconds are 0, a missing year is ``*``.
 
     ``times``: sorted seconds of the day, in place of those that the fields give.
+    ``warnings``: about the phrase that the fields come from.
     """
     six = len(words) == 6
     if len(words) == 5:
@@ -114,7 +119,7 @@ def build_cron(
         gap=options.gap and not wild,
         overlap="both" if wild else options.overlap,
         words=partial(describe_cron, parsed, times),
-        lint=partial(lint_cron, parsed, six=six),
+        lint=lambda: warnings + lint_cron(parsed, six=six),
     )
 
 

@@ -54,7 +54,7 @@ class DayRule(msgspec.Struct, frozen=True, kw_only=True):
                 by_date |= 1 << (length - 1 - distance)
         for day in self.nearest:
             if day <= length:
-                by_date |= 1 << (_nearest(day or length, length, first_weekday) - 1)
+                by_date |= 1 << (nearest_weekday(day or length, length, first_weekday) - 1)
         by_weekday = 0
         for day in range(length):
             if self.weekdays >> ((first_weekday + day) % 7) & 1:
@@ -67,7 +67,7 @@ class DayRule(msgspec.Struct, frozen=True, kw_only=True):
         return by_date & by_weekday if self.both else by_date | by_weekday
 
 
-def _nearest(day: int, length: int, first_weekday: int) -> int:
+def nearest_weekday(day: int, length: int, first_weekday: int) -> int:
     """Return the weekday nearest to a day in the same month (Quartz's rule for ``W``)."""
     weekday = (first_weekday + day - 1) % 7
     if weekday == 6:

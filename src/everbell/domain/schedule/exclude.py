@@ -52,7 +52,7 @@ class Calendar:
 
     __slots__ = (
         "_days", "_instants", "_local_instants", "_segment", "_week", "_weekend", "_year", "_zone",
-        "entries",
+        "entries", "warnings",
     )  # fmt: skip
 
     def __init__(self, entries: Sequence[str], zone: Zone) -> None:
@@ -72,6 +72,7 @@ class Calendar:
         self.entries = tuple(entries)
         self._zone = zone
         readers = [_Entry(text, index, zone) for index, text in enumerate(entries)]
+        self.warnings = tuple(reader.warning for reader in readers if reader.warning)
         self._week = _merged(one for reader in readers for one in reader.week)
         self._year = _merged(one for reader in readers for one in reader.year)
         self._days = _merged(one for reader in readers for one in reader.days)
@@ -173,6 +174,7 @@ class _Entry:
         self.year: list[Stretch] = []
         self.days: list[Stretch] = []
         self.instants: list[Stretch] = []
+        self.warning = ""
         if len(text) > MAX_ENTRY or not text.isascii() or not text.strip():
             self.text = text[:MAX_ENTRY] if text.isprintable() else ""
             self.fail(0, "the exclusion is empty, above 100 characters or not plain text", _HINT)
@@ -214,6 +216,11 @@ class _Entry:
             if end <= start:
                 self.fail(last_at, "the range ends before it starts", "give the earlier time first")
             self.instants.append((start, end))
+            if _DAY.fullmatch(last):  # a range of two dates would include that day
+                self.warning = (
+                    f"the exclusion {first}..{last} ends when {last} begins: write {last}T00:00"
+                    " to confirm that, or 00:00 of the next day to exclude that day too"
+                )
         else:
             self.fail(at, f"can't read {self.text[:60]!r} as a range", _HINT)
 

@@ -92,8 +92,8 @@ class ExcludingSchedule(Schedule):
         return f"{self.inner.describe()}, except {join_words(shown)}"
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
-        """Return the warnings of the inner schedule, and one if everything is excluded."""
-        warnings = self.inner.lint(after_us)
+        """Return the warnings of the inner schedule, and those about the exclusions."""
+        warnings = [*self.inner.lint(after_us), *self.calendar.warnings[:_SHOWN]]
         if self.inner.next_us(MIN_S * SECOND_US) is not None and not self._any():
             warnings.append("the exclusions leave no slot: this never runs")
         return warnings

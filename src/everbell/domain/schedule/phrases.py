@@ -15,6 +15,7 @@ from everbell.domain.schedule.durations import parse_clock
 from everbell.domain.schedule.fields import MONTH, MONTHS, WEEKDAY
 from everbell.domain.schedule.forms import UNITS, interval
 from everbell.domain.schedule.options import Options
+from everbell.domain.schedule.ordinals import as_meant, date_warnings
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import join_words, ordinal
 from everbell.domain.schedule.working_days import LAST, RANK_MAX, WEEKS_MAX, EveryWeeks, WorkingDays
@@ -93,6 +94,7 @@ class _Phrase:
     def __init__(self, options: Options, at: int) -> None:
         self._options = options
         self._at = at
+        self._warnings: tuple[str, ...] = ()
 
     def at_times(self, days: str, times: str) -> Schedule:
         """``every Monday`` at ``09:00 and 17:30``."""
@@ -223,8 +225,9 @@ class _Phrase:
 
     def _in_month(self, text: str) -> tuple[str, str]:
         """Return the fields of ``1st and 15th``, ``last day`` or ``2nd Monday``."""
+        self._warnings = date_warnings(text)
         dates, weekdays = [], []
-        for part in _AND.split(text):
+        for part in _AND.split(as_meant(text)):
             rank, _, what = part.removeprefix("the ").partition(" ")
             if what.startswith("to "):
                 dates.append(f"{self._rank(rank)}-{self._rank(what[3:].removeprefix('the '))}")
@@ -252,7 +255,7 @@ class _Phrase:
         self, minute: str, hour: str, days: Days, times: tuple[int, ...] = ()
     ) -> WallSchedule:
         words = [(field, self._at) for field in (minute, hour, *days)]
-        return build_cron(self._options, words, self._options.text, times)
+        return build_cron(self._options, words, self._options.text, times, self._warnings)
 
     def _position(self, part: str) -> int:
         return max(self._at, self._options.text.lower().find(part, self._at))

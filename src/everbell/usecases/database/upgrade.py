@@ -1,4 +1,4 @@
-"""The part of an upgrade from the first release that SQL can't do, because it needs a node."""
+"""The parts of an upgrade that SQL can't do, because they need a node."""
 
 from __future__ import annotations
 
@@ -9,14 +9,21 @@ from msgspec.structs import replace
 
 from everbell.compat.earlier.jobs import DONE_KEY, JOBS_KEY, with_directory
 from everbell.core.lookup import all_jobs
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
-from everbell.domain.errors import NotFoundError, StoreConflict
+from everbell.domain.errors import LimitError, NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job
+from everbell.domain.jobs.carry_over import carry_over
+from everbell.domain.jobs.edits import with_clear_phrases
 from everbell.domain.secrets.references import escaped, names_in
 from everbell.ports.clock import Clock
 from everbell.ports.store import JobFilter, Store
+from everbell.usecases.jobs.replanning import read_past
 
 log = logging.getLogger(__name__)
+
+PHRASES_KEY = "weekday_phrases_done"
+"""A named value of the database: ``correct_phrases`` has nothing more to do."""
 
 
 async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None:
@@ -57,3 +64,45 @@ async def _convert(store: Store, clock: Clock, job: Job, directory: str) -> bool
         else:
             return True
     return False
+
+
+async def correct_phrases(store: Store, clock: Clock, history_days: float) -> None:
+    """Give the right days to jobs with a phrase such as ``the first and last weekday``.
+
+    Each gets a new version, as after an edit, so no month's run is repeated or lost. It is safe to
+    repeat after a crash, or on several nodes at the same time. Raises StoreError.
+    """
+    if await store.meta(PHRASES_KEY):
+        return
+    # An older node can still store such a phrase, so the next start must check again.
+    has_older_nodes = older_nodes(await store.list_nodes(), clock.now_us(), Since.CLEAR_PHRASES)
+    async for job in all_jobs(store, JobFilter()):
+        try:
+            await _correct_phrase(store, clock, history_days, job)
+        except NotFoundError:
+            continue
+        except (LimitError, ScheduleError) as error:
+            log.warning("can't correct the schedule of job `%s`: %s", job.name, error.message)
+    if not has_older_nodes:
+        await store.meta(PHRASES_KEY, "1")
+
+
+async def _correct_phrase(store: Store, clock: Clock, history_days: float, job: Job) -> None:
+    while is_readable(job):
+        definition = with_clear_phrases(job.definition, job)
+        if definition is job.definition:
+            return
+        now_us = clock.now_us()
+        changed = replace(job, definition=definition, updated_us=now_us)
+        past = await read_past(store, history_days, job, changed, now_us)
+        carried = carry_over(job, changed, past, now_us, ranges=False)
+        try:
+            await store.change_job(carried.job, job.version, now_us, carried.undecided)
+        except StoreConflict:
+            job = await store.get_job(job.id)
+            continue
+        text = definition.override or definition.schedule
+        log.warning("corrected the schedule of job `%s` to `%s`", job.name, text)
+        for note in carried.notes:
+            log.warning("%s", note)
+        return

@@ -30,6 +30,7 @@ from everbell.domain.jobs.edits import (
     first_slot,
     reschedules,
     restarted,
+    with_clear_phrases,
     with_stored_parts,
     without_pins,
 )
@@ -527,7 +528,7 @@ def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
 
 
 def _settled(draft: Draft, stored: Job | None = None) -> Draft:
-    definition = settle_override(draft.definition)
+    definition = settle_override(with_clear_phrases(draft.definition, stored))
     definition = (
         without_pins(definition) if stored is None else with_stored_parts(definition, stored)
     )

@@ -25,7 +25,7 @@ from everbell.domain.run import PLANNED, UNFINISHED
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule.occurrences import REACH_US
 from everbell.domain.times import time_text
-from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.context import Services
 
 _ROWS = 5000
@@ -108,8 +108,10 @@ def _url_of(job: Job) -> str | None:
 async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
+    history_days = services.settings.engine.history_days
+
     async def one(old: Job, new: Job) -> Carried:
-        past = await _past(services, old, new, now_us)
+        past = await read_past(services.store, history_days, old, new, now_us)
         past = past._replace(skipped=await _skipped(services, old, now_us))
         return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
 
@@ -148,15 +150,16 @@ async def _skipped(services: Services, job: Job, now_us: int) -> set[int]:
     return {run.key.slot_us for run in runs if run.skip_note is not None}
 
 
-async def _past(services: Services, old: Job, new: Job, now_us: int) -> Past:
+async def read_past(store: Store, history_days: float, old: Job, new: Job, now_us: int) -> Past:
+    """Return the decided slots of a job that changes, without its skips. Raises StoreError."""
     if not follows_days(old.definition, new.definition):
         return Past()
-    kept_us = int(min(services.settings.engine.history_days, _BACK_DAYS_MAX) * DAY_US)
+    kept_us = int(min(history_days, _BACK_DAYS_MAX) * DAY_US)
     from_us = min(now_us, old.next_slot_us or now_us) - max(REACH_US, kept_us)
     where = RunFilter(job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us)
-    runs = await services.store.list_runs(where, _ROWS)
+    runs = await store.list_runs(where, _ROWS)
     # The occurrence of a slot that was rescheduled has moved, or is gone.
     rows = {it.key.slot_us for it in runs if (it.state, it.reason) != ("skipped", "rescheduled")}
     unread_us = runs[-1].key.slot_us if len(runs) == _ROWS else 0
     complete_us = max(now_us - kept_us, old.ranged_until_us, unread_us)
-    return Past(from_us, rows, await services.store.job_versions(old.id), complete_us)
+    return Past(from_us, rows, await store.job_versions(old.id), complete_us)

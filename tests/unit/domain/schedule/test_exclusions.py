@@ -230,3 +230,11 @@ def test_equals_the_rule_read_slowly_forward_and_backward(entries, text, tz, day
         back.append(at)
         at = schedule.previous_us(at)
     assert back[::-1] == expected
+
+
+def test_a_range_from_a_time_to_a_date_warns_that_the_date_is_not_excluded():
+    schedule = parse_schedule("0 9 * * *", exclude=["2027-04-20T18:00..2027-04-22"])
+    [warning] = schedule.lint()
+    assert "ends when 2027-04-22 begins" in warning
+    for entry in ("2027-04-20..2027-04-22", "2027-04-20T18:00..2027-04-22T00:00"):
+        assert parse_schedule("0 9 * * *", exclude=[entry]).lint() == []

@@ -115,3 +115,34 @@ def test_the_description_of_a_common_schedule_parses_to_the_same_slots(times, da
     # No phrase has an offset, and a bare "every 20 minutes" is an interval.
     assume(not re.search(r", from (minute|hour) |^every \d+ minutes$", words))
     assert slots(words) == slots(cron), words
+
+
+@pytest.mark.parametrize(
+    ("days", "field"),
+    [
+        ("the first and last weekday", "1W,LW"),
+        ("the Last and the 1st  Weekday", "1W,LW"),
+        ("1st, last weekday", "1W,LW"),
+        ("the first day and last weekday", "1,LW"),
+        ("the 1st to 5th and last weekday", "1-5,LW"),
+        ("the last weekday and the 1st", "1,LW"),
+        ("the 15th day and last weekday", "15,LW"),
+    ],
+)
+def test_first_and_last_share_the_word_weekday(days, field):
+    phrase = f"{days} of the month at 09:00"
+    assert slots(phrase) == slots(f"0 9 {field} * *")
+    assert slots(f"every hour at :15 on {days} of the month") == slots(f"15 * {field} * *")
+    assert parse_schedule(phrase).lint() == []
+
+
+@pytest.mark.parametrize("days", ["second and last", "15th and last", "1st, 2nd and last"])
+def test_another_ordinal_before_a_weekday_is_a_date_with_a_warning(days):
+    [warning] = parse_schedule(f"the {days} weekday of the month at 09:00").lint()
+    assert "is a date here" in warning
+
+
+@pytest.mark.parametrize("noun", ["weekend day", "weekend", "Monday", "weekdays"])
+def test_first_and_last_with_another_noun_is_refused(noun):
+    with pytest.raises(ScheduleError):
+        parse_schedule(f"the first and last {noun} of the month at 09:00")

@@ -1,0 +1,48 @@
+"""Says what an ordinal without a noun means in ``the first and last weekday of the month``.
+
+People mean the first weekday. Until version 1.4, Everbell read the first day. The past versions of
+a job must keep the slots that they had, and nodes of 1.4 must agree with newer ones. So a stored
+text keeps the earlier meaning, and a job is stored with the noun written out:
+``the first weekday and last weekday of the month``.
+"""
+
+from __future__ import annotations
+
+import re
+
+_END = r"(?:first|1st|last)"
+_AND = r"(?:\s*+,\s*+(?:and\s++)?|\s++and\s++)(?:the\s++)?"
+_WEEKDAY = rf"{_END}\s++weekday\b"
+_SHARES_WEEKDAY = re.compile(
+    rf"\b(?<!to )(?<!to the ){_END}(?=(?:{_AND}{_END})?{_AND}{_WEEKDAY})", re.IGNORECASE
+)
+_OTHER_ORDINAL = re.compile(
+    rf"\b(?<!to )(?<!to the )(second|third|fourth|fifth|[0-9]{{1,2}}(?:st|nd|rd|th))"
+    rf"{_AND}{_WEEKDAY}"
+)
+
+
+def as_meant(text: str) -> str:
+    """Return a schedule in which ``first and last weekday`` has the noun twice."""
+    return _with_noun(text, "weekday")
+
+
+def as_stored(text: str) -> str:
+    """Return a stored schedule with the meaning that it had when it was stored."""
+    return _with_noun(text, "day")
+
+
+def date_warnings(days: str) -> tuple[str, ...]:
+    """Warn about ``2nd and last weekday``, in lower case: no schedule has a second weekday."""
+    ordinal = _OTHER_ORDINAL.search(as_meant(days))
+    if ordinal is None:
+        return ()
+    word = ordinal[1]
+    advice = f"write {word} day to confirm that, or count working days instead of weekdays"
+    return (f"{word} is a date here, which can be a Saturday or Sunday: {advice}",)
+
+
+def _with_noun(text: str, noun: str) -> str:
+    if "weekday" not in text.lower():  # much faster than the pattern, for every job of a node
+        return text
+    return _SHARES_WEEKDAY.sub(rf"\g<0> {noun}", text)
