@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from decimal import Decimal
 
 US = 1_000_000
 MAX_LENGTH = 60
@@ -67,8 +68,12 @@ def duration_text(seconds: float, *, days: bool = True) -> str:
 
     Without ``days``, it is in Go's format, as in schedules: a day is ``24h``.
     """
+    if seconds != int(seconds):
+        # Later digits are errors of arithmetic: `16.1d` is 1391040.0000000002 seconds.
+        seconds = round(float(f"{seconds:.15g}"), 9)
     if seconds < 1 or seconds != int(seconds):
-        return f"{seconds:g}s"
+        # No parser of durations reads an exponent, which `str` writes for small numbers.
+        return f"{Decimal(str(seconds)).normalize():f}s"
     left, parts = int(seconds), ""
     for unit, size in _SHORT if days else _SHORT[1:]:
         if left >= size:
@@ -179,7 +184,7 @@ def _span_us(text: str) -> int | None:
     if not span or span[-1].isdigit():
         return None  # a number alone could be anything
     try:
-        return sign * int(parse_duration(span) * US)
+        return sign * round(parse_duration(span) * US)
     except ValueError:
         return None
 
