@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import Any
 
 import click
@@ -140,10 +139,13 @@ def use_full_paths(body: dict[str, Any]) -> None:
             action["cwd"] = os.path.abspath(cwd)  # noqa: PTH100 - keeps a symbolic link
             continue
         argv = action.get("argv") or [""]
-        is_line = " " in argv[0] and not Path(argv[0]).exists()  # for a shell: refused as typed
+        # `Path` would raise an error for a word that is too long for a file name, or that leads
+        # through a directory without permission. `os.path` answers that there is no such file.
+        is_program = os.path.exists(argv[0])  # noqa: PTH110
+        is_line = " " in argv[0] and not is_program  # for a shell: refused as typed
         if os.sep in argv[0] and not is_line:
             argv[0] = os.path.abspath(argv[0])  # noqa: PTH100
         for word in argv[1:]:
-            if word and not os.path.isabs(word) and Path(word).is_file():  # noqa: PTH117
+            if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117
                 note(f"the job runs in an empty directory, without `{word}`; add --cwd .")
                 break
