@@ -6,7 +6,9 @@ import re
 from collections.abc import Sequence
 
 SEARCHED_LINES = 10
-"""An error further from the end may be one that the program survived."""
+"""An error further from the end may be one that the program survived.
+
+Details don't count, because a stack trace can have any length."""
 _SEARCHED_LENGTH = 1000
 _ERROR = re.compile(
     r"(error|exception)s?\b|n't\b|\b(fatal|panic|fail(s|ed|ure)?|cannot|not|no such|no space|unable"
@@ -20,11 +22,16 @@ _VAGUE = re.compile(r"\b(full(?= \w)|not (modified|changed|needed)|timeout[=:])"
 _SUMMARY = re.compile(
     r"previous errors?|errors? above|exiting now|returned status \d|\(code \d+\) at |\] Error \d+$"
     r"|failed to push some refs|could not read from remote|--help\b"
-    r"|^(conditions|asserts) failed\.$",
+    r"|^(conditions|asserts) failed\.$|^Node\.js v\d",
     re.IGNORECASE,
 )
-"""What tools print after the error: that they gave up, or where their help is."""
+"""What tools print after the error: that they gave up, their version, or where their help is."""
 _TRACEBACK = "Traceback (most recent call last)"
+_FRAME = re.compile(r"\s++at \S")
+"""A frame in a stack trace of Java, JavaScript or .NET. The exception is above the frames."""
+_GO_LOCATION = re.compile(r"\t\S+\.go:\d")
+"""Go doesn't indent the function of a frame, only its location in the next line."""
+_NUMBERED_FRAME = re.compile(r"#\d+ ")  # PHP
 
 
 def _names_error(line: str) -> bool:
@@ -48,15 +55,30 @@ def cause_line(lines: Sequence[str]) -> str:
     A tool's closing summary counts only if there is nothing else. An indented line is a detail of
     another line, and what precedes a traceback is older than its exception.
     """
-    end = [it.rstrip() for it in lines if it.strip()][-SEARCHED_LINES:]
-    found = ""
-    for line in reversed(end):
+    written = [line.rstrip() for line in lines if line.strip()]
+    fallback = ""
+    searched = 0
+    following = ""
+    for line in reversed(written):
         text = line[:_SEARCHED_LENGTH]
-        if text.startswith(_TRACEBACK):
+        if searched == SEARCHED_LINES or text.startswith(_TRACEBACK):
             break
+        is_detail = _is_detail(text, following)
+        # An exception can have any name and message.
+        is_exception = bool(_FRAME.match(following)) and not _HARMLESS.search(text)
+        following = text
+        if not is_detail:
+            searched += 1
+        elif fallback:
+            continue
         if _SUMMARY.search(text):
             continue
-        if _names_error(text):
+        if not is_detail and (is_exception or _names_error(text)):
             return line
-        found = found or line
-    return found or "".join(end[-1:])
+        fallback = fallback or line
+    return fallback or "".join(written[-1:])
+
+
+def _is_detail(line: str, following: str) -> bool:
+    """Return whether a line is indented, or a frame of a stack trace."""
+    return line[0].isspace() or bool(_NUMBERED_FRAME.match(line) or _GO_LOCATION.match(following))

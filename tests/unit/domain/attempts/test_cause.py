@@ -82,6 +82,44 @@ $ bash t.sh
 cleaning up temporary files
 """
 PROGRESS = "copying\n" * SEARCHED_LINES
+JAVA_FRAMES = "\tat A.f(A.java:1)\n" * 13
+NODE_FRAMES = "    at evalScript (node:internal/process/execution:133:3)\n" * 9
+GO_FRAMES = "main.f(0x0?)\n\t/srv/main.go:5 +0x45\n" * 12
+PHP_FRAMES = "#0 /srv/a.php(3): f()\n" * 12
+TRACES = f"""\
+$ java A.java
+Exception in thread "main" java.lang.RuntimeException: import
+\tat A.main(A.java:1)
+>Caused by: java.lang.IllegalStateException: no stock
+{JAVA_FRAMES}\
+$ node read.js
+node:fs:573
+  return binding.open(
+                 ^
+
+>Error: ENOENT: no such file or directory, open '/srv/none'
+{NODE_FRAMES}    at node:internal/main/eval_string:51:3 {{
+  errno: -2,
+  code: 'ENOENT',
+  syscall: 'open',
+  path: '/srv/none'
+}}
+
+Node.js v20.20.2
+$ node with-own-exception.js
+>OutOfStock: 7
+{NODE_FRAMES}
+Node.js v20.20.2
+$ go-program
+>panic: no stock
+
+goroutine 1 [running]:
+{GO_FRAMES}\
+$ php a.php
+>PHP Fatal error:  Uncaught Exception: no stock in /srv/a.php:2
+Stack trace:
+{PHP_FRAMES}  thrown in /srv/a.php on line 2
+"""
 MADE_UP = f"""\
 $ no line names an error
 starting
@@ -107,7 +145,7 @@ Traceback (most recent call last):
 
 
 @pytest.mark.parametrize(
-    "case", f"\n{TOOLS}{MADE_UP}".split("\n$ ")[1:], ids=lambda it: it.partition("\n")[0]
+    "case", f"\n{TOOLS}{TRACES}{MADE_UP}".split("\n$ ")[1:], ids=lambda it: it.partition("\n")[0]
 )
 def test_the_cause_is_the_real_error(case):
     lines = case.split("\n")[1:]
