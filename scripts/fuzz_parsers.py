@@ -26,6 +26,7 @@ from everbell.cli.files.job_file.body import read_job_file
 from everbell.compat import container_labels, crontab
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import files, meanings, names
+from everbell.compat.crontab.programs import programs
 from everbell.compat.systemd import syntax
 from everbell.compat.systemd.jobs import import_timer
 from everbell.compat.systemd.service import Manager
@@ -38,7 +39,7 @@ from everbell.domain.machines.containers import Container, ContainerList, Ofelia
 from everbell.domain.schedule import days_off, parse_schedule
 from everbell.domain.schedule.explain import explain
 from everbell.domain.secrets import references, shell_text
-from everbell.domain.shell_words import split_words
+from everbell.domain.shell.words import split_words
 from everbell.shapes.job import to_draft
 
 WORK = Path(__file__).resolve().parents[1] / ".fuzz"
@@ -124,7 +125,7 @@ def read_shell_text(data: bytes) -> None:
         shell_arguments.replaced_variables(argv)
         shell_text.secrets_in_shell_text(argv)
     names.slug(text)
-    names.programs(text)
+    programs(text)
     for action in (CommandAction(argv=commands[-1]), ScriptAction(text=text)):
         script_hints.hides_failures(action)
         script_hints.silence_hint(action, "timed_out")

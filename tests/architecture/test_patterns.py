@@ -37,15 +37,13 @@ LIMITED = {
 _ONE_OPEN_QUOTE = "after a quote that isn't closed, all others are escaped, and so begin no attempt"
 LINEAR = {
     "cli/files/job_file/lines.py _TOKEN": "it reads only valid files, in which quotes are closed",
-    "compat/container_labels.py _QUOTED": _ONE_OPEN_QUOTE,
-    "compat/crontab/differences.py _QUOTED": _ONE_OPEN_QUOTE,
     "compat/crontab/names.py _WRAPPER": "its repeat of options is possessive, and is entered once",
     "compat/systemd/syntax.py _PIECE": _ONE_OPEN_QUOTE,
     "compat/systemd/syntax.py _WORD": _ONE_OPEN_QUOTE,
     "config/limited_files.py _TOML": "closing quotes are optional, so each attempt succeeds",
-    "domain/jobs/shell_arguments.py _TOKEN": _ONE_OPEN_QUOTE,
 }
 
+_PIECES = ("_UNQUOTED", "_IN_", "_WITHOUT_SHELL")
 # What calls give to `re` in a variable: all values, or a typical one if there is no list of them.
 EXAMPLES = {
     "cli/files/job_file/syntax.py _cause": lambda module: [cause[0] for cause in module._CAUSES],
@@ -57,6 +55,9 @@ EXAMPLES = {
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [
         secret.pattern for secret in module._SECRETS
+    ],
+    "domain/shell/words.py _pieces": lambda module: [
+        pattern.pattern for name, pattern in vars(module).items() if name.startswith(_PIECES)
     ],
     "executors/notify/chat.py converted": lambda module: module._PASTED,
     "stores/postgres/transaction.py __init__": lambda _: [r"\b(r\.)?(wait|waited_us)\b"],
@@ -77,6 +78,7 @@ PASSED_TO = {
     "domain/jobs/action_rules.py MAIL": "fullmatch",
     "domain/jobs/action_rules.py WEB": "fullmatch",
     "domain/secrets/lookalikes.py _SECRETS": "search",
+    "domain/shell/words.py _QUOTED_WITH_ESCAPES": "match",
 }
 
 

@@ -16,9 +16,10 @@ import msgspec
 
 from everbell.compat import ofelia
 from everbell.domain.job import ContainerAction
+from everbell.domain.jobs.script_hints import without_shell_warning
 from everbell.domain.machines.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule.phrases import counts_weeks
-from everbell.domain.shell_words import split_words
+from everbell.domain.shell.words import split_words
 
 PREFIX = "everbell."
 PREFIXES = (PREFIX, ofelia.PREFIX)
@@ -28,8 +29,6 @@ _PLAIN = ("schedule", "timezone", "timeout", "overlap", "description")
 _EXPECT = ("ok-codes", "min-duration", "expect-text", "fail-on-text")
 KEYS = (*_PLAIN, "command", "user", "retries", "misfire", "tags", *_EXPECT)
 _SECRET = re.compile(rb"\$\{\s*secrets?\s*\.", re.IGNORECASE)
-_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`""", re.DOTALL)
-_OPERATOR = re.compile(r"(?<!\S)(?:\|\|?|&&|[0-9&]?>>?|<)")
 _Groups = dict[str, dict[str, str]]
 """The keys of each job, by the start of its labels, such as ``everbell.dump``."""
 
@@ -173,8 +172,7 @@ def _obstacle(container: Container, count: int) -> Problem | None:
 
 
 def _notes(place: str, group: str, keys: dict[str, str], others: list[str]) -> Iterator[Problem]:
-    if operator := _OPERATOR.search(_QUOTED.sub("x", keys.get("command", ""))):
-        text = f"runs without a shell, so `{operator[0]}` is passed on as an argument"
+    if text := without_shell_warning(keys.get("command", "")):
         yield Problem(f"{place}: {text}", "write the command as sh -c '...'")
     if _is_ofelias(group):
         if unused := ", ".join(ofelia.ignored(group.split(".")[1], keys)):

@@ -14,7 +14,8 @@ import msgspec
 from everbell.domain.fields import MASK
 from everbell.domain.job import Action
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
-from everbell.domain.shell_words import split_words
+from everbell.domain.shell.lines import read_line, shell_syntax
+from everbell.domain.shell.words import split_words
 from everbell.domain.times import duration_text, parse_duration
 from everbell.shapes.merge_patch import Body
 from everbell.web import patch_fields
@@ -22,8 +23,6 @@ from everbell.web.forms import MAX_FIELD_CHARS
 from everbell.web.patch_fields import Field, json_of, json_text, lines_of, whole_number_of
 
 SHELL = ["/bin/sh", "-c"]
-_NEEDS_SHELL = re.compile(r"[|&;<>()$`*?~\n]|\s#|\A\w+=")
-_QUOTED = re.compile(r"""\\.|'[^']*+'|"(?:[^"\\]++|\\.)*+"?""")
 _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
 _PROCESSES = ("command", "script")
 _PROGRAMS = (*_PROCESSES, "container")
@@ -48,23 +47,26 @@ def pairs_of(text: str, separator: str) -> dict[str, str]:
 
 
 def _needs_shell(text: str) -> bool:
-    def unquoted(found: re.Match[str]) -> str:
-        is_expanded = found[0].startswith('"') and re.search("[$`]", found[0])
-        return "$" if is_expanded else "-"
-
-    return bool(_NEEDS_SHELL.search(_QUOTED.sub(unquoted, REFERENCE_IN_TEXT.sub("-", text))))
+    """Return whether a text means more than its words. References to secrets are only words."""
+    line = read_line(REFERENCE_IN_TEXT.sub("secret", text))
+    if line.is_unclosed:
+        return False
+    return not line.is_sure or bool(line.comment_starts) or any(shell_syntax(line))
 
 
 def _argv(text: str) -> list[str]:
     """Return a command's arguments; one with pipes, variables or the like runs in a shell."""
-    if _needs_shell(text.strip()):
-        if REFERENCE_IN_TEXT.search(text):
-            raise ValueError(
-                "runs in a shell, which would execute parts of a secret; put the secret under"
-                ' Variables, and write `"$NAME"` here'
-            )
-        return [*SHELL, text]
-    return arguments_of(text)
+    if not _needs_shell(text.strip()):
+        line = read_line(text.strip())
+        if line.is_unclosed:
+            raise ValueError("has a quote or a bracket that isn't closed")
+        return [word.value for command in line.commands for word in command.words]
+    if REFERENCE_IN_TEXT.search(text):
+        raise ValueError(
+            "runs in a shell, which would execute parts of a secret; put the secret under"
+            ' Variables, and write `"$NAME"` here'
+        )
+    return [*SHELL, text]
 
 
 def arguments_of(text: str) -> list[str]:

@@ -48,7 +48,6 @@ from everbell.domain.job import (
 )
 from everbell.domain.machines.containers import OWNER_PREFIX
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.shell_words import split_words
 from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
@@ -519,10 +518,16 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
         return {"kind": "http", "url": url, "method": "GET"}
     if command is None:
         return None
+    from everbell.domain.jobs.script_hints import without_shell_warning  # --help can do without it
+    from everbell.domain.shell.words import split_words
+
     try:
-        return {"kind": "command", "argv": split_words(command)}
-    except ValueError as error:
-        raise UsageError(f"can't read --check: {str(error).lower()}") from None
+        argv = split_words(command)
+    except ValueError:
+        raise UsageError("--check has a quote that isn't closed") from None
+    if warning := without_shell_warning(command):
+        say(f"warning: the check {warning}; write it as sh -c '...'")
+    return {"kind": "command", "argv": argv}
 
 
 _WHEN = "|".join(get_args(ThenOn))

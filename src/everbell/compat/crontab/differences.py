@@ -9,8 +9,8 @@ from msgspec import structs
 
 from everbell.compat.crontab.model import Entry, Finding, Source
 from everbell.domain.schedule import Schedule
+from everbell.domain.shell.lines import read_line
 
-_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*+"|`[^`]*`""")
 _SYSTEMD_OFF = re.compile(r"(?:test|\[)\s+-[de]\s+[\"']?/run/systemd/system[\"']?\s*+\]?\s*\|\|")
 _NEGATED = re.compile(r"!\s+-[de]\s+[\"']?/run/systemd/system")
 _HASHED = re.compile(r"(?:^|[\s,])(?:[Hh](?:[(/\s,]|$)|[^\s,]*~)")
@@ -55,7 +55,7 @@ def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Findi
         lines = entry.stdin.count("\n")
         what = f"the text after % is standard input ({lines} line{'s' if lines > 1 else ''})"
         found.append(_note("stdin", what, "write \\% for a percent sign"))
-    if entry.stdin is not None and _is_unfinished(command):
+    if entry.stdin is not None and read_line(command).is_unclosed:
         what = "cron ends the command at the first %, inside quotes or brackets, so it will fail"
         hint = "write \\%, or add --dialect busybox if your cron passes % to the shell"
         found.append(Finding(level="warning", code="cut", message=what, hint=hint))
@@ -71,12 +71,6 @@ def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Findi
     if "sudo " in command:
         found.append(_note("sudo", "sudo can't ask for a password here, as under cron"))
     return [structs.replace(one, line=entry.line) for one in found]
-
-
-def _is_unfinished(command: str) -> bool:
-    """Return whether a command leaves a quote or a bracket open."""
-    bare = _QUOTED.sub("", command)
-    return any(mark in bare for mark in "'\"`") or bare.count("(") > bare.count(")")
 
 
 def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:

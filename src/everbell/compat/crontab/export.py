@@ -156,7 +156,8 @@ def command_of(action: Mapping[str, Any]) -> tuple[str, str | None]:
         pairs = " ".join(f"{name}={shlex.quote(value)}" for name, value in env.items())
         text = f"{pairs} {text}"
     if action.get("cwd"):
-        text = f"cd {shlex.quote(action['cwd'])} && {text}"
+        # With `&&`, the commands after a `;` or `&` in the text would run in another directory.
+        text = f"cd {shlex.quote(action['cwd'])} || exit; {text}"
     if action.get("umask") and int(action["umask"], 8) != int(CRON_UMASK, 8):
         text = f"umask {action['umask']}; {text}"
     return text, stdin

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from everbell.compat.crontab.installed import Cron
 from everbell.compat.crontab.model import Crontab, Entry, Source
 from everbell.compat.crontab.parse import TO_SUNDAY, variable_of
+from everbell.domain.shell.lines import read_line
 
 _FLAGS = re.compile(r"\s(-[nqs]+)\s+\Z")
 _BUSYBOX_SETTING = re.compile(r"""\s*(?:MAILTO=[^\s#]*|SHELL=[^\s"'#]+)[ \t]*\Z""")
-_SHELL_COMMENT = re.compile(r"""(?:[^"'`\\(#{]|"[^"#\\]*"|'[^'#]*')*\s#""")
 
 
 def different_lines(cron: Cron, crontab: Crontab, text: str) -> dict[int, str]:
@@ -43,9 +43,14 @@ def of_command(cron: Cron, command: str, *, uses_percent: bool) -> str:
         return "Debian's cron reads `\\\\` as one backslash, and a job keeps both"
     if cron == "busybox" and uses_percent:
         return "BusyBox gives `%` no special meaning"
-    if cron == "busybox" and "#" in command and not _SHELL_COMMENT.match(command):
+    if cron == "busybox" and "#" in command and not _is_comment_at(command, command.index("#")):
         return "BusyBox ends the command at `#`, and a job would not"
     return ""
+
+
+def _is_comment_at(command: str, position: int) -> bool:
+    line = read_line(command)
+    return line.is_sure and position in line.comment_starts
 
 
 def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[str]:

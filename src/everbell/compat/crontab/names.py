@@ -18,6 +18,8 @@ from everbell.domain.fields import MAX_OWNER
 MAX_SLUG = 48
 STDIN = "stdin"
 _MANAGED = re.compile(r"^(?:ansible|(?:puppet|chef) name): ")
+# A new import must give a line the name that an earlier release gave it. So these patterns stay as
+# they are, although `domain.shell` reads a line more exactly.
 _PARTS = re.compile(r"&&|\|\||[;|&]|\bthen\b|\belse\b|\bfi\b")
 _QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
 _GUARD = re.compile(
@@ -33,14 +35,6 @@ _WRAPPER = re.compile(
 )
 _REDIRECT = re.compile(r"\d?>>?&?\s*[^\s)]*|<\s*\S+|[(){}]")
 _OTHER = re.compile(r"[^A-Za-z0-9_.]+")
-_CHANGES_PATH = re.compile(r"\bPATH=|(?:^|[;&|({])\s*(?:\.|source)\s")
-_KEYWORD = re.compile(r"(?:if|elif|while|until|do|!)\s+")
-_PROGRAM = re.compile(r"[A-Za-z_][\w.+-]{0,99}(?![^\s<>])")
-_BUILT_IN = re.compile(
-    "break|case|cd|command|continue|declare|done|esac|eval|exec|exit|export|for|hash|let|local|popd"
-    "|pushd|read|return|set|shift|shopt|trap|type|ulimit|umask|unset|wait|echo|printf|test|true"
-    "|false|kill|pwd"
-)
 
 
 def slug(command: str) -> str:
@@ -75,18 +69,6 @@ def _joined(command: str) -> str:
     if words:
         words[0] = words[0].rstrip("/").rpartition("/")[2]
     return _OTHER.sub("-", " ".join(words)).strip("-.")
-
-
-def programs(command: str) -> list[str]:
-    """Return the programs that a shell looks for on PATH; none if the command may change PATH."""
-    if _CHANGES_PATH.search(command):
-        return []
-    found = []
-    for part in _PARTS.split(_QUOTED.sub("''", command)):
-        what = _without_leading(part.strip(" \t(){}"), _BEFORE, _KEYWORD)
-        if (name := _PROGRAM.match(what)) and not _BUILT_IN.fullmatch(name[0]):
-            found.append(name[0])
-    return list(dict.fromkeys(found))
 
 
 def title(comment: str) -> str:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
 from everbell.domain.job import Action
+from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.secrets.shell_text import shell_texts
+from everbell.domain.shell.lines import Command, read_line, shell_syntax
 
 SEARCHED_LENGTH = 20_000
-_NOT_CODE = re.compile(r"""\\.|'[^']*'?|"(?:\\.|[^"\\])*"?|(?<!\S)#[^\n]*""", re.DOTALL)
-_CASE_PATTERN = re.compile(r"(?:\bin|;;)\s[^();]{1,200}\)")
-_PRINTS = re.compile(r"\b(?:echo|printf|yes)\b[^|;&\n]{0,200}\|(?!\|)")
-_PIPE = re.compile(r"(?<![|>])\|(?!\|)")
-_REDIRECT = re.compile(r">>? {0,9}([\w/.~$][^\s;&|<>()]{0,200})")
+MAX_FILE_NAME = 200
+_ONLY_PRINT = frozenset({"echo", "printf", "yes"})
+"""Programs whose failure at the beginning of a pipe would say nothing."""
+_TO_FILE = frozenset({">", ">>", ">|", "&>", "&>>"})
 _PYTHON = re.compile(r"\bpython[\d.]{0,9}(?!\S)|\.py\b")
 _UNBUFFERED = re.compile(r"\bpython[\d.]{0,9} -[A-Za-z]{0,9}u|PYTHONUNBUFFERED")
 
@@ -28,10 +30,10 @@ class Program(NamedTuple):
     shell_texts: Sequence[str]
     variables: Collection[str]
 
-    @property
-    def shell_code(self) -> str:
-        """The texts for shells, without quoted parts and comments."""
-        return _NOT_CODE.sub("''", "\n".join(self.shell_texts)[:SEARCHED_LENGTH])
+    def commands(self) -> tuple[Command, ...] | None:
+        """Return the first commands in the texts for shells; None = they can't be read for sure."""
+        line = read_line("\n".join(self.shell_texts)[:SEARCHED_LENGTH])
+        return line.commands if line.is_sure else None
 
 
 def program_of(action: Action | Mapping[str, Any]) -> Program | None:
@@ -54,7 +56,20 @@ def hides_failures(action: Action) -> bool:
         return False
     if re.search("pipefail|PIPESTATUS", " ".join((program.line, *program.shell_texts))):
         return False
-    return bool(_PIPE.search(_PRINTS.sub("", _CASE_PATTERN.sub("", program.shell_code))))
+    piped = (command for command in program.commands() or () if command.separator in {"|", "|&"})
+    return any(command.program not in _ONLY_PRINT for command in piped)
+
+
+def without_shell_warning(text: str) -> str:
+    """Return a warning if a command that is only split into words seems to be meant for a shell."""
+    line = read_line(REFERENCE_IN_TEXT.sub("secret", text[:SEARCHED_LENGTH]))
+    part = next(filterfalse(_is_harmless, shell_syntax(line)), "") if line.is_sure else ""
+    return f"runs without a shell, so `{part:.80}` is passed on as it is" if part else ""
+
+
+def _is_harmless(part: str) -> bool:
+    """Return whether shell syntax is probably meant literally: a line break, or a URL with `?`."""
+    return part == "\n" or ("://" in part and "$" not in part)
 
 
 def silence_hint(action: Action | Mapping[str, Any], state: str) -> str:
@@ -63,10 +78,19 @@ def silence_hint(action: Action | Mapping[str, Any], state: str) -> str:
     is_cut_short = state in {"running", "timed_out", "cancelled", "lost"}
     if program is None or not (is_cut_short or state in {"failed", "succeeded"}):
         return ""
-    code = program.shell_code
-    if files := _REDIRECT.findall(code):
-        return f"the job redirects output to {files[-1]}"
-    words = " ".join((program.line, code, *program.variables))
+    commands = program.commands()
+    if commands is None:
+        return ""
+    files = [
+        redirection.target.text
+        for command in commands
+        for redirection in command.redirections
+        if redirection.operator in _TO_FILE
+    ]
+    if files:
+        return f"the job redirects output to {files[-1][:MAX_FILE_NAME]}"
+    in_shell = (word.value for command in commands for word in command.assignments + command.words)
+    words = " ".join((program.line, *in_shell, *program.variables))
     if is_cut_short and _PYTHON.search(words) and not _UNBUFFERED.search(words):
         return (
             "a Python script keeps what it prints in a buffer, which is lost if the script is"

@@ -6,45 +6,33 @@ shell drops them without a word, so that ``--dry-run`` would have no effect.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import NamedTuple
 
-from everbell.domain.secrets.shell_text import shell_texts
-from everbell.domain.shell_words import split_words
+from everbell.domain.digits import whole_number
+from everbell.domain.shell.calls import ShellCall, shell_calls
+from everbell.domain.shell.lines import FUNCTION, Command, ShellLine, read_line
+from everbell.domain.shell.words import Word
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""
 
-_KNOWS_ALL_ARGUMENTS = re.compile(r"(?:r?ba|da|a|r?z|[mlo]?k|pdk|ya|po)?sh[-.\d]*")
-"""The shells that have ``"$@"``."""
-_TOKEN = re.compile(
-    r"""
-      (?P<comment>(?<!\S)\#[^\n]*)
-    | (?P<literal>\\.|'[^']*')
-    | (?P<quoted>"(?:\\.|[^"\\])*")
-    | (?P<other>.)
-    """,
-    re.DOTALL | re.VERBOSE,
-)
-_ESCAPED = re.compile(r"\\.", re.DOTALL)
-# No command has a billion arguments, and `int` refuses thousands of digits.
-_POSITION = re.compile(r"\$(?:(\d)|\{#?0*(\d{1,9}))")
-_READS_ALL = re.compile(r"\$\{?(?:[@*]|argv|args)|\b(?:shift|getopts)\b|\bfor\s+\w+\s*(?:;|do\b)")
-_RUNS_OTHER_CODE = re.compile(r"(?:^|[;&|\n])[ \t]*(?:\.|source|eval)\s")
-_REDIRECTION = re.compile(r"(?:&|(?<!\S)\d)?(?:>>|>\||>&|<&|>|<)[ \t]*[^\s;&|<>()]+")
-_NOT_PLAIN = re.compile(r"""[;&|<>()`\n'"\\]""")
-_ASSIGNMENT = re.compile(r"\w+=.*", re.DOTALL)
-_VARIABLE = re.compile(r"\$\{?(\w+)")
-_BETWEEN_COMMANDS = re.compile(r"[;&|(\n]")
-_NOT_PROGRAMS = frozenset({"!", ":", "[", "[[", "{", "cd", "eval", "exit", "export", "test"})
+_NOT_PROGRAMS = frozenset({
+    "!", ":", "[", "[[", "break", "cd", "continue", "eval", "exit", "export", "local", "read",
+    "readonly", "return", "set", "shift", "test", "trap", "umask", "unset", "wait",
+})  # fmt: skip
+"""Commands of the shell itself, for which further words would be an error, or mean nothing."""
+_BOTH_OUTPUTS = ("&>", "&>>")
+"""For bash, these redirect both outputs. For dash, ``&`` ends the command, and a new one begins."""
+_KNOW_BOTH_OUTPUTS = ("bash", "rbash", "zsh", "rzsh")
 
 
 class Delivery(NamedTuple):
     """The command with the arguments, and those of them that its line doesn't read.
 
-    ``is_rewritten``: the line got ``"$@"`` at its end, which releases before 1.4 don't do.
+    ``is_rewritten``: the line got ``"$@"``, which releases before 1.4 don't do.
     """
 
     argv: tuple[str, ...]
@@ -52,87 +40,167 @@ class Delivery(NamedTuple):
     is_rewritten: bool = False
 
 
+@dataclass(slots=True)
+class _Reads:
+    """The positions that a line reads: single ones, such as 1 for ``$1``, and all from one on."""
+
+    positions: set[int] = field(default_factory=set)
+    all_from: int | None = None
+
+    def add_all_from(self, position: int) -> None:
+        self.all_from = position if self.all_from is None else min(self.all_from, position)
+
+    def includes(self, position: int) -> bool:
+        is_in_rest = self.all_from is not None and position >= self.all_from
+        return is_in_rest or position in self.positions
+
+
 def deliver(argv: Sequence[str], arguments: Sequence[str]) -> Delivery:
     """Return a command with the arguments of a run."""
     appended = (*argv, *arguments)
-    line = next(shell_texts(argv), None)
-    if line is None or not arguments:
+    call = next(shell_calls(argv), None) if arguments else None
+    if call is None:
         return Delivery(appended)
-    line_at = argv.index(line)
-    own_count = len(argv) - line_at - 1
-    code = _code(line)
-    positions = {int(short or long) for short, long in _POSITION.findall(code)}
-    # A line that has been given a name for $0 may mean its arguments for a file that it reads.
-    reads_all = _READS_ALL.search(code) or (own_count and _RUNS_OTHER_CODE.search(code))
-    if not reads_all and not positions and _is_one_program(line):
-        shell = next((word for word in reversed(argv[:line_at]) if _is_shell(word)), None)
-        if shell is not None and own_count <= 1:  # further words would be passed on too
-            passing = f'{_without_comment(line)} "$@"'
-            name = argv[-1] if own_count else shell
-            return Delivery((*argv[:line_at], passing, name, *arguments), is_rewritten=True)
-    unread = (
-        argument
-        for position, argument in enumerate(arguments, start=own_count)
-        if position not in positions and not (reads_all and position)
-    )
+    has_option = any(argument.startswith("-") for argument in arguments)
+    if call.parameter_count is None or (call.takes_options and has_option):
+        return Delivery(appended, unread=tuple(arguments))
+    line = read_line(call.line)
+    reads = _reads(call, line, last_position=call.parameter_count + len(arguments) - 1)
+    reads_none = not reads.positions and reads.all_from is None
+    # With more than a name for $0, "$@" would pass on the command's own words too.
+    if reads_none and call.is_posix and call.parameter_count <= 1 and _is_one_program(line):
+        return _passing_on(argv, arguments, call, line.commands[0])
+    numbered = enumerate(arguments, start=call.parameter_count)
+    unread = (argument for position, argument in numbered if not reads.includes(position))
     return Delivery(appended, tuple(unread))
+
+
+def _is_one_program(line: ShellLine) -> bool:
+    """Return whether a line is only a program with its words and redirections."""
+    if not line.is_sure or len(line.commands) != 1:
+        return False
+    [command] = line.commands
+    if command.blocks or command.separator not in {"", ";", "\n"} or not command.words:
+        return False
+    if any(redirection.operator.startswith("<<") for redirection in command.redirections):
+        return False
+    # After `exec` alone, the first argument would be the program.
+    if command.words[0].value in _NOT_PROGRAMS or command.argv == ["exec"]:
+        return False
+    # In a line such as `flock FILE -c '...'`, the next shell would drop the arguments.
+    return next(shell_calls(command.argv), None) is None
+
+
+def _passing_on(
+    argv: Sequence[str], arguments: Sequence[str], call: ShellCall, command: Command
+) -> Delivery:
+    """Return a command whose line, which is only ``command``, passes the arguments on."""
+    targets = [redirection.target for redirection in command.redirections]
+    end = max(word.end for word in (*command.words, *targets))
+    if not call.shell_name.startswith(_KNOW_BOTH_OUTPUTS):
+        first_end = command.words[0].end
+        ambiguous_starts = (
+            redirection.start
+            for redirection in command.redirections
+            if redirection.operator in _BOTH_OUTPUTS
+        )
+        end = min(ambiguous_starts, default=end)
+        if end < first_end:  # for dash, the program is in the command after `&`
+            end = command.words[-1].end
+    line = f'{call.line[:end]} "$@"{call.line[end:]}'
+    word = argv[call.line_at].removesuffix(call.line) + line
+    name = () if call.parameter_count else (call.shell,)
+    rewritten = (*argv[: call.line_at], word, *argv[call.line_at + 1 :], *name, *arguments)
+    return Delivery(rewritten, is_rewritten=True)
+
+
+def _reads(call: ShellCall, line: ShellLine, last_position: int) -> _Reads:
+    """Return the positions that a line reads. One in a branch counts, though it may not run."""
+    reads = _Reads()
+    if any("0" in command.parameters for command in line.commands):
+        reads.positions.add(0)
+    # In a function, `$1` is the function's own argument. Only `$0` stays the line's.
+    commands = [command for command in line.commands if FUNCTION not in command.blocks]
+    always_run = set(_always_run(commands))
+    has_unknown_shift = any(
+        command.program == "shift" and (at not in always_run or _shift_count(command) is None)
+        for at, command in enumerate(commands)
+    )
+    shifted = 0
+    for at, command in enumerate(commands):
+        if _reads_all(call, command):
+            reads.add_all_from(shifted + 1)
+        for number in map(whole_number, command.parameters):
+            if number and has_unknown_shift:  # as in a loop that takes one after another
+                reads.add_all_from(shifted + number)
+            elif number:
+                reads.positions.add(shifted + number)
+        if at in always_run and command.program == "shift":
+            count = _shift_count(command) or 0
+            if shifted + count <= last_position:  # otherwise it fails, and moves nothing
+                shifted += count
+        elif at in always_run and _replaces_arguments(command):
+            break
+    return reads
+
+
+def _always_run(commands: Sequence[Command]) -> Iterator[int]:
+    """Yield the numbers of the commands that run once, in the line's own shell."""
+    previous_separator = ""
+    for at, command in enumerate(commands):
+        if command.blocks:
+            continue
+        is_joined = previous_separator in {"&&", "||", "|"} or command.separator in {"|", "&"}
+        if not is_joined:
+            yield at
+        previous_separator = command.separator
+
+
+def _shift_count(command: Command) -> int | None:
+    """Return by how many positions ``shift`` moves the arguments; None = a variable decides."""
+    return whole_number(command.argv[1]) if command.argv[1:] else 1
+
+
+def _replaces_arguments(command: Command) -> bool:
+    """Return whether a command is like ``set -- a b``."""
+    words = command.argv[1:]
+    if command.program != "set" or not words:
+        return False
+    return "--" in words or not words[0].startswith(("-", "+"))
+
+
+def _reads_all(call: ShellCall, command: Command) -> bool:
+    """Return whether a command reads all arguments."""
+    names = {"@", "*"}
+    if call.shell and (not call.is_posix or "zsh" in call.shell_name):
+        names |= {"argv", "args"}
+    if not names.isdisjoint(command.parameters) or command.program == "getopts":
+        return True
+    # A line that has been given a name for $0 may mean its arguments for a file that it reads.
+    if call.parameter_count and command.program in {".", "source", "eval"}:
+        return True
+    return command.program == "for" and "in" not in command.argv[2:3]
 
 
 def replaced_variables(argv: Sequence[str]) -> set[str]:
     """Return the variables that a shell line sets before it reads them, as in ``MODE=prod run``."""
     replaced: set[str] = set()
     read: set[str] = set()
-    for code in map(_code, shell_texts(argv)):
-        for command in _BETWEEN_COMMANDS.split(code):
-            words = (word for word in command.split() if word not in {"env", "export"})
-            for assignment in takewhile(_ASSIGNMENT.fullmatch, words):
-                read.update(_VARIABLE.findall(assignment))
-                replaced |= {assignment.partition("=")[0]} - read
-            read.update(_VARIABLE.findall(command))
+    lines = (read_line(call.line) for call in shell_calls(argv))
+    for command in (command for line in lines if line.is_sure for command in line.commands):
+        for assignment in _assignments(command):
+            read.update(assignment.parameters)
+            replaced |= {assignment.value.partition("=")[0]} - read
+        read.update(command.parameters)
     return replaced
+
+
+def _assignments(command: Command) -> list[Word]:
+    """Return the words of a command that set variables, also after ``env`` or ``export``."""
+    arguments = command.words[1:] if command.program in {"env", "export"} else ()
+    return [*command.assignments, *takewhile(lambda word: "=" in word.value, arguments)]
 
 
 def has_own_input(argv: Sequence[str]) -> bool:
     """Return whether a command is a crontab's line with input after ``%``."""
     return WITH_INPUT in argv
-
-
-def _is_shell(word: str) -> bool:
-    return bool(_KNOWS_ALL_ARGUMENTS.fullmatch(word.rpartition("/")[2]))
-
-
-def _code(line: str) -> str:
-    """Return the parts of a line in which a shell expands variables."""
-    parts = (token for token in _TOKEN.finditer(line) if token.lastgroup in {"quoted", "other"})
-    return _ESCAPED.sub("", "".join(token[0] for token in parts))
-
-
-def _without_comment(line: str) -> str:
-    parts = (token[0] for token in _TOKEN.finditer(line) if token.lastgroup != "comment")
-    return "".join(parts).strip()
-
-
-def _is_one_program(line: str) -> bool:
-    """Return whether a line is only a program with plain words and redirections."""
-    line = _without_comment(line)
-    # Quoted parts count as ordinary letters, unless they run a command.
-    masked = "".join(
-        token[0] if token.lastgroup == "other" or _has_command(token) else "x"
-        for token in _TOKEN.finditer(line)
-    )
-    if _NOT_PLAIN.search(_REDIRECTION.sub(" ", masked)):
-        return False
-    words = split_words(_REDIRECTION.sub(" ", masked))
-    program = next((word for word in words if not _ASSIGNMENT.fullmatch(word)), None)
-    if program is None or program in _NOT_PROGRAMS:
-        return False
-    try:
-        argv = split_words(line)
-    except ValueError:  # the file name of a redirection has an open quote, as in `>Bob's.log`
-        return False
-    # In a line such as `flock FILE -c '...'`, the next shell would drop the arguments.
-    return next(shell_texts(argv), None) is None
-
-
-def _has_command(token: re.Match[str]) -> bool:
-    return token.lastgroup == "quoted" and ("$(" in token[0] or "`" in token[0])

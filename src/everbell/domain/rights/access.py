@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from everbell.domain.job import Record
 from everbell.domain.records import Scope
-from everbell.domain.shell_words import split_words
+from everbell.domain.shell.words import split_words
 
 ROLES: dict[str, tuple[Scope, ...]] = {
     "viewer": ("read",),

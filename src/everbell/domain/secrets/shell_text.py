@@ -1,18 +1,14 @@
-"""Finds the arguments of a command that a shell reads as its program, and secrets in them."""
+"""Finds secrets in the arguments of a command that a shell reads as its program."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
+from everbell.domain.digits import whole_number
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
-
-_SHELL = re.compile(r"(?:r?ba|da|a|r?z|[mlo]?k|pdk|t?c|fi|ya|po|hu|pw|elvi|xon)?sh[-.\d]*")
-_CALLS_SHELL = frozenset({"su", "runuser", "flock", "script"})
-"""Programs that hand the value of their option ``-c`` to a shell."""
-_TEXT_OPTION = re.compile(r"-[A-Zabd-z]*c[A-Za-z]*|--?[Cc]ommand")
-_TAKES_VALUE = re.compile(r"[-+][A-Za-z]*[oO]|--rcfile|--init-file")
-_RUNS_ARGUMENT = re.compile(r'(?:\s-c|\beval)\s+"?\$(\d)')
+from everbell.domain.shell.calls import shell_calls
+from everbell.domain.shell.lines import read_line
 
 
 def secrets_in_shell_text(argv: Sequence[str]) -> list[str]:
@@ -20,26 +16,29 @@ def secrets_in_shell_text(argv: Sequence[str]) -> list[str]:
 
     The shell may come after other programs, such as ``env`` or ``sudo``.
     """
+    if not any(map(REFERENCE_IN_TEXT.search, argv)):  # the usual case, which needs no reading
+        return []
     names = (name for text in shell_texts(argv) for name in REFERENCE_IN_TEXT.findall(text))
     return list(dict.fromkeys(names))
 
 
 def shell_texts(argv: Sequence[str]) -> Iterator[str]:
-    """Yield the texts for shells, in one pass over the arguments."""
-    is_in_options = has_text = is_value = calls_shell = False
-    for at, word in enumerate(argv):
-        if calls_shell and (_TEXT_OPTION.fullmatch(argv[at - 1]) or word.startswith("--command=")):
-            yield word
-        elif is_in_options and (is_value or word.startswith(("-", "+"))):
-            has_text |= bool(_TEXT_OPTION.fullmatch(word))
-            is_value = not is_value and bool(_TAKES_VALUE.fullmatch(word))
-        elif has_text:
-            yield word
-            # The arguments after the text are $0, $1 and so on.
-            for number in set(_RUNS_ARGUMENT.findall(word)):
-                yield from argv[at + 1 + int(number) : at + 2 + int(number)]
-            is_in_options = has_text = False
-        else:
-            program = word.rpartition("/")[2]
-            is_in_options = bool(_SHELL.fullmatch(program))
-            calls_shell |= program in _CALLS_SHELL
+    """Yield the lines for shells, and the arguments that those lines run as further lines."""
+    for call in shell_calls(argv):
+        yield call.line
+        # The words after the line are $0, $1 and so on. Most lines have none.
+        for position in _executed_positions(call.line) if call.parameter_count else ():
+            word_at = call.line_at + 1 + position
+            yield from argv[word_at : word_at + 1]
+
+
+def _executed_positions(line: str) -> set[int]:
+    """Return the numbers of the parameters that come after ``eval`` or ``-c``, as ``"$1"`` may."""
+    numbers = {
+        whole_number(name)
+        for command in read_line(line).commands
+        for previous, word in pairwise(command.words)
+        if previous.value in {"-c", "eval"}
+        for name in word.parameters
+    }
+    return {number for number in numbers if number is not None}

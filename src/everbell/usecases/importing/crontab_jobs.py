@@ -16,7 +16,7 @@ from everbell.compat.crontab import Line, Owner, Stored, settle_names
 from everbell.compat.crontab.environment import CronEnvironment
 from everbell.compat.crontab.mail import alert_body, set_mail_tag
 from everbell.compat.crontab.moved import TAG
-from everbell.compat.crontab.names import programs
+from everbell.compat.crontab.programs import programs
 from everbell.compat.crontab.reimport import command_of, match_lines, merged
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import ConflictError

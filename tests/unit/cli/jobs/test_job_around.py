@@ -50,6 +50,11 @@ def test_an_edit_changes_and_clears_them(ready):
     assert (changed["check"], changed["then"], changed["limits"]) == (None, [], [])
 
 
+def test_a_check_that_needs_a_shell_gets_a_warning(ready):
+    assert ready("job", "create", "a", "--check", "test -e $PWD", "--", "true") == 0
+    assert "warning: the check runs without a shell, so `$PWD` is passed on" in ready.err
+
+
 @pytest.mark.parametrize(
     ("options", "said"),
     [
@@ -57,7 +62,7 @@ def test_an_edit_changes_and_clears_them(ready):
             ["--check", "true", "--check-url", "http://x"],
             "--check-url can't be combined",
         ),
-        (["--check", "a 'b"], "no closing quotation"),
+        (["--check", "a 'b"], "quote that isn't closed"),
         (["--check", " "], "--check is empty"),
         (["--then", "b:failed"], "not `b:failed`"),
         (["--then", "b:always:soon"], "`soon` is not a duration"),

@@ -18,6 +18,7 @@ from everbell.cli.output import some
 from everbell.compat.crontab import Choices, Crontab, Finding, Source
 from everbell.compat.crontab.differences import MAIL_HINT, MISSED, OVERLAP
 from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.shell.lines import read_line
 
 _COMMENT = re.compile(r"^[ \t]*[#;].*", re.MULTILINE)
 _MANAGED = re.compile(
@@ -25,7 +26,7 @@ _MANAGED = re.compile(
     r"|(?:by|via|with) (ansible|puppet|chef|salt)(?:stack)?\b)",
     re.IGNORECASE,
 )
-_GUARD = re.compile(r"(?:test|\[\[?|pgrep|pidof|mountpoint|grep)\s[^&;|]*&&[^;|]*\Z")
+_TESTS = frozenset({"test", "[", "[[", "pgrep", "pidof", "mountpoint", "grep"})
 
 
 def show(
@@ -108,7 +109,7 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
             MAIL_HINT,
         )
     guarded = [
-        job["name"] for job in jobs if _GUARD.match("".join(job["action"].get("argv", ())[2:3]))
+        job["name"] for job in jobs if _is_guarded("".join(job["action"].get("argv", ())[2:3]))
     ]
     yield _note(
         "exit_code",
@@ -129,6 +130,18 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
         "users can't change moved jobs with `crontab -e`",
         "--exclude USER leaves a crontab in cron",
     )
+
+
+def _is_guarded(text: str) -> bool:
+    """Return whether a line is ``TEST && COMMAND``, which fails if there is nothing to do."""
+    line = read_line(text)
+    commands = [command for command in line.commands if not command.blocks]
+    if not line.is_sure or not commands:
+        return False
+    # After `;` or `||`, another command would decide on the exit code.
+    separators = {command.separator for command in commands[1:-1]}
+    is_test = commands[0].program in _TESTS and commands[0].separator == "&&"
+    return is_test and separators <= {"&&", "|"}
 
 
 def _note(code: str, message: str, hint: str) -> Finding:

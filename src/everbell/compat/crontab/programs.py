@@ -1,0 +1,37 @@
+"""Finds the programs that a crontab's line needs on its PATH."""
+
+from __future__ import annotations
+
+import re
+from itertools import dropwhile
+
+from everbell.domain.shell.lines import FUNCTION, Command, read_line
+
+_NAME = re.compile(r"[A-Za-z_][\w.+-]{0,99}")
+_BEFORE_PROGRAM = re.compile(r"exec|nohup|time|nice|ionice|-\w*+|\d++")
+"""Words that start the program after them, and their options."""
+_BUILT_IN = frozenset({
+    "break", "case", "cd", "command", "continue", "declare", "echo", "eval", "exit", "export",
+    "false", "for", "hash", "kill", "let", "local", "popd", "printf", "pushd", "pwd", "read",
+    "return", "set", "shift", "shopt", "test", "trap", "true", "type", "ulimit", "umask", "unset",
+    "wait",
+})  # fmt: skip
+
+
+def programs(text: str) -> list[str]:
+    """Return the programs that a shell looks for on PATH; none if that isn't certain."""
+    line = read_line(text)
+    if not line.is_sure or any(map(_may_change_lookup, line.commands)):
+        return []
+    names = (
+        next(dropwhile(_BEFORE_PROGRAM.fullmatch, command.argv), "") for command in line.commands
+    )
+    wanted = (name for name in names if _NAME.fullmatch(name) and name not in _BUILT_IN)
+    return list(dict.fromkeys(wanted))
+
+
+def _may_change_lookup(command: Command) -> bool:
+    """Return whether a command may set PATH, or is part of a function, which needs no file."""
+    words = (*command.assignments, *command.words)
+    sets_path = any(word.value.startswith("PATH=") for word in words)
+    return sets_path or command.program in {".", "source"} or FUNCTION in command.blocks
