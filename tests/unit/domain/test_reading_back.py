@@ -79,3 +79,19 @@ def test_the_schedule_of_a_crontab(text, zone):
     read = parse_schedule(entry.schedule, entry.timezone)
     assert read.slots_us(NOW_US, 50) == written.slots_us(NOW_US, 50)
     assert read.rule() == written.rule()
+
+
+@pytest.mark.parametrize(
+    ("text", "is_exported"),
+    [
+        ("0 0 * JUL mon-fri/2", True),
+        ("*/5 1-3,7 * * 0", True),
+        ("0 0 * * 5l", False),
+        ("0 0 * * FRIL,MON", False),
+        ("0 0 * * h", False),
+        ("4/5 * * * *", False),
+    ],
+)
+def test_only_standard_fields_are_exported(text, is_exported):
+    job = {"name": "a", "schedule": text, "action": {"kind": "command", "argv": ["true"]}}
+    assert (not refusal(job)) == is_exported

@@ -10,16 +10,19 @@ from typing import Any
 from everbell.compat.crontab.environment import CRON_PATH
 from everbell.compat.crontab.jobs import CRON_UMASK
 from everbell.compat.crontab.parse import split_percent
-from everbell.domain.fields import MASK
+from everbell.domain.fields import MASK, WEEKDAYS
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.schedule.fields import MONTHS
 
-_FIELDS = re.compile(r"[0-9*][0-9*/,-]*(?: [0-9*][0-9*/,-]*){2}(?: [0-9A-Za-z*][\w*/,-]*){2}\Z")
+_FIELD_NAMES = ((), (), (), MONTHS, WEEKDAYS)
+"""The names that each of cron's five fields takes, by their first three letters."""
+_ITEM = re.compile(r"(\w++)|(?:\*|(\w++)-(\w++))(?:/[0-9]++)?")
+"""One item of a field. Only `*` and a range can have a step in every cron."""
 _WORDS = frozenset(
     {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually", AT_BOOT}
 )
-_LAST = re.compile(r"\d[LW]|\bL\b|LW|H\b|\wL(?:\s|$)")
 _CONTROL = re.compile(rf"[\x00-\x08\x0a-\x1f{HIDDEN}]")
 _IMPOSSIBLE = {
     "start_at": "it has a start time",
@@ -101,7 +104,7 @@ def refusal(job: Mapping[str, Any]) -> str:
         return "it is disabled"
     if not when:
         return "it has no schedule"
-    if when not in _WORDS and (not _FIELDS.match(when) or _LAST.search(when)):
+    if when not in _WORDS and not _is_standard(when.split()):
         return f"cron doesn't support the schedule `{when}`"
     if not job.get("repeat", True):
         return "it runs only once"
@@ -111,6 +114,22 @@ def refusal(job: Mapping[str, Any]) -> str:
     if job.get("run_on"):
         return f"it chooses its machines (run_on: {job['run_on']})"
     return _command_refusal(action)
+
+
+def _is_standard(fields: Sequence[str]) -> bool:
+    """Return whether every cron reads these time fields: they have no ``L``, ``W`` or the like."""
+    if len(fields) != len(_FIELD_NAMES):
+        return False
+    for field, names in zip(fields, _FIELD_NAMES, strict=True):
+        short_names = {name[:3] for name in names}
+        for item in map(_ITEM.fullmatch, field.lower().split(",")):
+            if item is None:
+                return False
+            if not all(
+                value.isdigit() or value in short_names for value in filter(None, item.groups())
+            ):
+                return False
+    return True
 
 
 def _command_refusal(action: Mapping[str, Any]) -> str:
