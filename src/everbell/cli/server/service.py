@@ -54,6 +54,7 @@ EARLIER_UNITS = {
 """The ``_digest`` of each unit of an earlier release, and whether it has the sandbox."""
 _COMMENT_OF_1_2 = "; without log.file, the node would stop"
 """All that the unit of 1.1 and 1.2 has beyond this version's."""
+_RESTART = "restart it"
 NAMED = 10
 """How many running jobs a warning lists."""
 _RESTARTS = (
@@ -167,8 +168,11 @@ def install(
         return
     if steps:
         confirm("Continue?", yes=yes)
+    if any(step.text == _RESTART for step in steps):
+        _restart_reminder(kind).touch()
     for step in steps:
         step.do()
+    _restart_reminder(kind).unlink(missing_ok=True)
     if not SYSTEMD.is_dir():
         note(f"systemd isn't running, so start it yourself, as {kind.user} in {kind.home}")
     if agent:
@@ -222,10 +226,12 @@ def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | N
     must_stop = is_running and kind is NODE and (is_earlier or found is None)
     if must_stop:
         _warn_of_stop(program)
+    has_changed = is_switched or (bool(set_up) and kind is AGENT)
+    must_restart = is_running and (has_changed or _restart_reminder(kind).exists())
     steps: tuple[tuple[bool, str, Callable[[], object]], ...] = (
         (has_user(kind), f"create the system user {kind.user}", partial(run_program, *useradd)),
         (
-            kind.home.exists(),
+            _has_home(kind),
             f"create {kind.home}, which belongs to {kind.user}",
             partial(_create_home, kind),
         ),
@@ -242,11 +248,7 @@ def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | N
             f"write {kind.unit}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
             partial(_write_unit, kind.unit, unit),
         ),
-        (
-            not ((is_switched or (set_up and kind is AGENT)) and is_running),
-            "restart it",
-            partial(_systemctl, kind, "restart"),
-        ),
+        (not must_restart, _RESTART, partial(_systemctl, kind, "restart")),
         (
             (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
             or not is_booted,
@@ -260,6 +262,15 @@ def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | N
         ),
     )
     return [Step(text, do) for is_done, text, do in steps if not is_done]
+
+
+def _restart_reminder(kind: Kind) -> Path:
+    """Return the file that exists until an install has restarted the service.
+
+    After an interruption, the new unit is in place, and nothing else shows that the service still
+    runs with the old one. The file is in /run, because a boot restarts the service too.
+    """
+    return SYSTEMD.parent.with_name(f"{kind.unit.name}.restart")
 
 
 def _digest(unit: str) -> str:
@@ -345,8 +356,15 @@ def has_user(kind: Kind) -> bool:
     return True
 
 
+def _has_home(kind: Kind) -> bool:
+    """Return whether the directory exists. An interrupted install leaves it empty, and root's."""
+    if not kind.home.exists():
+        return False
+    return kind.home.stat().st_uid != 0 or any(kind.home.iterdir())
+
+
 def _create_home(kind: Kind) -> None:
-    kind.home.mkdir(mode=kind.mode, parents=True)
+    kind.home.mkdir(mode=kind.mode, parents=True, exist_ok=True)
     shutil.chown(kind.home, kind.user, pwd.getpwnam(kind.user).pw_gid)
 
 
