@@ -21,14 +21,21 @@ from everbell.config.secrets import (
     Secrets,
 )
 from everbell.core.attempts.functions import Functions
-from everbell.domain.machines.machines import ALONE, CONTAINERS, labels_of
+from everbell.domain.errors import MissingInProcess
+from everbell.domain.machines.machines import (
+    ALONE,
+    CONTAINERS,
+    SWITCH_LABEL,
+    directory_label,
+    labels_of,
+)
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.engine.node_clock import DatabaseClock
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.output import ProjectSinks
-from everbell.executors.process.users import user_labels
+from everbell.executors.process.users import check_may_change_user, user_labels
 from everbell.executors.registry import build_executors
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import Executor, ProgramMail
@@ -82,7 +89,7 @@ class AssembledNode(NamedTuple):
     offload: Callable[[str], Offload]
 
 
-def assemble(
+def assemble(  # noqa: PLR0913  (all that a node is built from)
     settings: Settings,
     secrets: Secrets,
     outside: tuple[Store, RedisParts | None],
@@ -92,16 +99,18 @@ def assemble(
     pid: int | None = None,
     machine: Machine | None = None,
     disk: Path | None = None,
+    directory: str = "",
 ) -> AssembledNode:
     """Return a node that is not started yet.
 
     ``pid``: the process to signal in order to stop the node, if that isn't this one.
     ``machine``: None = the real one. ``disk``: the directory of a local database.
+    ``directory``: where `everbell stop` finds the node; "" = it is part of another program.
     """
     check_container_settings(settings)
     clock = SystemClock() if machine is None else machine.clock
     store, redis = outside
-    identity = _identity(settings, address, pid or os.getpid(), program)
+    identity = _identity(settings, address, pid or os.getpid(), program, directory)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
@@ -188,10 +197,23 @@ def not_ready_reason(engine: NodeEngine) -> str:
     return "; ".join(f"{part}: {state}" for part, state in states.items() if state != "ok")
 
 
-def _identity(settings: Settings, address: str, pid: int, program: Program | None) -> Identity:
+def _switch_label() -> str:
+    try:
+        check_may_change_user("another user")
+    except MissingInProcess:
+        return f"{SWITCH_LABEL}=no"
+    return f"{SWITCH_LABEL}=yes"
+
+
+def _identity(
+    settings: Settings, address: str, pid: int, program: Program | None, directory: str
+) -> Identity:
     host = settings.node.host or socket.gethostname()
     alone = () if is_shared(settings.database.url) else (ALONE,)
     given = (*settings.node.labels, *([CONTAINERS] if settings.containers.socket else ()))
+    own = [*user_labels(settings.execution), _switch_label()]
+    if directory:
+        own.append(directory_label(os.path.realpath(directory)))
     return Identity(
         name=settings.node.name or f"{host}:{address.rpartition(':')[2] or pid}",
         host=host,
@@ -201,6 +223,6 @@ def _identity(settings: Settings, address: str, pid: int, program: Program | Non
         address=address,
         roles=settings.node.roles,
         tzdata=rules_version(),
-        labels=labels_of(host, (*user_labels(settings.execution), *given, *alone)),
+        labels=labels_of(host, (*own, *given, *alone)),
         program_labels=tuple if program is None else program.labels,
     )

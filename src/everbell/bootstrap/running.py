@@ -165,6 +165,7 @@ async def _serve_on(
             program,
             pid=member and member.supervisor_pid,
             disk=loaded.database_directory,
+            directory=loaded.directory,
         )
         engine = node.engine
         services = node.services

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import signal
-import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +14,11 @@ import psutil
 
 from everbell.bootstrap.finishing import finishing_pids, why_not_finishing
 from everbell.cli.base import Command, state
-from everbell.cli.connection import connect
 from everbell.cli.messages import EXIT_PENDING, UsageError, say
-from everbell.config.addresses import CLUSTER_LOCK
+from everbell.cli.server import local_nodes
+from everbell.cli.server.local_nodes import has_ended
 from everbell.config.loader import Loaded
-from everbell.domain.errors import NotFoundError
-from everbell.domain.records import FINISHING_ROLE, LIVING
+from everbell.domain.errors import ConflictError, NotFoundError
 
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` a node may take to stop."""
@@ -47,20 +44,26 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
     loaded = state().load_here("stop")
     if let_finish and (why := why_not_finishing(loaded.settings)):
         raise _cannot_finish("this node", why)
-    current, finishing = _find(loaded, name)
+    nodes = local_nodes.find(state(), loaded, name)
+    current = nodes.current
+    finishing = nodes.finishing
     if not current and not finishing:
+        # A node without an address is part of another program, which this command never stops.
+        if unknown := [node for node in nodes.unknown if node.get("address") != ""]:
+            raise _cannot_tell(unknown[0], loaded.directory)
         what = f"node `{name}`" if name else "node"
         hint = "run this on the node's machine; `everbell status` lists the nodes"
         raise NotFoundError(f"no {what} is running in {loaded.directory}", hint=hint)
     if len(current) > 1:
-        names = ", ".join(one["name"] for one, _ in current)
+        names = ", ".join(local.node["name"] for local in current)
         raise UsageError(f"{len(current)} nodes are running here", hint=f"choose one: {names}")
     if not current:
         if let_finish:
             say("the node has already freed its port, and is finishing its runs")
             return None
         return _shut_down("the node from before a restart", finishing, loaded)
-    [(node, process)] = current
+    node = current[0].node
+    process = current[0].process
     if "NOTIFY_SOCKET" in process.environ():
         message = f"node {node['name']} is a service, which systemd would start again"
         verb = "restart" if let_finish else "stop"
@@ -70,28 +73,10 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
     return _shut_down(f"node {node['name']}", [process, *finishing], loaded)
 
 
-def _find(
-    loaded: Loaded, name: str | None
-) -> tuple[list[tuple[dict[str, Any], psutil.Process]], list[psutil.Process]]:
-    """Return the current nodes of the directory, and the processes of its finishing nodes."""
-    if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
-        nodes = _own_member(loaded)
-    else:
-        nodes = connect(state(), reads=True).call("nodes_list")["data"]
-    hosts = {state().host(), socket.gethostname()}  # `node.host` may be newer than the node
-    nodes = [it for it in nodes if it["state"] in LIVING and it["host"] in hosts]
-    named = [it for it in nodes if name in {None, it["name"]}]
-    # The database shows a moment later that a node is finishing; a node may lack its lock file.
-    old = set(finishing_pids(loaded.directory))
-    old |= {it["pid"] for it in nodes if FINISHING_ROLE in it["roles"]}
-    if name is not None:
-        old &= {it["pid"] for it in named}
-    current = [
-        (it, process)
-        for it in named
-        if it["pid"] not in old and (process := _process(it["pid"], loaded.directory))
-    ]
-    return current, [process for pid in old if (process := _process(pid, loaded.directory))]
+def _cannot_tell(node: Mapping[str, Any], directory: str) -> ConflictError:
+    message = f"node {node['name']} is running, but it is unknown whether in {directory}"
+    hint = f"check that process {node['pid']} is that node, and send it SIGTERM"
+    return ConflictError(message, hint=hint)
 
 
 def _shut_down(what: str, processes: list[psutil.Process], loaded: Loaded) -> int | None:
@@ -100,15 +85,15 @@ def _shut_down(what: str, processes: list[psutil.Process], loaded: Loaded) -> in
             process.terminate()
     grace_s = loaded.settings.execution.shutdown_grace
     say(f"stopping {what}; running jobs have {grace_s:g} s to finish")
-    _wait(lambda: all(map(_has_ended, processes)), grace_s + STOP_EXTRA_S)
-    if left := [str(it.pid) for it in processes if not _has_ended(it)]:
+    _wait(lambda: all(map(has_ended, processes)), grace_s + STOP_EXTRA_S)
+    if left := [str(it.pid) for it in processes if not has_ended(it)]:
         say(f"{what} is still running (pid {', '.join(left)})")
         return EXIT_PENDING
     say(f"{what} stopped")
     return None
 
 
-def _step_aside(node: dict[str, Any], process: psutil.Process, directory: str) -> int | None:
+def _step_aside(node: Mapping[str, Any], process: psutil.Process, directory: str) -> int | None:
     what = f"node {node['name']}"
     if not node["address"]:
         raise _cannot_finish(what, "it is part of another program")
@@ -117,7 +102,7 @@ def _step_aside(node: dict[str, Any], process: psutil.Process, directory: str) -
     with contextlib.suppress(psutil.NoSuchProcess):
         process.send_signal(signal.SIGUSR2)
     # A supervisor ends when all its nodes have stepped aside.
-    if not _wait(lambda: _has_ended(process) or process.pid in finishing_pids(directory), ASIDE_S):
+    if not _wait(lambda: has_ended(process) or process.pid in finishing_pids(directory), ASIDE_S):
         say(f"{what} hasn't confirmed that its port is free (pid {process.pid}); see its log")
         return EXIT_PENDING
     say(f"{what} has freed its port, and ends when its running jobs have finished")
@@ -129,7 +114,7 @@ def _cannot_finish(what: str, why: str) -> UsageError:
     return UsageError(f"{what} can't finish its jobs beside a new node: {why}", hint=hint)
 
 
-def _handles_restart(node: dict[str, Any]) -> bool:
+def _handles_restart(node: Mapping[str, Any]) -> bool:
     """Return whether SIGUSR2 won't kill a node. Linux shows which signals a process catches."""
     with contextlib.suppress(OSError):
         for line in Path(f"/proc/{node['pid']}/status").read_bytes().splitlines():
@@ -138,40 +123,9 @@ def _handles_restart(node: dict[str, Any]) -> bool:
     return node["version"] not in KILLED_BY_RESTART
 
 
-def _own_member(loaded: Loaded) -> list[dict[str, Any]]:
-    """Return this node of a cluster, if it is running. The database may need the other nodes."""
-    path = Path(loaded.directory) / loaded.settings.cluster.directory / CLUSTER_LOCK
-    with contextlib.suppress(FileNotFoundError, ValueError), path.open() as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            name, pid = loaded.settings.node.name, int(lock.read())
-            return [{"name": name, "state": "up", "host": state().host(), "pid": pid, "roles": ()}]
-    return []
-
-
 def _wait(is_done: Callable[[], bool], timeout_s: float) -> bool:
     for _ in range(int(timeout_s / POLL_S)):
         if is_done():
             return True
         time.sleep(POLL_S)  # noqa: TID251  (a command that waits for another process)
     return False
-
-
-def _has_ended(process: psutil.Process) -> bool:
-    try:
-        # Its parent may not have read its exit code yet.
-        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return True
-
-
-def _process(pid: int, directory: str) -> psutil.Process | None:
-    """Return the process of a node of this directory; None if there is none."""
-    try:
-        process = psutil.Process(pid)
-        # The pid may have been reused.
-        same = Path(process.cwd()) == Path(directory) and "everbell" in " ".join(process.cmdline())
-    except psutil.Error:
-        return None
-    return process if same else None

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Collection, Iterable
 
@@ -34,6 +35,10 @@ CONTAINER_JOBS_LABEL = "everbell.container-jobs"
 """Label with the id of the project in which the labels of an agent's containers create jobs."""
 PROGRAM_LABEL = "everbell.program"
 """Label with the Python program that a node runs, and the version of the program's jobs."""
+DIRECTORY_LABEL = "everbell.directory"
+"""Label with a digest of the directory of a node that `everbell start` has started."""
+SWITCH_LABEL = "everbell.switches-users"
+"""Label that says with ``yes`` or ``no`` whether a node can run commands as other users."""
 
 
 def labels_of(host: str, given: Iterable[str]) -> tuple[str, ...]:
@@ -49,7 +54,24 @@ def host_in(labels: Iterable[str]) -> str:
 def given_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels from a node's settings, without those that describe its machine."""
     own = {"host", USER_LABEL, COMMANDS_LABEL, PROJECT_LABEL, CONTAINER_JOBS_LABEL, PROGRAM_LABEL}
+    own |= {DIRECTORY_LABEL, SWITCH_LABEL}
     return tuple(label for label in labels if label.partition("=")[0] not in own)
+
+
+def directory_label(real_path: str) -> str:
+    """Return the label of a directory's nodes. A path can have characters that a label can't."""
+    digest = hashlib.sha256(real_path.encode("utf-8", "surrogateescape")).hexdigest()
+    return f"{DIRECTORY_LABEL}={digest[:12]}"
+
+
+def has_directory(labels: Iterable[str]) -> bool:
+    """Return whether a node reports its directory. Older releases and embedded nodes don't."""
+    return bool(_value(DIRECTORY_LABEL, labels))
+
+
+def switches_users(labels: Iterable[str]) -> bool | None:
+    """Return whether a node can run commands as other users; None = it doesn't report that."""
+    return {"yes": True, "no": False}.get(_value(SWITCH_LABEL, labels))
 
 
 def has_containers(labels: Collection[str]) -> bool:

@@ -1,0 +1,163 @@
+"""Finds the processes of a directory's nodes, by what the nodes have recorded about themselves."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+import psutil
+
+from everbell.bootstrap.finishing import finishing_pids
+from everbell.cli.base import State
+from everbell.cli.connection import connect
+from everbell.config.addresses import CLUSTER_LOCK
+from everbell.config.loader import Loaded
+from everbell.domain.machines.machines import directory_label, has_directory
+from everbell.domain.records import FINISHING_ROLE, LIVING
+
+Whereabouts = Literal["here", "elsewhere", "ended", "unknown"]
+
+
+class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A node as the API shows it, and its process."""
+
+    node: Mapping[str, Any]
+    process: psutil.Process
+
+
+class LocalNodes(msgspec.Struct, frozen=True, kw_only=True):
+    """The living nodes that a directory's database lists, without agents.
+
+    ``current`` and ``finishing`` run in the directory. ``unknown`` nodes run on this machine, and
+    may do so too. ``others`` run in another directory or on another machine.
+    """
+
+    current: list[LocalNode]
+    finishing: list[psutil.Process]
+    unknown: list[Mapping[str, Any]]
+    others: list[Mapping[str, Any]]
+
+
+def find(at: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
+    """Return the nodes with a name; None = all. Raises if the database can't be read."""
+    listed: list[Mapping[str, Any]]
+    if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
+        listed = _own_member(at, loaded)
+    else:
+        listed = connect(at, reads=True).call("nodes_list")["data"]
+    living = [
+        node
+        for node in listed
+        if node["state"] in LIVING and "agent" not in node["roles"] and name in {None, node["name"]}
+    ]
+    hosts = {at.host(), socket.gethostname()}  # `node.host` may be newer than the node
+    on_machine = [node for node in living if node["host"] in hosts]
+    others = [node for node in living if node["host"] not in hosts]
+    nodes = LocalNodes(current=[], finishing=[], unknown=[], others=others)
+    # The database shows a moment later that a node is finishing; a node may lack its lock file.
+    locked = set(finishing_pids(loaded.directory))
+    if name is not None:
+        locked &= {node["pid"] for node in on_machine}
+    for pid in locked:
+        with contextlib.suppress(psutil.Error):
+            if _runs_everbell(process := psutil.Process(pid)):
+                nodes.finishing.append(process)
+    for node in on_machine:
+        if node["pid"] not in locked:
+            _add(nodes, node, loaded.directory)
+    return nodes
+
+
+def _add(nodes: LocalNodes, node: Mapping[str, Any], directory: str) -> None:
+    try:
+        process = psutil.Process(node["pid"])
+        whereabouts = _whereabouts(node, process, os.path.realpath(directory))
+    except psutil.NoSuchProcess:
+        return
+    except psutil.Error:
+        nodes.unknown.append(node)
+        return
+    if whereabouts == "unknown":
+        nodes.unknown.append(node)
+    elif whereabouts == "elsewhere":
+        nodes.others.append(node)
+    elif whereabouts == "here" and FINISHING_ROLE in node["roles"]:
+        nodes.finishing.append(process)
+    elif whereabouts == "here":
+        nodes.current.append(LocalNode(node=node, process=process))
+
+
+def _whereabouts(node: Mapping[str, Any], process: psutil.Process, directory: str) -> Whereabouts:
+    if has_ended(process):
+        return "ended"
+    is_here = directory_label(directory) in node["labels"]
+    if has_directory(node["labels"]) and not is_here:
+        return "elsewhere"
+    # The pid may have been reused, or be that of a container with this machine's host name.
+    if not _runs_everbell(process):
+        return "unknown"
+    # An earlier release reports no directory. It has its working directory unless it was given a
+    # configuration, and it must be possible to stop it for an upgrade.
+    if is_here or (process.cwd() == directory and not _names_other_config(process, directory)):
+        return "here"
+    return "unknown"
+
+
+def _runs_everbell(process: psutil.Process) -> bool:
+    return "everbell" in " ".join(process.cmdline())
+
+
+def _names_other_config(process: psutil.Process, directory: str) -> bool:
+    """Return whether a process in a directory was started with a configuration outside of it."""
+    config = process.environ().get("EVERBELL_CONFIG", "")
+    words = process.cmdline()
+    for previous, word in zip(["", *words], words, strict=False):
+        if previous == "--config" or word.startswith("--config="):
+            config = word.removeprefix("--config=")
+    return bool(config) and os.path.realpath(Path(directory, config).parent) != directory
+
+
+def _own_member(at: State, loaded: Loaded) -> list[Mapping[str, Any]]:
+    """Return this node of a cluster, if it is running. The database may need the other nodes."""
+    path = Path(loaded.directory) / loaded.settings.cluster.directory / CLUSTER_LOCK
+    with contextlib.suppress(FileNotFoundError, ValueError), path.open() as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            member = {
+                "name": loaded.settings.node.name,
+                "state": "up",
+                "host": at.host(),
+                "pid": int(lock.read()),
+                "roles": (),
+                "labels": (directory_label(os.path.realpath(loaded.directory)),),
+            }
+            return [member]
+    return []
+
+
+def has_ended(process: psutil.Process) -> bool:
+    """Return whether a process has exited."""
+    try:
+        # Its parent may not have read its exit code yet.
+        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+def pids_with_files_in(directory: Path) -> list[int]:
+    """Return the other processes that have a file of a directory open."""
+    real = directory.resolve()
+    pids = []
+    for process in psutil.process_iter():
+        with contextlib.suppress(psutil.Error):
+            paths = (Path(file.path) for file in process.open_files())
+            if process.pid != os.getpid() and any(path.is_relative_to(real) for path in paths):
+                pids.append(process.pid)
+    return pids
