@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from everbell.cli.importing.moving import drift, news, record
+from everbell.cli.importing.moving import drift, news, places, record
 from everbell.cli.importing.moving.drift import Drift
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.messages import plain
@@ -80,6 +80,10 @@ def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, s
             what = f"moved lines of {original.path} are" if original.path else f"{original.name} is"
             keep = f"to keep the jobs, run `{_ACCEPT} {shlex.quote(original.name)}`"
             return f"{what} gone, but jobs still run: {jobs}", f"{disable} stops one; {keep}"
+        case "unclear":
+            text = f"{original.path} has identical moved lines; it is unclear which are those of"
+            again = f"then run `{original.command}{options}`"
+            return f"{text} {jobs}", f"{places.UNCLEAR_HINT}; {again}"
         case "differs":
             text = f"{jobs} may differ from what cron did with {original.name}: {change.why}"
             return text, f"correct the job, or run `{_ACCEPT} {job}`"

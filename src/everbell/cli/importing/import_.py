@@ -71,7 +71,7 @@ def import_() -> None:
 @click.option("--user", help="Owner of the crontab; its commands run as this user.")
 @click.option("--system", is_flag=True, help="Lines name a user before the command (/etc/crontab).")
 @project_option
-@click.option("--tz", help="Time zone of the schedules (default: this machine's).")
+@click.option("--tz", help="Time zone of the schedules (default: as before, or this machine's).")
 @click.option(
     "--prefix",
     help="Prefix for job names that don't begin with it (default in /etc/cron.d: the file's name).",
@@ -172,6 +172,8 @@ def crontab(
     bodies = crontab_steps.line_jobs(
         read, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
     )
+    entries = [entry for table in read for entry in table.entries]
+    without_zone = [index for index, entry in enumerate(entries) if not (tz or entry.has_cron_tz)]
     fitted = crontab_steps.fit_lines(
         bodies,
         importing.stored_jobs(api, project or "default"),
@@ -180,6 +182,7 @@ def crontab(
         is_here=not is_elsewhere,
         prune=prune,
         has_delivery=delivery is not None,
+        without_zone=without_zone,
     )
     kept = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
     request = body | {"jobs": [*fitted.bodies, *kept], "owner": str(owner), "prune": prune}

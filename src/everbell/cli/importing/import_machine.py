@@ -152,7 +152,7 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
         _show(rows, found, answer)
     findings += notices.show(plan, found, policies, answer.get("notes", ()))
     watcher = Watcher(api, plan.nodes, host, given["project"])
-    has_moved = any(original.server == moves.server() for original in record.load())
+    has_moved = any(original.is_on(moves.server()) for original in record.load())
     loose = _announce(api, watcher, given) if rows or has_moved else []
     is_whole, is_moving = True, given["move"] and not dry_run
     if not rows:
@@ -200,7 +200,7 @@ def _switch_off(timers: Sequence[record.Original]) -> None:
 
 def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
     for it in record.load():
-        if not it.is_done and it.server != moves.server():
+        if not it.is_done and not it.is_on(moves.server()):
             message = f"that move stores its jobs in {it.server}, not in {moves.server()}"
             raise ConflictError(message, hint="name it with --config or --server")
     _runner(api.call("nodes_list")["data"], host, ())
@@ -253,10 +253,23 @@ def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[s
     if (node := moves.runner_on(host, nodes)) is None:
         message = f"no node or agent is running on {host}, so the jobs would stop"
         raise ConflictError(message, hint="`everbell service install --no-sandbox` starts one")
-    for user in sorted({it["action"].get("user") or "" for it in bodies} - {""}):
-        if "agent" not in node["roles"] and not importing.can_run_as(node["labels"], user):
+    if moves.is_drained(node):
+        why = f"is drained ({node['drained']})" if node["drained"] else "starts no new runs"
+        hint = "`everbell status` says why"
+        if node["drained"]:
+            hint = f"`everbell node resume {shlex.quote(node['name'])}` lets it start runs again"
+        raise ConflictError(plain(f"{node['name']} {why}, so the jobs would stop"), hint=hint)
+    if "agent" in node["roles"]:  # an agent doesn't report its users
+        return node
+    for user in sorted({body["action"].get("user") or "" for body in bodies} - {""}):
+        is_able = importing.can_run_as(node, user)
+        if is_able is None:
+            message = f"the node doesn't report whether it can run commands as {user}"
+            raise ConflictError(message, hint="restart it with this version of Everbell")
+        if not is_able:
             message = f"the node can't run commands as {user}, so the jobs would fail"
-            raise ConflictError(message, hint="run it as the service: `everbell service install`")
+            hint = "run it as root, or under systemd: `everbell service install`"
+            raise ConflictError(message, hint=hint)
     return node
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -20,7 +21,11 @@ from everbell.config.addresses import is_shared
 from everbell.config.agent_file import local_agent
 from everbell.config.service import USER, is_sandboxed
 from everbell.core.importing import binding, host_of
-from everbell.domain.machines.machines import USER_LABEL, commands_user, is_isolated
+from everbell.domain.machines.machines import USER_LABEL, commands_user, is_isolated, switches_users
+from everbell.domain.records import LIVING
+
+_CHANGE_USER = 1 << 6 | 1 << 7
+"""CAP_SETGID and CAP_SETUID, see capabilities(7)."""
 
 
 def show_jobs(
@@ -112,7 +117,9 @@ def _keep_user(
     Jobs without a user run as the node's user, or as the settings say. If that is the same user,
     nothing has to be stored.
     """
-    labels = next((node["labels"] for node in nodes if node["host"] == host), ())
+    on_host = [node for node in nodes if node["host"] == host]
+    node = min(on_host, key=lambda node: node["state"] not in LIVING, default=None)
+    labels = node["labels"] if node else ()
     if not commands_user(labels):  # no node here yet
         from everbell.bootstrap.storage import user_labels
 
@@ -130,13 +137,37 @@ def _keep_user(
         action["user"] = user
     other = "a separate user for each project" if node_user == "per-project" else node_user
     _note_as_node(f"the jobs run as {user}, like the {source}", f"they run as {other}")
-    if not can_run_as(labels, user):
+    if node is not None and commands_user(node["labels"]):
+        will_fail = can_run_as(node, user) is False
+    else:
+        # The next node is probably started by this user, or it is the service.
+        will_fail = not {f"{USER_LABEL}={name}" for name in ("root", USER, user)} & set(labels)
+    if will_fail:
         say("warning: a node without root's rights can't switch users, so they will fail")
 
 
-def can_run_as(labels: Sequence[str], user: str) -> bool:
-    """Return whether a node with these labels can run commands as a user."""
-    return any(f"{USER_LABEL}={name}" in labels for name in ("root", USER, user))
+def can_run_as(node: Mapping[str, Any], user: str) -> bool | None:
+    """Return whether a node can run commands as a user; None = unknown."""
+    if any(f"{USER_LABEL}={name}" in node["labels"] for name in ("root", user)):
+        return True
+    reported = switches_users(node["labels"])
+    return _process_switches_users(node) if reported is None else reported
+
+
+def _process_switches_users(node: Mapping[str, Any]) -> bool | None:
+    """Ask Linux about a node of an earlier release, which doesn't report it; None = unknown."""
+    if node["state"] not in LIVING or node["host"] != state().host():
+        return None
+    try:
+        command = Path(f"/proc/{node['pid']}/cmdline").read_bytes()
+        status = Path(f"/proc/{node['pid']}/status").read_bytes()
+    except OSError:
+        return None
+    capabilities = re.search(rb"\nCapEff:\t([0-9a-f]+)", status)
+    # The pid of a node in a container belongs to another process here.
+    if capabilities is None or b"everbell" not in command:
+        return None
+    return int(capabilities[1], 16) & _CHANGE_USER == _CHANGE_USER
 
 
 def _note_as_node(text: str, otherwise: str) -> None:

@@ -18,7 +18,7 @@ from everbell.cli.api import Api
 from everbell.cli.base import Command, State, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.importing import importing
-from everbell.cli.importing.moving import move, originals, record
+from everbell.cli.importing.moving import move, originals, places, record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.messages import (
     EXIT_NOT_FOUND,
@@ -31,13 +31,13 @@ from everbell.cli.messages import (
     say,
 )
 from everbell.cli.output import count, some
-from everbell.cli.server import service
+from everbell.cli.server import local_nodes, service
 from everbell.cli.server.service import AGENT, NODE, Kind, Step, run_program
 from everbell.client.errors import ClientError
 from everbell.config.agent_file import local_agent
 from everbell.config.service import TMP_UNIT, config_in
 from everbell.domain.errors import ConflictError, EverbellError
-from everbell.domain.machines.machines import AT_BOOT, matches
+from everbell.domain.machines.machines import ALONE, AT_BOOT, matches
 from everbell.domain.records import LIVING
 
 NAMED = 50
@@ -76,9 +76,13 @@ def uninstall(
         names = _some([it.name for it in moved])
         restore = click.confirm(f"Switch {names} on again?", default=True, err=True)
     back = [(it, _to_restore(it, jobs)) for it in moved if restore is not False]
-    stops = [*_stop_steps(kind, is_readable=api is not None)]
+    for original, _ in back:
+        _refuse_unclear(original, jobs)
+    restored = [job for _, own in back for job in own]
+    stops = [*_stop_steps(kind, is_readable=api is not None, delete_data=delete_data)]
     restores = [
-        Step(_restore_text(it, own, jobs), partial(_restore, api, it, own)) for it, own in back
+        Step(_restore_text(it, own, jobs), partial(_restore, api, it, own, restored))
+        for it, own in back
     ]
     watchers = {original.watcher for original in moved}
     stopping = [job for job in stopping if job["uuid"] not in watchers]
@@ -89,7 +93,7 @@ def uninstall(
     steps += _remove_steps(kind, delete_data=delete_data)
     for step in steps:
         say(f"will {plain(step.text)}")
-    _say_what_stops(moved, [job for _, own in back for job in own], jobs, stopping)
+    _say_what_stops(moved, restored, jobs, stopping)
     if dry_run:
         return
     confirm("Continue?", yes=yes)
@@ -98,7 +102,7 @@ def uninstall(
             raise ConflictError("jobs were moved meanwhile", hint="run this command again")
         if back:
             originals.wait_for_quiet()
-        _take(steps, [] if api else [job.name for _, own in back for job in own])
+        _take(steps, [] if api else [job.name for job in restored])
     say(f"{kind.unit.name} is uninstalled")
     if agent:
         note("on the server, `everbell agent remove NAME` revokes its credential")
@@ -131,8 +135,14 @@ def _take(steps: Sequence[Step], paused: Sequence[str]) -> None:
 
 def _is_of(kind: Kind, original: Original) -> bool:
     """Return whether this service runs the jobs of an original."""
-    is_its_server = original.server == str(kind.home) or "://" in original.server
+    is_its_server = original.is_on(str(kind.home)) or "://" in original.server
     return original.by_agent == (kind is AGENT) and (original.by_agent or is_its_server)
+
+
+def _state_of(kind: Kind) -> State:
+    at = State()
+    at.config = str(config_in(kind.home))
+    return at
 
 
 def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
@@ -142,8 +152,7 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
         if at.server or os.environ.get("EVERBELL_SERVER"):
             hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
             raise UsageError("`service uninstall` works on this machine's node", hint=hint)
-        at = State()
-        at.config = str(config_in(kind.home))
+        at = _state_of(kind)
     elif not (at.server or os.environ.get("EVERBELL_SERVER")):
         return None, None, []
     try:
@@ -183,6 +192,21 @@ def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
     return [it for it in there if it in on or jobs.get(it.uuid, {}).get("enabled")]
 
 
+def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
+    """Raise ConflictError if a job to give back has a line that can't be told from another."""
+    names = [
+        job.name
+        for job in originals.jobs_unclear(original)
+        if jobs is None or jobs.get(job.uuid, {}).get("enabled")
+    ]
+    if names:
+        message = (
+            f"{original.path} has identical moved lines, and it is unclear which are those of"
+            f" {_some(names)}; nothing was changed"
+        )
+        raise ConflictError(message, hint=f"{places.UNCLEAR_HINT}; then run this command again")
+
+
 def _restore_text(original: Original, back: Sequence[MovedJob], jobs: Jobs | None) -> str:
     reasons: dict[str, list[str]] = {}
     for it in original.jobs:
@@ -197,9 +221,14 @@ def _restore_text(original: Original, back: Sequence[MovedJob], jobs: Jobs | Non
     return f"restore {what}" + (f", but not all; {others}" if others else "")
 
 
-def _restore(api: Api | None, original: Original, jobs: Sequence[MovedJob]) -> None:
+def _restore(
+    api: Api | None, original: Original, jobs: Sequence[MovedJob], all_jobs: Sequence[MovedJob]
+) -> None:
+    """Give back the ``jobs`` of one original. ``all_jobs`` has those of all originals."""
     originals.wait_for_quiet()  # or cron could run the slot that the node has just run
-    originals.switch_on(original, jobs)
+    # Several moves can share a crontab. Once the record of one is gone, its active lines would
+    # look like lines of the others that have come back. So all are switched on together.
+    originals.switch_on(original, all_jobs if original.path else jobs)
     for job in jobs:
         # Otherwise both would run it after the next `service install`.
         if api and (stored := move.stored_job(api, job.uuid)):
@@ -251,13 +280,16 @@ def _units(kind: Kind) -> list[Path]:
     return [it for it in (kind.unit, *[TMP_UNIT] * (kind is NODE)) if it.exists()]
 
 
-def _stop_steps(kind: Kind, *, is_readable: bool) -> Iterator[Step]:
+def _stop_steps(kind: Kind, *, is_readable: bool, delete_data: bool) -> Iterator[Step]:
     """Yield the steps after which the service runs nothing."""
     if service.SYSTEMD.is_dir() and kind.unit.exists():
         stop = partial(run_program, "systemctl", "disable", "--now", kind.unit.name)
         yield Step(f"stop and disable {kind.unit.name}", stop)
     if kind is NODE and is_readable:
         yield Step(f"stop any other node in {kind.home}", partial(_stop_others, kind))
+    if kind is NODE and (is_readable or (delete_data and kind.home.exists())):
+        check = partial(_refuse_living_nodes, kind, delete_data=delete_data)
+        yield Step(f"check that no node uses {kind.home}", check)
 
 
 def _stop_others(kind: Kind) -> None:
@@ -267,6 +299,46 @@ def _stop_others(kind: Kind) -> None:
     if done.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
         message = f"a node is still running in {kind.home}: {' '.join(done.stderr.split())}"
         raise ConflictError(message, hint="stop it, then run this command again")
+
+
+def _refuse_living_nodes(kind: Kind, *, delete_data: bool) -> None:
+    """Raise ConflictError if a node runs in the service's directory, or may do so."""
+    at = _state_of(kind)
+    try:
+        nodes = local_nodes.find(at, at.load(notes=False))
+    except (EverbellError, ClientError):
+        if delete_data:
+            _refuse_unasked_nodes(kind)
+        return
+    # Wherever a node with the label ALONE runs, it has this directory's database open.
+    suspects = [*nodes.unknown, *(node for node in nodes.others if ALONE in node["labels"])]
+    if not delete_data:
+        # A node without an address is part of another program, which may outlive the service.
+        suspects = [node for node in suspects if node.get("address") != ""]
+    pids = [node["pid"] for node in suspects]
+    pids += [local.process.pid for local in nodes.current]
+    pids += [process.pid for process in nodes.finishing]
+    if pids:
+        raise _still_in_use(kind, pids)
+
+
+def _refuse_unasked_nodes(kind: Kind) -> None:
+    """Raise ConflictError unless it is certain, without the database, that no node is left."""
+    if pids := local_nodes.pids_with_files_in(kind.home):
+        raise _still_in_use(kind, pids)
+    try:
+        loaded = _state_of(kind).load(notes=False)
+    except EverbellError:
+        return  # an installation that was interrupted has no settings
+    # A node whose database is on a server keeps no file of its directory open.
+    if loaded.database_directory is None:
+        message = f"can't ask the database whether a node still uses {kind.home}, so it is kept"
+        raise ConflictError(message, hint="omit --delete-data, and delete the directory yourself")
+
+
+def _still_in_use(kind: Kind, pids: Sequence[int]) -> ConflictError:
+    message = f"a node may still use {kind.home} (pid {', '.join(map(str, pids))})"
+    return ConflictError(message, hint="stop it, then run this command again")
 
 
 def _remove_steps(kind: Kind, *, delete_data: bool) -> Iterator[Step]:

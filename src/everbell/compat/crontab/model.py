@@ -72,7 +72,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
     ``shell -c`` runs ``command``; ``stdin`` is the text after the first ``%``. ``user`` is the user
     column of a system crontab. ``jitter_s`` comes from RANDOM_DELAY. ``command_at`` is the index of
-    the command in its line.
+    the command in its line. ``has_cron_tz``: the crontab itself sets the ``timezone``.
     """
 
     line: int
@@ -87,6 +87,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     description: str = ""
     jitter_s: float = 0.0
     command_at: int = 0
+    has_cron_tz: bool = False
 
 
 class Crontab(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
 
 from everbell.domain.jobs.tags import MOVED_TAG
+from everbell.domain.shell.lines import Redirection, read_line
 
 MARK = "#moved-to-everbell# "
 """Turns a line into a comment."""
 TAG = MOVED_TAG
 MAX_PAIRS = 250_000
 """Comparisons of edited lines with jobs. With more, only equal commands and names match."""
+MIN_LIKENESS = 0.75
+"""Half of the words and the times must be equal, or three quarters of the words."""
 ENTRY = re.compile(r"\s*[\d*@~-]")
-REDIRECT = re.compile(r"[12&]?>>?\s*/dev/null|2>&1")
 
 
 def lines_of(data: bytes) -> list[str]:
@@ -22,54 +25,95 @@ def lines_of(data: bytes) -> list[str]:
     return data.decode("latin-1").split("\n")
 
 
-def switched_off(data: bytes, texts: Collection[str]) -> bytes:
-    """Return a crontab in which these lines are comments."""
-    return _joined([MARK + line if line in texts else line for line in lines_of(data)])
-
-
-def switched_on(data: bytes, texts: Collection[str]) -> bytes:
-    """Return a crontab in which these lines run again, unless a person has added them again."""
+def switched_off(data: bytes, indexes: Collection[int]) -> bytes:
+    """Return a crontab in which these lines, counted from 0, are comments."""
     lines = lines_of(data)
-    # A line that came back and was moved again is marked twice, but has one job.
-    left = Counter(MARK + text for text in texts if text not in lines)
-    for index, line in enumerate(lines):
-        if left[line] > 0:
-            left[line] -= 1
-            lines[index] = line.removeprefix(MARK)
+    for index in indexes:
+        lines[index] = MARK + lines[index]
     return _joined(lines)
 
 
-def returned(moved: Sequence[str], lines: Sequence[str], *, system: bool) -> dict[int, int]:
-    """Return which moved lines are back in a crontab: their index, by the index in ``lines``.
+def switched_on(data: bytes, indexes: Collection[int]) -> bytes:
+    """Return a crontab in which these lines, counted from 0, run again."""
+    lines = lines_of(data)
+    for index in indexes:
+        lines[index] = lines[index].removeprefix(MARK)
+    return _joined(lines)
 
-    A line is back if it is there again, or if its comment is gone and a similar line is there.
+
+def similar(gone: Sequence[str], new: Mapping[int, str], *, system: bool) -> dict[int, int]:
+    """Return the new lines that are changed forms of lines that are gone.
+
+    The result maps a key of ``new`` to an index in ``gone``.
     """
-    waiting: dict[str, list[int]] = {}
-    for index, text in enumerate(moved):
-        waiting.setdefault(text, []).append(index)
-    found = {at: waiting[text].pop(0) for at, text in enumerate(lines) if waiting.get(text)}
-    there = set(lines)
-    gone = [it for text, left in waiting.items() if MARK + text not in there for it in left]
-    new = [at for at, it in enumerate(lines) if at not in found and ENTRY.match(it)]
-    if len(gone) * len(new) > MAX_PAIRS:
-        return found
-    scores = [(-_likeness(moved[it], lines[at], system), at, it) for it in gone for at in new]
-    for score, at, index in sorted(scores):
-        if -score >= 0.75 and at not in found and index in gone:
-            found[at] = index
-            gone.remove(index)
-    return found
+    if not gone or len(gone) * len(new) > MAX_PAIRS:
+        return {}
+    gone_parts = [_parts(line, system=system) for line in gone]
+    pairs = []
+    for index, line in new.items():
+        parts = _parts(line, system=system)
+        for number, old_parts in enumerate(gone_parts):
+            if (likeness := _likeness(old_parts, parts)) >= MIN_LIKENESS:
+                pairs.append((-likeness, index, number))
+    matched: dict[int, int] = {}
+    taken = set()
+    for _, index, number in sorted(pairs):
+        if index not in matched and number not in taken:
+            matched[index] = number
+            taken.add(number)
+    return matched
 
 
-def _likeness(old: str, new: str, system: bool) -> float:
+class _Parts(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of a line. ``user`` is empty in a user's crontab."""
+
+    times: list[str]
+    user: list[str]
+    words: frozenset[str]
+
+
+def _parts(line: str, *, system: bool) -> _Parts:
+    time_fields = 1 if line.lstrip().startswith("@") else 5
+    command_at = time_fields + 1 if system else time_fields
+    fields = line.split(maxsplit=command_at)
+    command = "".join(fields[command_at:])
+    return _Parts(
+        times=fields[:time_fields],
+        user=fields[time_fields:command_at],
+        words=frozenset(command_words(command)),
+    )
+
+
+def command_words(command: str) -> list[str]:
+    """Return the words of a command, without redirections that only discard or merge output."""
+    line = read_line(command)
+    if line.is_unclosed:
+        return command.split()
+    words = []
+    for part in line.commands:
+        words += [word.text for word in (*part.assignments, *part.words)]
+        for redirection in part.redirections:
+            if not _is_silencing(redirection):
+                words += [redirection.operator, redirection.target.text]
+        words.append(part.separator)
+    if line.comment_starts:
+        words.append(command[line.comment_starts[0] :])
+    # A quoted text counts word by word, so that an edit inside it leaves a similar line.
+    return " ".join(words).split()
+
+
+def _is_silencing(redirection: Redirection) -> bool:
+    if redirection.operator == ">&":
+        return redirection.target.value == "1"
+    return ">" in redirection.operator and redirection.target.value == "/dev/null"
+
+
+def _likeness(old: _Parts, new: _Parts) -> float:
     """Return the share of equal words in two commands of one user, and 0.25 for equal times."""
-    parts = []
-    for line in (old, new):
-        words, times = REDIRECT.sub("", line).split(), 1 if line.lstrip().startswith("@") else 5
-        parts.append((words[:times], words[times : times + system], set(words[times + system :])))
-    (when, user, command), (new_when, new_user, new_command) = parts
-    share = len(command & new_command) / max(len(command), len(new_command), 1)
-    return share + 0.25 * (when == new_when) if user == new_user else 0
+    if old.user != new.user:
+        return 0
+    share = len(old.words & new.words) / max(len(old.words), len(new.words), 1)
+    return share + 0.25 if old.times == new.times else share
 
 
 def _joined(lines: list[str]) -> bytes:

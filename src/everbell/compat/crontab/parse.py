@@ -152,6 +152,7 @@ class _Reader:
         self._variables = _Variables()
         self._size = 0
         self._zone = source.timezone
+        self._has_cron_tz = False
         self._bad_zone_line = 0
         self._jitter_s = 0.0
         self._comments: list[str] = []
@@ -271,6 +272,7 @@ class _Reader:
             self._bad_zone_line = number
             raise _Refused("bad_zone", error.message, setting.start(4) + 1, error.hint) from None
         self._zone, self._bad_zone_line = zone, 0
+        self._has_cron_tz = bool(value.strip())
         self.report(
             "note",
             "cron_tz",
@@ -346,6 +348,7 @@ class _Reader:
             description=comment,
             jitter_s=self._jitter_s,
             command_at=command_at,
+            has_cron_tz=self._has_cron_tz,
         )
         self.entries.append(entry)
         for finding in of_entry(entry, schedule, self.source.now_us):

@@ -6,10 +6,10 @@ Jobs are in the form of request bodies.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import Any
 
-from everbell.compat.crontab.moved import MAX_PAIRS, REDIRECT, TAG
+from everbell.compat.crontab.moved import MAX_PAIRS, TAG, command_words
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
 
@@ -31,27 +31,40 @@ def command_of(line: Body) -> str:
 def _words(job: Body) -> frozenset[str]:
     argv = _argv(job)
     text = " ".join(argv[4:] if WITH_INPUT in argv else argv[2:])
-    return frozenset(_WORD.findall(REDIRECT.sub("", text)))
+    return frozenset(_WORD.findall(" ".join(command_words(text))))
+
+
+def _unchanged(job: Body) -> Hashable:
+    return _argv(job), job.get("schedule"), job["action"].get("user"), job["timezone"]
+
+
+def _variables(job: Body) -> Hashable:
+    return frozenset((job["action"].get("env") or {}).items()), job.get("jitter") or 0
 
 
 _KEYS: tuple[Callable[[Body], Hashable], ...] = (
-    lambda job: (_argv(job), job.get("schedule"), job["action"].get("user"), job["timezone"]),
+    lambda job: (_argv(job), job.get("schedule"), _variables(job)),
     lambda job: (_argv(job), job.get("schedule")),
+    lambda job: (_argv(job), job["action"].get("user"), _variables(job)),
     lambda job: (_argv(job), job["action"].get("user")),
     _argv,
 )
 
 
 def match_lines(
-    lines: Sequence[Body], jobs: Sequence[Body], known: Mapping[int, str] | None = None
+    lines: Sequence[Body],
+    jobs: Sequence[Body],
+    known: Mapping[int, str] | None = None,
+    reserved: Collection[str] = (),
 ) -> dict[int, str]:
     """Return the name of each line's job, by the index of the line. New lines have none.
 
     ``known`` has those from the record of a move. Unchanged lines get their jobs next, then lines
     with a new time, then edited commands. Other moved jobs only match an unchanged line.
+    Among identical lines, the variables decide. ``reserved`` jobs have a line that is switched off.
     """
     found = dict(known or {})
-    taken = set(found.values())
+    taken = {*found.values(), *reserved}
     free = {job["name"]: job for job in jobs if job["name"] not in taken}
 
     def match_equal(key: Callable[[Body], Hashable]) -> None:
@@ -64,9 +77,10 @@ def match_lines(
                 names.remove(found[index])
                 del free[found[index]]
 
-    match_equal(_KEYS[0])
+    match_equal(lambda job: (_unchanged(job), _variables(job)))
+    match_equal(_unchanged)
     free = {name: job for name, job in free.items() if TAG not in job.get("tags", ())}
-    for key in _KEYS[1:]:
+    for key in _KEYS:
         match_equal(key)
     edited = {index: line for index, line in enumerate(lines) if index not in found}
     for index, name in _similar(edited, free):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import count as numbers
 from pathlib import Path, PurePath
 from typing import Any, Literal, NamedTuple
@@ -56,7 +56,7 @@ class Fitted(NamedTuple):
     remarks: list[Remark]
 
 
-def fit(
+def fit(  # noqa: PLR0913  (the options of an import)
     lines: Sequence[Body],
     jobs: Mapping[str, Any],
     owner: Owner,
@@ -66,14 +66,22 @@ def fit(
     prune: bool = False,
     has_delivery: bool = False,
     known: Mapping[int, str] | None = None,
+    reserved: Collection[str] = (),
+    without_zone: Collection[int] = (),
 ) -> Fitted:
     """Return the jobs to apply. Raises SameCrontab if ``take_over`` must be decided.
 
     ``is_here``: the jobs run on this machine. ``has_delivery``: the import sets ``delivery``.
     ``known``: the job of a line, by the line's index, if a move has recorded it.
+    ``reserved``: the jobs whose line a move has switched off; no other line gets them.
+    ``without_zone``: the indexes of the lines whose time zone is only a default.
     """
     bodies, remarks = [dict(it) for it in lines], list[Remark]()
-    changes_owner = _name_jobs(bodies, jobs, owner, remarks, known, take_over=take_over)
+    changes_owner = _name_jobs(
+        bodies, jobs, owner, remarks, known, reserved=reserved, take_over=take_over
+    )
+    remarks += _keep_zones([bodies[index] for index in without_zone], jobs)
+    remarks += _identical_lines(bodies)
     for index, line in enumerate(bodies):
         check_budget()
         # A job keeps what a crontab can't set, such as a timeout.
@@ -137,6 +145,7 @@ def _name_jobs(
     remarks: list[Remark],
     known: Mapping[int, str] | None,
     *,
+    reserved: Collection[str],
     take_over: bool | None,
 ) -> bool:
     """Give each line the name of its job, or a free one; return whether some jobs change owners.
@@ -144,7 +153,7 @@ def _name_jobs(
     Raises SameCrontab for jobs that the same crontab has under another owner already.
     """
     own = {name: job for name, job in jobs.items() if job["owner"] == str(owner)}
-    matched = match_lines(bodies, list(own.values()), known)
+    matched = match_lines(bodies, list(own.values()), known, reserved)
     for index, name in matched.items():
         bodies[index]["name"] = name
     new = [body for index, body in enumerate(bodies) if index not in matched]
@@ -176,6 +185,36 @@ def _name_jobs(
                 remarks.append(Remark("note", said))
             body["name"] = name
     return bool(take_over) or settled.adopted
+
+
+def _keep_zones(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> list[Remark]:
+    """Give lines the time zones of their jobs. A new line gets the zone that all those share."""
+    zones = {
+        body["name"]: jobs[body["name"]]["timezone"] for body in bodies if body["name"] in jobs
+    }
+    is_shared = len(set(zones.values())) == 1
+    shared_zone = next(iter(zones.values())) if is_shared else None
+    remarks = []
+    for body in bodies:
+        zone = zones.get(body["name"], shared_zone)
+        if zone and zone != body["timezone"]:
+            said = f"`{body['name']}` has its times in {zone}, like the crontab's stored jobs"
+            remarks.append(Remark("note", said, option=f"--tz {body['timezone']} changes that"))
+            body["timezone"] = zone
+    return remarks
+
+
+def _identical_lines(bodies: Sequence[Body]) -> Iterator[Remark]:
+    """Warn about lines with the times, command, user and variables of an earlier line."""
+    first_names: dict[str, str] = {}
+    for body in bodies:
+        check_budget()
+        action = body["action"] | {"env": sorted(body["action"]["env"].items())}
+        work = repr([body["schedule"], body["timezone"], action])
+        first_name = first_names.setdefault(work, body["name"])
+        if first_name != body["name"]:
+            said = f"`{body['name']}` has the same line and variables as `{first_name}`; both run"
+            yield Remark("warning", said, "if the command should run once, keep only one of them")
 
 
 def _other_jobs(

@@ -11,7 +11,7 @@ import pytest
 from everbell.cli.api import Api
 from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import originals, record
-from everbell.compat.crontab.moved import MARK, switched_off, switched_on
+from everbell.compat.crontab.moved import MARK
 from everbell.telemetry.clock import SystemClock
 from support.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
@@ -231,18 +231,6 @@ def test_a_timer_that_gets_its_job_back_does_not_catch_up_on_its_runs(cron_root,
     )
     originals.switch_on(SimpleNamespace(path="", user="", timer="report.timer", links={}), ["job"])
     assert min(seen) > 1
-
-
-def test_restoring_keeps_later_edits_and_doubles_no_line():
-    off = switched_off(b"A=1\none\ntwo\nthree\n", {"one", "two", "three"})
-    edited = b"# new\n" + off.replace(f"{MARK}three\n".encode(), b"") + b"two\n"
-    expected = f"# new\nA=1\none\n{MARK}two\ntwo\n".encode()
-    assert switched_on(edited, {"one", "two", "three"}) == expected
-
-
-def test_a_line_that_came_back_and_was_moved_again_is_restored_once():
-    assert switched_on(f"{MARK}one\n{MARK}one\n".encode(), ["one"]) == f"one\n{MARK}one\n".encode()
-    assert switched_on(f"{MARK}one\n{MARK}one\n".encode(), ["one", "one"]) == b"one\none\n"
 
 
 def test_a_moved_line_that_is_deployed_again_at_another_time_changes_its_job(running):

@@ -128,11 +128,14 @@ def test_doctor_offers_the_job_for_an_earlier_move(machine):
     assert "adds one" not in doctor(machine)
 
 
-@pytest.mark.parametrize(("user", "why"), [("ann", "as root"), ("everbell", "--no-sandbox")])
-def test_the_plan_says_why_no_job_can_watch(machine, monkeypatch, user, why):
+@pytest.mark.parametrize(
+    ("user", "switches", "why"),
+    [("everbell", "no", "as root"), ("everbell", "yes", "--no-sandbox")],
+)
+def test_the_plan_says_why_no_job_can_watch(machine, monkeypatch, user, switches, why):
     unit = machine.write("everbell.service", "# The sandbox.")
     monkeypatch.setattr(service, "NODE", service.NODE._replace(unit=unit))
-    machine.node["labels"] = [f"user={user}"]
+    machine.node["labels"] = [f"user={user}", f"everbell.switches-users={switches}"]
     machine.timer("report")
     assert re.search(f"no job will notice .*{why}", machine(*MOVE))
     assert list(machine.jobs()) == ["report"]

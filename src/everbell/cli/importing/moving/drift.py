@@ -54,9 +54,11 @@ def changes_of(original: Original) -> list[Drift]:
     if original.timer:
         change = _of_timer(original)
         return [Drift(original, job, change) for job in original.jobs] if change else []
-    on, off = set(originals.jobs_on(original)), set(originals.jobs_off(original))
-    changed = (job for job in original.jobs if job not in off)
-    return [Drift(original, job, "back" if job in on else "gone") for job in changed]
+    return [
+        Drift(original, job, place.state)
+        for job, place in originals.places_of(original).items()
+        if place.state != "off"
+    ]
 
 
 def _of_timer(original: Original) -> Change | None:
@@ -73,14 +75,16 @@ def misread_lines(original: Original) -> Iterator[Drift]:
     """Yield the jobs of a move that didn't ask how this cron reads their lines."""
     if original.cron or not original.path or (cron := installed_cron()) in {"none", "unknown"}:
         return
-    data = moved.switched_on(originals.content(original), [job.line for job in original.jobs])
+    places = originals.places_of(original)
+    indexes = {job: place.index for job, place in places.items() if place.index is not None}
+    data = moved.switched_on(originals.content(original), indexes.values())
     text, system = data.decode(errors="replace"), not files.is_spool(Path(original.path).parent)
     crontab = parse_crontab(text, Source(name=original.path, timezone=local_zone(), system=system))
-    lines = moved.lines_of(data)
-    reasons = {lines[at - 1]: why for at, why in different_lines(cron, crontab, text).items()}
+    different = different_lines(cron, crontab, text)
+    reasons = {job: different.get(index + 1) for job, index in indexes.items()}
     unread = "BusyBox never reads that file" if system and cron == "busybox" else ""
     for job in original.jobs:
-        if why := unread or reasons.get(job.line):
+        if why := unread or reasons.get(job):
             yield Drift(original, job, "differs", why)
 
 
@@ -89,7 +93,7 @@ def read_jobs(wanted: Sequence[tuple[Original, str]]) -> Stored:
     # The machine of an agent has no database, and the originals must be checked there too.
     with contextlib.suppress(EverbellError, ClientError):
         server = move.server()
-        if uuids := {uuid for original, uuid in wanted if original.server == server}:
+        if uuids := {uuid for original, uuid in wanted if original.is_on(server)}:
             api = connect(state(), reads=True)
             return {uuid: move.stored_job(api, uuid) for uuid in uuids}
     return {}

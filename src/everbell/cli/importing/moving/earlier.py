@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from everbell.cli.importing.moving import originals, record
+from everbell.cli.importing.moving import places, record
 from everbell.cli.importing.moving.move import work_of
 from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
 from everbell.compat.crontab import moved
+from everbell.compat.crontab.occurrences import Place, State
 from everbell.domain.records import LIVING
 
 _WHEN = ("schedule", "timezone")
@@ -57,22 +58,31 @@ class Earlier:
                 return f"also runs as `{job['name']}` of another owner; switch one of them off"
         return ""
 
+    def _places(self, table: Table) -> dict[MovedJob, Place]:
+        """Return the places of the crontab's moved jobs that still exist."""
+        located = places.locate(str(table.path), table.data)
+        return {job: located[job] for job in self.of(str(table.path)) if self.name(job)}
+
     def returned(self, table: Table) -> dict[int, MovedJob]:
         """Return the job of each line that is back, by the line's number."""
-        jobs = [it for it in self.of(str(table.path)) if self.name(it)]
-        own = (original for original in self._done if original.path == str(table.path))
-        others = [line for original in own for line in original.other_lines]
-        return originals.returned(str(table.path), jobs, table.data, others)
+        return {
+            place.index + 1: job
+            for job, place in self._places(table).items()
+            if place.state == "back" and place.index is not None
+        }
+
+    def in_state(self, table: Table, state: State) -> list[MovedJob]:
+        """Return the jobs whose line in a crontab has this state."""
+        return [job for job, place in self._places(table).items() if place.state == state]
 
     def names_of(self, table: Table) -> list[str]:
         """Return the job of each entry, or "", and warn about jobs that a new line may replace."""
-        back, lines = self.returned(table), set(moved.lines_of(table.data))
-        names = [
-            self.name(back[it.line]) if it.line in back else "" for it in table.crontab.entries
+        back = self.returned(table)
+        self.warn_about(self.in_state(table, "gone"), "has no line")
+        return [
+            self.name(back[entry.line]) if entry.line in back else ""
+            for entry in table.crontab.entries
         ]
-        unmarked = (it for it in self.of(str(table.path)) if moved.MARK + it.line not in lines)
-        self.warn_about([it for it in unmarked if it not in back.values()], "has no line")
-        return names
 
     def warn_about(self, jobs: Iterable[MovedJob], lack: str) -> None:
         """Warn about those of the jobs that are enabled, although their original is gone."""

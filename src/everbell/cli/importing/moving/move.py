@@ -38,7 +38,12 @@ def runner_on(host: str, nodes: Sequence[Any]) -> Mapping[str, Any] | None:
     """Return the node that runs the commands of a machine, or else its agent."""
     living = [it for it in nodes if it["state"] in LIVING and FINISHING_ROLE not in it["roles"]]
     own = [it for it in living if it["host"] == host and {"worker", "agent"} & set(it["roles"])]
-    return min(own, key=lambda it: "agent" in it["roles"], default=None)
+    return min(own, key=lambda node: (is_drained(node), "agent" in node["roles"]), default=None)
+
+
+def is_drained(node: Mapping[str, Any]) -> bool:
+    """Return whether a node starts no runs. Its state shows a drain only after a heartbeat."""
+    return bool(node["drained"]) or node["state"] == "draining"
 
 
 def loose_timers(api: Api) -> list[Original]:
@@ -81,7 +86,7 @@ def note_stored(api: Api, project: str | None) -> None:
 def work_of(job: Mapping[str, Any]) -> str:
     """Return a digest of what a job runs and when."""
     work = [job["schedule"], *map(job["action"].get, ("argv", "text", "user"))]
-    return originals.digest(repr(work).encode())[:16]
+    return record.digest(repr(work).encode())[:16]
 
 
 def finish(api: Api) -> bool:

@@ -37,7 +37,7 @@ def report_again_if_new(moved: Sequence[Original], problems: set[str]) -> None:
     try:
         is_failing = bool(known)
         # After a move with --server, the job's directory may have another database, or none.
-        if is_failing and problems - known and watched[-1].server == move.server():
+        if is_failing and problems - known and watched[-1].is_on(move.server()):
             connect(state()).call("jobs_resolve", watched[-1].watcher)
         write_private(record.problems_file(), msgspec.json.encode(sorted(problems)), replace=True)
     except (EverbellError, ClientError, OSError) as error:

@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import pwd
 import shutil
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from everbell.cli.importing.import_systemd import read_unit
-from everbell.cli.importing.moving import record
+from everbell.cli.importing.moving import places, record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.input_files import CRONTAB
 from everbell.cli.messages import say
 from everbell.compat.both_days import NotImported
-from everbell.compat.crontab import files, moved
+from everbell.compat.crontab import moved
+from everbell.compat.crontab.occurrences import Place
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
 from everbell.telemetry.clock import SystemClock
@@ -30,11 +30,6 @@ _NEVER = """\
 [Unit]
 ConditionPathExists=!/
 """
-
-
-def digest(data: bytes) -> str:
-    """Return what identifies a content."""
-    return hashlib.sha256(data).hexdigest()
 
 
 def wait_for_quiet() -> None:
@@ -54,9 +49,9 @@ def switch_off(original: Original) -> None:
     """Switch a timer off, or a crontab's lines if it hasn't changed since the import."""
     if original.path:
         data = content(original)
-        if digest(data) == original.digest:
-            lines = {job.line for job in original.jobs}
-            _replace(Path(original.path), moved.switched_off(data, lines))
+        if record.digest(data) == original.digest:
+            indexes = places.indexes_at_move(original, data)
+            _replace(Path(original.path), moved.switched_off(data, indexes))
         return
     if _is_orphan(original):
         return
@@ -126,39 +121,39 @@ def jobs_off(original: Original) -> list[MovedJob]:
     """Return the jobs whose line or timer is switched off, and can be switched on again."""
     if not original.path:
         return [] if jobs_on(original) or _is_orphan(original) else list(original.jobs)
-    lines = set(moved.lines_of(content(original)))
-    return [it for it in original.jobs if moved.MARK + it.line in lines and it.line not in lines]
+    return [job for job, place in places_of(original).items() if place.state == "off"]
 
 
 def jobs_on(original: Original) -> list[MovedJob]:
     """Return the jobs that cron or systemd runs."""
     if not original.path:
         return list(original.jobs) if any(map(os.path.lexists, original.links)) else []
-    data = content(original)
-    back = set(returned(original.path, original.jobs, data, original.other_lines).values())
-    return [it for it in original.jobs if it in back]
+    return [job for job, place in places_of(original).items() if place.state == "back"]
+
+
+def jobs_unclear(original: Original) -> list[MovedJob]:
+    """Return the jobs whose line can't be told from an identical one."""
+    if not original.path:
+        return []
+    return [job for job, place in places_of(original).items() if place.state == "unclear"]
 
 
 def jobs_replaced(original: Original) -> list[MovedJob]:
     """Return the jobs for which cron runs a similar line, but not their own."""
     if not original.path:
         return []
-    lines = set(moved.lines_of(content(original)))
-    return [job for job in jobs_on(original) if job.line not in lines]
+    lines = moved.lines_of(content(original))
+    return [
+        job
+        for job, place in places_of(original).items()
+        if place.state == "back" and place.index is not None and lines[place.index] != job.line
+    ]
 
 
-def returned(
-    path: str, jobs: Sequence[MovedJob], data: bytes, other_lines: Collection[str]
-) -> dict[int, MovedJob]:
-    """Return the moved job of each line that is back in a crontab, even changed, by its number.
-
-    ``other_lines`` were there before, so none of them is a changed line, however similar.
-    """
-    system, lines = not files.is_spool(Path(path).parent), moved.lines_of(data)
-    others = set(other_lines) - {job.line for job in jobs}
-    lines = ["" if line in others else line for line in lines]
-    found = moved.returned([it.line for it in jobs], lines, system=system)
-    return {at + 1: jobs[index] for at, index in found.items()}
+def places_of(original: Original) -> dict[MovedJob, Place]:
+    """Return where the line of each job of a recorded crontab is now."""
+    located = places.locate(original.path, content(original))
+    return {job: located[job] for job in original.jobs}
 
 
 def is_running(original: Original) -> bool:
@@ -173,7 +168,13 @@ def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
     """Let cron run the lines of these jobs again, or systemd the timer."""
     if original.path:
         data = content(original)
-        if (restored := moved.switched_on(data, [job.line for job in jobs])) != data:
+        wanted = set(jobs)
+        indexes = {
+            place.index
+            for job, place in places.locate(original.path, data).items()
+            if job in wanted and place.index is not None
+        }
+        if (restored := moved.switched_on(data, indexes)) != data:
             _replace(Path(original.path), restored)
         return
     unblock(original)

@@ -12,7 +12,7 @@ from everbell.cli.api import Api
 from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.import_systemd import Timer
-from everbell.cli.importing.moving import originals, sources
+from everbell.cli.importing.moving import places, record, sources
 from everbell.cli.importing.moving.earlier import Earlier, under_new_host
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
@@ -172,8 +172,15 @@ class Plan:
             self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
         names = [name for it in tables for name in self._earlier.names_of(it)]
         known = {index: name for index, name in enumerate(names) if name}
+        switched_off = [job for table in tables for job in self._earlier.in_state(table, "off")]
         fitted = crontab_steps.fit_quietly(
-            bodies, list(self._jobs.values()), owner, take_over=False, is_here=True, known=known
+            bodies,
+            list(self._jobs.values()),
+            owner,
+            take_over=False,
+            is_here=True,
+            known=known,
+            reserved={self._earlier.name(job) for job in switched_off},
         )
         self.remarks += fitted.remarks
         self.alerts |= {it["name"]: it for it in fitted.alerts}
@@ -182,26 +189,34 @@ class Plan:
             lines = moved.lines_of(data)
             jobs = [self._earlier.moving(next(each), lines[it.line - 1]) for it in crontab.entries]
             others = set(filter(moved.ENTRY.match, lines)) - {job.line for job in jobs}
-            found.append(
-                Original(
-                    jobs=tuple(jobs),
-                    path=str(path),
-                    digest=originals.digest(data),
-                    other_lines=tuple(sorted(others)),
-                    cron=self._found.cron,
-                )
+            original = Original(
+                jobs=tuple(jobs),
+                path=str(path),
+                digest=record.digest(data),
+                other_lines=tuple(sorted(others)),
+                cron=self._found.cron,
             )
-        places = crontab_steps.places_of(read)
-        self._add(Batch(str(owner), fitted.bodies, places, found, fitted.take_over or bool(copies)))
+            indexes = [entry.line - 1 for entry in crontab.entries]
+            found.append(places.with_lines(original, data, indexes))
+        take_over = fitted.take_over or bool(copies)
+        self._add(Batch(str(owner), fitted.bodies, crontab_steps.places_of(read), found, take_over))
 
     def _without_taken(self, table: Table, owner: str) -> Table:
-        """Leave the lines whose moved job has another owner now, such as a jobs file."""
-        back, entries = self._earlier.returned(table), []
-        for it in table.crontab.entries:
-            if why := it.line in back and self._earlier.taken_over([back[it.line]], owner):
-                self._found.stays[f"{table.path}:{it.line}"] = why
+        """Leave the lines whose moved job is unclear, or has another owner such as a jobs file."""
+        back = self._earlier.returned(table)
+        unclear = {job.line for job in self._earlier.in_state(table, "unclear")}
+        lines = moved.lines_of(table.data)
+        entries = []
+        for entry in table.crontab.entries:
+            why = ""
+            if entry.line in back:
+                why = self._earlier.taken_over([back[entry.line]], owner)
+            elif lines[entry.line - 1] in unclear:
+                why = f"it can't be told from identical moved lines; {places.UNCLEAR_HINT}"
+            if why:
+                self._found.stays[f"{table.path}:{entry.line}"] = why
             else:
-                entries.append(it)
+                entries.append(entry)
         return table._replace(crontab=replace(table.crontab, entries=tuple(entries)))
 
     def _of_copies(self, owner: Owner, bodies: Sequence[Body]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from everbell.compat.crontab.occurrences import Copy
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError, ConflictError
@@ -19,8 +21,9 @@ from everbell.domain.job import Record
 ROOT = Path("/")
 """The root directory of the machine."""
 _FILE = FileKind("the record of a move", 64 * MIB, ConfigError)
-Change = Literal["back", "blocked", "gone", "differs"]
-"""An original runs again, is enabled but can't start, was removed, or had another meaning."""
+Change = Literal["back", "blocked", "gone", "differs", "unclear"]
+"""An original runs again, is enabled but can't start, was removed, had another meaning, or can't
+be told from an identical line."""
 
 
 class MovedJob(Record, frozen=True):
@@ -28,6 +31,7 @@ class MovedJob(Record, frozen=True):
 
     ``keeps_state``: it was moved before, so this move neither disables nor enables it.
     ``accepted``: the changes of its original that are no longer reported.
+    ``occurrence``: the index of its line among the ``copies`` of its original.
     """
 
     name: str
@@ -36,6 +40,7 @@ class MovedJob(Record, frozen=True):
     work: str = ""
     keeps_state: bool = False
     accepted: tuple[Change, ...] = ()
+    occurrence: int = 0
 
 
 class Original(Record, frozen=True):
@@ -48,6 +53,9 @@ class Original(Record, frozen=True):
 
     ``other_lines`` stayed in the crontab. ``cron`` decided what its lines mean; "" = the move
     didn't ask. ``watcher`` is the uuid of the job that checks the original.
+
+    ``copies`` has all occurrences of each moved text, active or marked, as the move left them.
+    It is empty in the records of releases before 1.5.
     """
 
     jobs: tuple[MovedJob, ...] = ()
@@ -64,11 +72,23 @@ class Original(Record, frozen=True):
     other_lines: tuple[str, ...] = ()
     cron: str = ""
     watcher: str = ""
+    copies: dict[str, tuple[Copy, ...]] = msgspec.field(default_factory=dict)
 
     @property
     def name(self) -> str:
         """What people call it."""
         return self.path or self.timer + (f" of {self.user}" if self.user else "")
+
+    def is_on(self, server: str) -> bool:
+        """Return whether a URL or a directory, however its path is spelled, has the jobs."""
+        if "://" in server or "://" in self.server:
+            return server == self.server
+        return os.path.realpath(server) == os.path.realpath(self.server)
+
+
+def digest(data: bytes) -> str:
+    """Return what identifies a content."""
+    return hashlib.sha256(data).hexdigest()
 
 
 def directory() -> Path:
@@ -104,6 +124,17 @@ def keep_copy(move: str, path: Path, data: bytes) -> None:
     copy = directory() / "copies" / move / path.relative_to(ROOT)
     copy.parent.mkdir(parents=True, exist_ok=True)
     write_private(copy, data, replace=True)
+
+
+def kept_copy(original: Original) -> bytes | None:
+    """Return the content that a move has imported; None if its copy was removed."""
+    relative = Path(original.path).relative_to(ROOT)
+    for move in (directory() / "copies").glob("*"):
+        with contextlib.suppress(OSError):
+            data = _FILE.read_bytes(move / relative)
+            if digest(data) == original.digest:
+                return data
+    return None
 
 
 @contextlib.contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
+from everbell.cli.importing.moving import places
 from everbell.cli.importing.moving.plan import Plan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.output import some
@@ -23,7 +24,7 @@ def problems(plan: Plan, sources: Sources) -> Iterator[Finding]:
         if original is None:
             continue
         system = not files.is_spool(table.path.parent)
-        after = moved.switched_off(table.data, {job.line for job in original.jobs})
+        after = moved.switched_off(table.data, places.indexes_at_move(original, table.data))
         unread_before = set(daemons.unread_lines(cron, table.data, system=system))
         unread_after = daemons.unread_lines(cron, after, system=system)
         stopped = [str(number) for number in unread_after if number not in unread_before]

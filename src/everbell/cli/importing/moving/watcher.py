@@ -17,7 +17,7 @@ from everbell.cli.messages import note, plain, say
 from everbell.cli.server import service
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab.names import digest
-from everbell.config.service import SANDBOX, USER
+from everbell.config.service import SANDBOX
 from everbell.domain.machines.machines import USER_LABEL
 
 NAME = "check-moved-originals"
@@ -36,9 +36,9 @@ def obstacle(runner: Mapping[str, Any] | None) -> str:
     if f"{USER_LABEL}=root" in runner["labels"] or (is_agent and _is_roots(runner["pid"])):
         return ""
     unit = (service.AGENT if is_agent else service.NODE).unit
-    if not unit.is_file() or not (is_agent or f"{USER_LABEL}={USER}" in runner["labels"]):
+    if not (unit.is_file() if is_agent else importing.can_run_as(runner, "root")):
         return f"the {'agent' if is_agent else 'node'} can't run commands as root"
-    if SANDBOX.encode() in unit.read_bytes():
+    if unit.is_file() and SANDBOX.encode() in unit.read_bytes():
         command = f"everbell service install{' --agent' * is_agent} --no-sandbox"
         return f"the service's sandbox hides the users' crontabs (`{command}` removes it)"
     return ""
@@ -86,10 +86,7 @@ class Watcher:
         if self._job:
             uuid, server = self._job["uuid"], move.server()
             record.save(
-                [
-                    replace(old, watcher=uuid) if old.server == server else old
-                    for old in record.load()
-                ]
+                [replace(old, watcher=uuid) if old.is_on(server) else old for old in record.load()]
             )
 
     def _free_name(self) -> str:

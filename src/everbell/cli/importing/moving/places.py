@@ -1,0 +1,173 @@
+"""Finds the line of each moved job in its crontab. Every step after a move relies on this."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from everbell.cli.importing.moving import record
+from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.compat.crontab import files, moved, occurrences
+from everbell.compat.crontab.occurrences import Copy, Line, Match, Place
+
+UNCLEAR_HINT = (
+    f"in that file, remove `{moved.MARK.strip()}` from each of those lines that should run, and"
+    " delete the others"
+)
+_GONE = Place(state="gone")
+
+
+def with_lines(original: Original, data: bytes, indexes: Sequence[int]) -> Original:
+    """Return an original whose jobs have these lines of a crontab, in order and counted from 0."""
+    lines = moved.lines_of(data)
+    copies = occurrences.copies_in(lines, (lines[index] for index in indexes))
+    occurrence_at = {
+        line.index: occurrence for same in copies.values() for occurrence, line in enumerate(same)
+    }
+    jobs = tuple(
+        replace(job, occurrence=occurrence_at[index])
+        for job, index in zip(original.jobs, indexes, strict=True)
+    )
+    moved_indexes = set(indexes)
+    recorded = {text: occurrences.after_move(same, moved_indexes) for text, same in copies.items()}
+    return replace(original, jobs=jobs, copies=recorded)
+
+
+def indexes_at_move(original: Original, data: bytes) -> set[int]:
+    """Return the lines of an original's jobs in the very content that was imported."""
+    copies = occurrences.copies_in(moved.lines_of(data), (job.line for job in original.jobs))
+    if not original.copies:
+        # An earlier release began this move. Its jobs are in the order of the active lines.
+        active = {
+            text: [line.index for line in same if not line.is_marked]
+            for text, same in copies.items()
+        }
+        return {active[job.line].pop(0) for job in original.jobs}
+    return {copies[job.line][job.occurrence].index for job in original.jobs}
+
+
+def locate(path: str, data: bytes) -> dict[MovedJob, Place]:
+    """Return the place of each job that was moved out of a crontab, which now contains ``data``."""
+    # The latest move has seen the most recent content, so it chooses its lines first.
+    moves = [original for original in reversed(record.load()) if original.path == path]
+    search = _Search(moved.lines_of(data), moves)
+    for original in moves:
+        search.add(original)
+    search.notice_repeated()
+    search.notice_changed(system=not files.is_spool(Path(path).parent))
+    return search.result()
+
+
+class _Search:
+    """The places found so far. No two jobs get the same line."""
+
+    def __init__(self, lines: Sequence[str], moves: Sequence[Original]) -> None:
+        self._lines = lines
+        self._jobs = [job for original in moves for job in original.jobs]
+        self._copies = occurrences.copies_in(lines, (job.line for job in self._jobs))
+        self._other_texts = {text for original in moves for text in original.other_lines}
+        self._places: dict[MovedJob, Place] = {}
+        self._latest: dict[str, MovedJob] = {}
+        self._taken: set[int] = set()
+        self._comments: dict[MovedJob, Line] = {}
+        self._staying: dict[MovedJob, set[int]] = {}
+
+    def add(self, original: Original) -> None:
+        """Find the lines of one move, among those that later moves have left."""
+        by_text: dict[str, list[MovedJob]] = {}
+        for job in original.jobs:
+            by_text.setdefault(job.line, []).append(job)
+        imported = None if original.copies else record.kept_copy(original)
+        copies_then = occurrences.copies_in(moved.lines_of(imported or b""), by_text)
+        for text, jobs in by_text.items():
+            recorded: Sequence[Copy]
+            if original.copies:
+                recorded = original.copies[text]
+                owners = {job.occurrence: job for job in jobs}
+            else:
+                recorded, owners = _reconstruct(jobs, copies_then[text])
+            self._add_text(text, recorded, owners)
+
+    def _add_text(
+        self, text: str, recorded: Sequence[Copy], owners: Mapping[int, MovedJob]
+    ) -> None:
+        # An interrupted move has jobs that aren't stored yet, or that are in the record twice.
+        owners = {
+            occurrence: job
+            for occurrence, job in owners.items()
+            if job.uuid and self._latest.setdefault(job.uuid, job) is job
+        }
+        match = self._match(text, recorded, owners)
+        staying = {
+            line.index
+            for occurrence, line in match.lines.items()
+            if not recorded[occurrence].is_marked
+        }
+        for occurrence, job in owners.items():
+            line = match.lines.get(occurrence)
+            if line is None:
+                self._places[job] = Place(state="unclear") if occurrence in match.unclear else _GONE
+                continue
+            self._taken.add(line.index)
+            self._places[job] = Place(state="off" if line.is_marked else "back", index=line.index)
+            if line.is_marked:
+                self._comments[job] = line
+                self._staying[job] = staying
+
+    def _match(self, text: str, recorded: Sequence[Copy], owners: Mapping[int, MovedJob]) -> Match:
+        free = [line for line in self._copies[text] if line.index not in self._taken]
+        match = occurrences.match(recorded, owners, free)
+        if not match.unclear:
+            return match
+        # A later move may have taken a copy that this move has counted too.
+        whole = occurrences.match(recorded, owners, self._copies[text])
+        wanted = {line.index for occurrence, line in whole.lines.items() if occurrence in owners}
+        return match if whole.unclear or wanted & self._taken else whole
+
+    def notice_repeated(self) -> None:
+        """Count a line as back if it was added again beside its comment, with equal variables."""
+        for job, comment in self._comments.items():
+            for line in self._copies[job.line]:
+                is_new = line.index not in self._taken and line.index not in self._staying[job]
+                if is_new and not line.is_marked and line.variables == comment.variables:
+                    self._taken.add(line.index)
+                    self._places[job] = Place(state="back", index=line.index)
+                    break
+
+    def notice_changed(self, *, system: bool) -> None:
+        """Count a line as back if its comment is gone, and a new line is similar to it."""
+        gone = [job for job, place in self._places.items() if place.state == "gone"]
+        new = {
+            index: line
+            for index, line in enumerate(self._lines)
+            if moved.ENTRY.match(line) and index not in self._taken
+            if line not in self._other_texts
+        }
+        # Whether an identical line belongs to a job has been decided by its occurrence.
+        gone_texts = {job.line for job in gone}
+        new = {index: line for index, line in new.items() if line not in gone_texts}
+        for index, number in moved.similar([job.line for job in gone], new, system=system).items():
+            self._places[gone[number]] = Place(state="back", index=index)
+
+    def result(self) -> dict[MovedJob, Place]:
+        """Return the place of each job. No move switches a line off before its job is stored."""
+        return {
+            job: self._places[self._latest[job.uuid]] if job.uuid else Place(state="back")
+            for job in self._jobs
+        }
+
+
+def _reconstruct(
+    jobs: Sequence[MovedJob], imported: Sequence[Line]
+) -> tuple[Sequence[Copy], dict[int, MovedJob]]:
+    """Return the copies of a text and their jobs, for a move by a release that recorded neither.
+
+    Such a move switched off every active copy, and listed its jobs in the order of their lines.
+    """
+    active = [occurrence for occurrence, line in enumerate(imported) if not line.is_marked]
+    if len(active) == len(jobs):
+        recorded = [Copy(variables=line.variables, is_marked=True) for line in imported]
+        return recorded, dict(zip(active, jobs, strict=True))
+    return [Copy(variables="", is_marked=True)] * len(jobs), dict(enumerate(jobs))

@@ -1,0 +1,161 @@
+"""Identifies a moved line of a crontab by its text and its occurrence.
+
+A crontab can have the same line several times, each below other variables. A move records all
+copies of each text, active or marked, and which of them belongs to each job. If people add or
+remove a copy later, the variables decide. If they can't decide, the line is ``unclear``.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Literal
+
+import msgspec
+
+from everbell.compat.crontab.moved import MARK
+from everbell.compat.crontab.parse import variable_of
+
+State = Literal["off", "back", "gone", "unclear"]
+"""A moved line is a comment, runs again, was removed, or can't be told from an identical line."""
+
+
+class Copy(msgspec.Struct, frozen=True, kw_only=True):
+    """One occurrence of a text. ``variables``: a digest of those above it; "" = unknown."""
+
+    variables: str
+    is_marked: bool
+
+
+class Line(Copy, frozen=True, kw_only=True):
+    """A copy in a crontab as it is now. ``index`` counts the crontab's lines from 0."""
+
+    index: int
+
+
+class Place(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a moved line is now. ``index`` is None if the line is gone or unclear."""
+
+    state: State
+    index: int | None = None
+
+
+class Match(msgspec.Struct, frozen=True, kw_only=True):
+    """The current ``lines`` of recorded copies, and the ``unclear`` copies, by their occurrence."""
+
+    lines: dict[int, Line]
+    unclear: set[int]
+
+
+def copies_in(lines: Sequence[str], texts: Iterable[str]) -> dict[str, list[Line]]:
+    """Return the active and marked lines with each of these texts, from top to bottom."""
+    copies: dict[str, list[Line]] = {text: [] for text in texts}
+    variables: dict[str, str] = {}
+    digest = ""
+    for index, line in enumerate(lines):
+        text = line.removeprefix(MARK)
+        if text in copies:
+            digest = digest or _digest(variables)
+            copies[text].append(Line(index=index, variables=digest, is_marked=text != line))
+        elif setting := variable_of(line):
+            name, value = setting
+            variables[name] = value
+            digest = ""
+    return copies
+
+
+def _digest(variables: Mapping[str, str]) -> str:
+    return hashlib.sha256(repr(sorted(variables.items())).encode()).hexdigest()[:16]
+
+
+def after_move(lines: Sequence[Line], moved_indexes: Collection[int]) -> tuple[Copy, ...]:
+    """Return the copies of a text as a move leaves them."""
+    return tuple(
+        Copy(variables=line.variables, is_marked=line.is_marked or line.index in moved_indexes)
+        for line in lines
+    )
+
+
+def match(recorded: Sequence[Copy], moved: Collection[int], lines: Sequence[Line]) -> Match:
+    """Find the recorded copies of a text among its current lines.
+
+    ``moved`` has the occurrences that belong to jobs. A copy that is gone is not in the result.
+    """
+    result = Match(lines={}, unclear=set())
+    if _is_in_order(recorded, lines):
+        result.lines.update(enumerate(lines))
+        return result
+    _match_by_variables(result, recorded, moved, lines)
+    _match_edited(result, recorded, lines)
+    return result
+
+
+def _is_in_order(recorded: Sequence[Copy], lines: Sequence[Line]) -> bool:
+    """Return whether no copy was added, removed or put elsewhere; variables may be edited."""
+    if [copy.is_marked for copy in recorded] != [line.is_marked for line in lines]:
+        return False
+    before = set()
+    after = set()
+    for copy, line in zip(recorded, lines, strict=True):
+        if copy.variables != line.variables:
+            before.add(copy.variables)
+            after.add(line.variables)
+    # Variables that left one occurrence and arrived at another have taken their line along.
+    return before.isdisjoint(after)
+
+
+def _match_by_variables(
+    result: Match, recorded: Sequence[Copy], moved: Collection[int], lines: Sequence[Line]
+) -> None:
+    """Give the copies those lines that still have their variables."""
+    groups: dict[str, list[int]] = {}
+    for occurrence, copy in enumerate(recorded):
+        groups.setdefault(copy.variables, []).append(occurrence)
+    for variables, occurrences in groups.items():
+        equal = [line for line in lines if line.variables == variables]
+        if len(equal) == len(occurrences):
+            result.lines.update(zip(occurrences, equal, strict=True))
+            continue
+        staying = [number for number in occurrences if not recorded[number].is_marked]
+        active = [line for line in equal if not line.is_marked]
+        result.lines.update(zip(staying, active, strict=False))
+        marked = [line for line in equal if line.is_marked]
+        candidates = [*marked, *active[len(staying) :]]
+        of_jobs = [number for number in occurrences if number in moved]
+        if marked and len(candidates) < len(of_jobs):
+            result.unclear.update(occurrences)
+            continue
+        # These lines all do the same, so a job can take any. Comments without a job come last.
+        comments = [number for number in occurrences if recorded[number].is_marked]
+        comments.sort(key=lambda number: number not in moved)
+        result.lines.update(zip(comments, candidates, strict=False))
+
+
+def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]) -> None:
+    """Give the remaining copies the remaining lines, whose variables were edited."""
+    settled = result.lines.keys() | result.unclear
+    left = [number for number in range(len(recorded)) if number not in settled]
+    taken = set(result.lines.values())
+    disputed = {recorded[number].variables for number in result.unclear}
+    free = [line for line in lines if line not in taken and line.variables not in disputed]
+    comments = [number for number in left if recorded[number].is_marked]
+    staying = [number for number in left if not recorded[number].is_marked]
+    # A spare comment with the variables of a recorded copy is that copy's, not an edited line.
+    known = {copy.variables for copy in recorded}
+    marked = [line for line in free if line.is_marked]
+    if len(marked) != len(comments):
+        marked = [line for line in marked if line.variables not in known]
+    active = [line for line in free if not line.is_marked]
+    if not marked:
+        order = left if len(left) == len(active) else [*staying, *comments]
+        # An active line with known variables repeats another copy, so it replaces none.
+        edited = [line for line in active if line.variables not in known]
+        result.lines.update(zip(order, edited, strict=False))
+        return
+    result.lines.update(zip(staying, active, strict=False))
+    # People add active lines, not marked ones. So as many comments as before are the same ones.
+    are_alike = len({line.variables for line in marked}) == 1
+    if len(marked) == len(comments) or (len(marked) > len(comments) and are_alike):
+        result.lines.update(zip(comments, marked, strict=False))
+    else:
+        result.unclear.update(comments)
