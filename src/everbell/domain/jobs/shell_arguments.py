@@ -177,7 +177,8 @@ def _reads_all(call: ShellCall, command: Command) -> bool:
     if not names.isdisjoint(command.parameters) or command.program == "getopts":
         return True
     # A line that has been given a name for $0 may mean its arguments for a file that it reads.
-    if call.parameter_count and command.program in {".", "source", "eval"}:
+    evaluates_variables = command.program == "eval" and "$" in "".join(command.argv)
+    if call.parameter_count and (command.program in {".", "source"} or evaluates_variables):
         return True
     return command.program == "for" and "in" not in command.argv[2:3]
 

@@ -24,12 +24,16 @@ _TAKE_NO_COMMAND = frozenset({
 _JOIN_WORDS = frozenset({"ssh", "watch"})
 """Programs that join their words for another shell, which then splits them differently."""
 _SWITCH_USER = frozenset({"su", "runuser"})
-_OPTIONS_OF_SU = {"-s", "-g", "-G", "-w", "-u", "--shell", "--group", "--supp-group", "--user"}
+_PREFIX = re.compile(r"env|exec|ionice|nice|nohup|sudo|time|timeout|[\d.]++[smhd]?")
+"""Words after which a program's name can come: those that start it, and their numbers."""
+_ASSIGNMENT = re.compile(r"\w++=")
+_OPTION_OF_SU = re.compile(r"-[flmpP]*+[sgGwu]|--(?:shell|group|supp-group|user)")
+_SHELL_OF_SU = re.compile(r"-[flmpP]*+s|--shell")
 _OPTIONS_WITH_VALUE = {
-    "flock": {"-w", "-E", "--timeout", "--wait", "--conflict-exit-code"},
-    "script": {"-B", "-I", "-O", "-T", "-m", "-o"},
-    "su": _OPTIONS_OF_SU,
-    "runuser": _OPTIONS_OF_SU,
+    "flock": re.compile(r"-[sxeunoF]*+[wE]|--(?:timeout|wait|conflict-exit-code)"),
+    "script": re.compile(r"-[aefq]*+[BIOTmo]"),
+    "su": _OPTION_OF_SU,
+    "runuser": _OPTION_OF_SU,
 }
 """The programs that give the value of their own ``-c`` to a shell."""
 
@@ -62,19 +66,26 @@ class ShellCall(NamedTuple):
 def shell_calls(argv: Sequence[str]) -> Iterator[ShellCall]:
     """Yield the lines for shells in a command. It reads the words in one pass."""
     are_words_joined = False
+    # Elsewhere, a name may be that of a user, a container or a directory: `docker exec stat sh`.
+    has_only_prefixes = True
     at = 0
     while at < len(argv):
-        program = _name(argv[at])
+        word = argv[at]
+        name = "" if _ASSIGNMENT.match(word) else _name(word)
+        is_program = has_only_prefixes and not (at and _may_take_value(argv[at - 1]))
         call = None
-        if _is_shell(program):
+        if _is_shell(name):
             call, at = _after_shell(argv, at)
-        elif program in _OPTIONS_WITH_VALUE:
+        elif name in _OPTIONS_WITH_VALUE:
             call, at = _after_program(argv, at)
-        elif _may_be_program(argv, at) and program in _TAKE_NO_COMMAND:
+        elif is_program and name in _TAKE_NO_COMMAND:
             return
         else:
-            are_words_joined |= program in _JOIN_WORDS and _may_be_program(argv, at)
+            are_words_joined |= is_program and name in _JOIN_WORDS
             at += 1
+        is_prefix = not name or word.startswith("-") or _PREFIX.fullmatch(name)
+        if is_program and not is_prefix:
+            has_only_prefixes = False
         if call is not None:
             yield call._replace(parameter_count=None) if are_words_joined else call
 
@@ -106,6 +117,7 @@ def _after_program(argv: Sequence[str], program_at: int) -> _Step:
     program = _name(argv[program_at])
     call = None
     shell = ""
+    starts_program = False
     operand_count = 0
     at = program_at + 1
     while at < len(argv) and argv[at] != "--":
@@ -115,17 +127,25 @@ def _after_program(argv: Sequence[str], program_at: int) -> _Step:
         elif _LINE_OPTION.fullmatch(word) and at + 1 < len(argv):
             at += 1
             call = ShellCall(argv[at], at, "", None)
-        elif word in _OPTIONS_WITH_VALUE[program] and at + 1 < len(argv):
+        elif _OPTIONS_WITH_VALUE[program].fullmatch(word) and at + 1 < len(argv):
             at += 1
-            shell = argv[at] if word in {"-s", "--shell"} else shell
+            starts_program = starts_program or word in {"-u", "--user"}
+            shell = argv[at] if _SHELL_OF_SU.fullmatch(word) else shell
         elif not word.startswith("-"):
             # The first operand is a user or a file. Without `-c`, a second one is a command.
             if call is None and (operand_count or _is_shell(_name(word))):
                 return _Step(None, at)
             operand_count += 1
         at += 1
-    if call is None or program not in _SWITCH_USER:
+    if program not in _SWITCH_USER:
         return _Step(call, at)
+    if call is None:
+        # The shell gets the words after `--` and the user, unless runuser starts a program itself.
+        user_at = at if operand_count else at + 1
+        if starts_program or user_at >= len(argv):
+            return _Step(None, at)
+        call, next_at = _after_shell(argv, user_at)
+        return _Step(call and call._replace(shell=shell), next_at)
     operand_count += len(argv[at + 1 :])
     # `su` passes on the operands after the user. Without one, a further word would be the user.
     parameter_count = operand_count - 1 if operand_count else None
@@ -142,7 +162,5 @@ def _is_shell(name: str) -> bool:
     return bool(_POSIX_SHELL.fullmatch(name) or _OTHER_SHELL.fullmatch(name))
 
 
-def _may_be_program(argv: Sequence[str], at: int) -> bool:
-    """Return False for what may be a user or a container, as in ``docker exec stat sh -c``."""
-    previous = argv[at - 1] if at else "--"
-    return previous == "--" or not (previous.startswith("-") or previous in {"exec", "run"})
+def _may_take_value(word: str) -> bool:
+    return word.startswith("-") and word != "--"

@@ -57,6 +57,12 @@ def test_where_we_are_unsure_nothing_is_appended_and_hints_say_nothing(text):
         (("nice", "pgrep", "bash", "-c", "x"), False),
         (("runuser", "-u", "app", "--", "tar", "-czf", "b.tgz"), False),
         (("flock", "lock", "-c", 'run "$1"'), True),
+        (("flock", "-nw", "5", "lock", "-c", "run"), True),
+        (("su", "app", "--", "-c", "run"), True),
+        (("su", "--", "app", "-c", "run"), True),
+        (("su", "-ls", "/bin/sh", "app", "-c", "run"), True),
+        (("env", "GIT_SSH=/usr/bin/ssh", "sh", "-c", 'run "$@"', "sh"), False),
+        (("sh", "-c", "A=1 eval run", "name"), True),
         (("ssh", "host", "sh", "-c", "run"), True),
         (("su", "app", "-c", "run"), True),
         (("su", "app", "-c", 'run "$1"', "name"), True),  # su would take the option for itself
@@ -68,14 +74,27 @@ def test_other_programs_keep_their_words(argv, unread):
     assert deliver(argv, ["-l"]) == ((*argv, "-l"), ("-l",) * unread, False)
 
 
-def test_the_line_is_found_by_its_place():
-    argv = ("sudo", "-u", "backup", "sh", "-c", "backup")
-    assert deliver(argv, ["a"]).argv == (*argv[:5], 'backup "$@"', "sh", "a")
+@pytest.mark.parametrize(
+    "wrapper",
+    [
+        "sudo -u backup",
+        "sudo -u stat",
+        "env PAGER=/usr/bin/tail",
+        "chroot /srv/stat",
+        "docker exec -u app stat",
+        "docker exec script",
+        "runuser -u app --",
+    ],
+)
+def test_a_line_is_found_after_any_wrapper(wrapper):
+    argv = (*wrapper.split(), "sh", "-c", "backup")
+    assert deliver(argv, ["a"]).argv == (*argv[:-1], 'backup "$@"', "sh", "a")
 
 
 def test_text_in_quotes_and_comments_is_not_code():
     assert replaced_variables(("sh", "-c", 'echo "a; MODE=x"')) == set()
     assert programs("rsync a else b # then upload") == ["rsync"]
+    assert programs("nice -n 5 ionice -c3 tar; ionice -c idle cp; readonly A") == ["tar"]
     assert not read_line("date # don't").is_unclosed
     assert hides_failures(CommandAction(argv=("sh", "-c", 'echo "$(dump | gzip)"')))
     assert of_command("busybox", "echo $(date) # today", uses_percent=False) == ""
