@@ -17,6 +17,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from everbell.core.secrets import search
+from everbell.core.secrets.decoding import DecodedCopy, sure_parts
 from everbell.core.secrets.escapes import GROWTH_MAX
 from everbell.core.secrets.redaction import LINE_MAX, RedactedSink, Redaction
 from everbell.executors.output import BoundedSink
@@ -186,3 +188,54 @@ def test_output_that_nearly_matches_everywhere_costs_little(values, output):
     started_s = time.process_time()
     stored(values, output + b"\n")
     assert time.process_time() - started_s < 3  # without the limit on steps, it takes minutes
+
+
+SETTINGS = json.dumps({f"key_{number}": f"{7**number:016x}"[:16] for number in range(60)}, indent=2)
+
+
+def log_of(escape):
+    generator = random.Random(3)
+    queries = ("".join(escape % byte for byte in generator.randbytes(20)) for _ in range(700))
+    return "".join(f'GET /announce?h={query} "-" "x" 200\n' for query in queries).encode()
+
+
+@pytest.mark.parametrize(
+    ("value", "output"),
+    [
+        (SETTINGS, log_of("%%%02X")),
+        (SETTINGS, log_of("\\x%02x")),
+        (KEY, log_of("\\x%02x")),
+        ('{\n "password": "abcdefgh1"\n}', b'{"a":{"b":{}}}\n' * 4000),
+    ],
+    ids=["url", "bytes", "key", "braces"],
+)
+def test_output_without_a_value_stays_and_takes_few_steps(value, output, monkeypatch):
+    steps = []
+    spend = search._Search._spend
+
+    def count_and_spend(self, count):
+        steps.append(count)
+        spend(self, count)
+
+    monkeypatch.setattr(search._Search, "_spend", count_and_spend)
+    assert stored([value], output) == output
+    assert sum(steps) < 500
+
+
+def test_a_value_that_ends_inside_something_like_an_escape_is_hidden():
+    assert stored(["hunter2"], b"&hunter2x;") == b"&***x;"
+    assert stored(["p/ss&word"], b"p%2Fss&word;") == b"***;"
+
+
+def test_the_filter_passes_each_spelling_whatever_is_in_front_of_it():
+    generator = random.Random(4)
+    fragments = [*"\\%&;#+ '\"\nnxuU041éÃ\x83😀", "amp;", "u00", "d83d", "U0000", "x41", "ude00"]
+    for _ in range(3000 * EFFORT):
+        value = "".join(generator.choices(fragments, k=generator.randint(1, 8)))
+        output = "".join(generator.choices(fragments, k=3))
+        for character in value:
+            escapes = [*spellings(character), ascii(character)[1:-1], f"\\U{ord(character):08x}"]
+            escapes.append("".join(f"\\x{byte:02x}" for byte in character.encode()))
+            output += generator.choice([character, generator.choice(escapes)])
+        output += "".join(generator.choices(fragments, k=2))
+        assert DecodedCopy(output.encode()).has_all(sure_parts(value.encode())), (value, output)

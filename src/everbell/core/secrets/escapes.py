@@ -42,6 +42,11 @@ _FIXED = (
 )
 
 
+def may_have_escapes(output: bytes) -> bool:
+    """Return whether the output has a byte with which an escape can begin."""
+    return any(byte in output for byte in b"\\%&+'")
+
+
 def escapes_in(output: bytes) -> Iterator[Escape]:
     """Yield each different escape in the output, once for each meaning that it can have."""
     for escape in _FIXED:

@@ -81,8 +81,12 @@ class Redaction:
 
         The lines after those bytes may be the beginning of a multi-line value.
         """
-        finished = len(lines)
-        for span in reversed(self._multiline_values.spans(lines, unfinished=True)):
+        unfinished_start = self._multiline_values.unfinished_start(lines)
+        if unfinished_start is None:
+            return len(lines)
+        finished = _after_last_line_end(lines, unfinished_start)
+        # A complete value that reaches into the waiting lines must wait with them.
+        for span in reversed(self._multiline_values.spans(lines)):
             if span.end > finished:
                 finished = _after_last_line_end(lines, min(span.start, finished))
         return finished

@@ -1,8 +1,8 @@
 """Finds secret values in output, where each of their characters may be plain or escaped.
 
 Nothing is compiled for a value: a regular expression for a private key would stall the event loop.
-Instead, a search starts from the escapes that the output really has. Most output has none for the
-characters of a value, and then ``bytes.find`` does all the work.
+Instead, ``decoding`` rules out the values that the output can't contain, which is usually all of
+them. The search for the others starts from the escapes that the output really has.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from everbell.core.secrets.escapes import Escape, escapes_in
+from everbell.core.secrets.decoding import DecodedCopy, sure_parts
+from everbell.core.secrets.escapes import Escape, escapes_in, may_have_escapes
 
 _HEAD_BYTES = 64
 """The anchor of a value is chosen in its first bytes, so that the value starts near the anchor."""
-_REMEMBERED_ANCHORS = 32
-"""For how many sets of escapes the anchors are kept. The lines of a log have few such sets."""
 _STEPS_PER_BYTE = 4
 _FREE_STEPS = 20_000
-"""The work that a search may do. An escaped value needs about one step for each byte. Only a value
-that repeats itself, in output that nearly repeats it, needs more than the limit. Such output counts
-as secret altogether, which keeps the time linear without letting a value through."""
+"""The work that a search may do. An escaped value needs about one step for each byte. The limit is
+reached if output nearly repeats a value that repeats itself, or has dozens of values among very
+many escapes. Such output counts as secret altogether, which keeps the time linear without letting
+a value through."""
 _BYTES_PER_STEP = 1024
 """Comparing this many bytes at once takes about as long as one step."""
 
@@ -50,50 +50,70 @@ class Values:
     def __init__(self, values: Iterable[bytes]) -> None:
         self._values = {value for value in values if value}
         self._all_bytes = frozenset[int]().union(*self._values)
-        self._anchors: dict[frozenset[int], list[_Anchor]] = {}
+        self._sure_parts = {value: sure_parts(value) for value in self._values}
+        self._most_newlines = max((value.count(b"\n") for value in self._values), default=0)
         self.longest = max(map(len, self._values), default=0)
 
     def __bool__(self) -> bool:
         return bool(self._values)
 
-    def spans(self, output: bytes, *, unfinished: bool = False) -> list[Span]:
-        """Return where the values are, in order. Values that overlap share one span.
+    def spans(self, output: bytes) -> list[Span]:
+        """Return where the values are, in order. Values that overlap share one span."""
+        candidates = self._candidates(output)
+        if not candidates:
+            return []
+        spans: list[Span] = []
+        for value in candidates:
+            spans += _plain_spans(value, output)
+        try:
+            spans += self._followed(candidates, output, unfinished=False)
+        except _TooManyStepsError:
+            return [Span(0, len(output.rstrip(b"\r\n")))]
+        return _merged(spans)
+
+    def unfinished_start(self, lines: bytes) -> int | None:
+        """Return where the first value starts that later lines may complete; None = none does."""
+        if not self._values:
+            return None
+        # A value that reaches the end can't have passed more newlines than it has.
+        last_lines = lines.split(b"\n")[-self._most_newlines - 1 :]
+        tail = b"\n".join(last_lines)
+        tail_start = len(lines) - len(tail)
+        try:
+            spans = self._followed(self._values, tail, unfinished=True)
+        except _TooManyStepsError:
+            return tail_start
+        starts = [tail_start + span.start for span in spans if span.end > len(tail)]
+        return min(starts, default=None)
+
+    def _candidates(self, output: bytes) -> list[bytes]:
+        """Return the values that the output may contain."""
+        if not self._values:
+            return []
+        if not may_have_escapes(output):
+            return [value for value in self._values if value in output]
+        copy = DecodedCopy(output)
+        return [value for value, parts in self._sure_parts.items() if copy.has_all(parts)]
+
+    def _followed(self, values: Iterable[bytes], output: bytes, *, unfinished: bool) -> list[Span]:
+        """Return where values are escaped. Raises _TooManyStepsError.
 
         ``unfinished``: the output ends with a line end, and more may follow. A value that has begun
         there gets a span that ends after the output.
         """
-        if not self._values:
-            return []
         escapes = [
             escape for escape in escapes_in(output) if self._all_bytes.issuperset(escape.meaning)
         ]
-        spans: list[Span] = []
-        for value in self._values:
-            if value in output:
-                spans += _plain_spans(value, output)
         if not escapes and not unfinished:
-            return _merged(spans)
+            return []
         search = _Search(output, escapes, unfinished=unfinished)
-        try:
-            for anchor in self._anchors_despite(escapes):
-                if anchor.text in output:
-                    spans += search.spans(anchor)
-        except _TooManyStepsError:
-            end = len(output) + 1 if unfinished else len(output.rstrip(b"\r\n"))
-            return [Span(0, end)]
-        return _merged(spans)
-
-    def _anchors_despite(self, escapes: Iterable[Escape]) -> list[_Anchor]:
-        """Return the anchor of each value, for output that has these escapes."""
-        escaped = frozenset(b"".join(escape.meaning for escape in escapes))
-        anchors = self._anchors.get(escaped)
-        if anchors is None:
-            if len(self._anchors) >= _REMEMBERED_ANCHORS:
-                self._anchors.clear()
-            marks = _marks_of(escaped)
-            anchors = [_anchor_of(value, marks) for value in self._values]
-            self._anchors[escaped] = anchors
-        return anchors
+        marks = _marks_of(b"".join(escape.meaning for escape in escapes))
+        spans: list[Span] = []
+        for value in values:
+            anchor = _anchor_of(value, marks)
+            if anchor.text in output:
+                spans += search.spans(anchor)
+        return spans
 
 
 def _marks_of(marked: Iterable[int]) -> bytes:
