@@ -185,7 +185,7 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
 
 def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
     """Return the jobs to give back: not those that a person has disabled or deleted since."""
-    on = originals.jobs_on(original)
+    on = [*originals.jobs_on(original), *originals.jobs_maybe_on(original)]
     there = list(dict.fromkeys([*originals.jobs_off(original), *on]))
     if jobs is None or not original.is_done:
         return there
@@ -194,9 +194,12 @@ def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
 
 def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
     """Raise ConflictError if a job to give back has a line that can't be told from another."""
+    # Without a marked line there is nothing to switch on, so it doesn't matter whose line is left.
+    maybe_on = originals.jobs_maybe_on(original)
     names = [
         job.name
         for job in originals.jobs_unclear(original)
+        if job not in maybe_on
         if jobs is None or jobs.get(job.uuid, {}).get("enabled")
     ]
     if names:

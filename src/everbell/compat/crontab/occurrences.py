@@ -21,9 +21,13 @@ State = Literal["off", "back", "gone", "unclear"]
 
 
 class Copy(msgspec.Struct, frozen=True, kw_only=True):
-    """One occurrence of a text. ``variables``: a digest of those above it; "" = unknown."""
+    """One occurrence of a text. ``variables``: a digest of those above it; "" = unknown.
+
+    ``settings`` has a digest of each of those variables with its value, to compare edited ones.
+    """
 
     variables: str
+    settings: frozenset[str] = frozenset()
     is_marked: bool
 
 
@@ -34,10 +38,14 @@ class Line(Copy, frozen=True, kw_only=True):
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a moved line is now. ``index`` is None if the line is gone or unclear."""
+    """Where a moved line is now. ``index`` is None if the line is gone or unclear.
+
+    ``disputed`` has the indexes of the edited lines that may be an unclear line.
+    """
 
     state: State
     index: int | None = None
+    disputed: frozenset[int] = frozenset()
 
 
 class Match(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,11 +60,16 @@ def copies_in(lines: Sequence[str], texts: Iterable[str]) -> dict[str, list[Line
     copies: dict[str, list[Line]] = {text: [] for text in texts}
     variables: dict[str, str] = {}
     digest = ""
+    settings = frozenset[str]()
     for index, line in enumerate(lines):
         text = line.removeprefix(MARK)
         if text in copies:
-            digest = digest or _digest(variables)
-            copies[text].append(Line(index=index, variables=digest, is_marked=text != line))
+            if not digest:
+                digest = _digest(variables)
+                settings = frozenset(_digest({name: variables[name]}) for name in variables)
+            is_marked = text != line
+            copy = Line(index=index, variables=digest, settings=settings, is_marked=is_marked)
+            copies[text].append(copy)
         elif setting := variable_of(line):
             name, value = setting
             variables[name] = value
@@ -71,7 +84,11 @@ def _digest(variables: Mapping[str, str]) -> str:
 def after_move(lines: Sequence[Line], moved_indexes: Collection[int]) -> tuple[Copy, ...]:
     """Return the copies of a text as a move leaves them."""
     return tuple(
-        Copy(variables=line.variables, is_marked=line.is_marked or line.index in moved_indexes)
+        Copy(
+            variables=line.variables,
+            settings=line.settings,
+            is_marked=line.is_marked or line.index in moved_indexes,
+        )
         for line in lines
     )
 
@@ -88,6 +105,41 @@ def match(recorded: Sequence[Copy], moved: Collection[int], lines: Sequence[Line
     _match_by_variables(result, recorded, moved, lines)
     _match_edited(result, recorded, lines)
     return result
+
+
+def match_remaining(copies: Mapping[int, Copy], lines: Sequence[Line]) -> Match:
+    """Share edited lines among copies, which are given by their occurrence.
+
+    If a copy was removed, the order says nothing. A line then belongs to the copy whose variables
+    are most like its own.
+    """
+    result = Match(lines={}, unclear=set())
+    if len(lines) >= len(copies):
+        result.lines.update(zip(copies, lines, strict=False))
+        return result
+    left = dict(copies)
+    # The line with the best evidence chooses first, so that a worse one can't take its copy.
+    best_first = sorted(lines, key=lambda line: _best_likeness(copies.values(), line), reverse=True)
+    for line in best_first:
+        best = _best_likeness(left.values(), line)
+        closest = [number for number, copy in left.items() if _likeness(copy, line) == best]
+        # Copies with equal variables do the same, so any of them can take the line.
+        if len({left[number].variables for number in closest}) > 1:
+            result.unclear.update(closest)
+            continue
+        result.lines[closest[0]] = line
+        del left[closest[0]]
+    result.unclear.difference_update(result.lines)
+    return result
+
+
+def _likeness(copy: Copy, line: Line) -> tuple[bool, int]:
+    """Return whether all variables are equal, and how many are. A greater result is closer."""
+    return copy.variables == line.variables, len(copy.settings & line.settings)
+
+
+def _best_likeness(copies: Iterable[Copy], line: Line) -> tuple[bool, int]:
+    return max(_likeness(copy, line) for copy in copies)
 
 
 def _is_in_order(recorded: Sequence[Copy], lines: Sequence[Line]) -> bool:
@@ -150,7 +202,14 @@ def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]
         order = left if len(left) == len(active) else [*staying, *comments]
         # An active line with known variables repeats another copy, so it replaces none.
         edited = [line for line in active if line.variables not in known]
-        result.lines.update(zip(order, edited, strict=False))
+        has_moved_lines = len(edited) > len(staying)
+        if not has_moved_lines or len(edited) >= len(left):
+            result.lines.update(zip(order, edited, strict=False))
+            return
+        # Some moved lines are active again, and others were removed.
+        remaining = match_remaining({number: recorded[number] for number in left}, edited)
+        result.lines.update(remaining.lines)
+        result.unclear.update(remaining.unclear)
         return
     result.lines.update(zip(staying, active, strict=False))
     # People add active lines, not marked ones. So as many comments as before are the same ones.

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.importing import import_machine
-from everbell.cli.importing.moving import record
+from everbell.cli.importing.moving import places, record
 from everbell.cli.server import service_uninstall
 from everbell.compat.crontab.moved import MARK
 from support import releases
@@ -244,3 +244,34 @@ def test_importing_again_without_a_zone_keeps_the_zone(machine, monkeypatch):
     assert zones(PURGE + REPORT) == ["Asia/Tokyo", "Asia/Tokyo"]
     assert zones(f"{PURGE}CRON_TZ=UTC\n{REPORT}") == ["Asia/Tokyo", "UTC"]
     assert zones(PURGE + REPORT, "--tz", "UTC") == ["UTC", "UTC"]
+
+
+@pytest.mark.parametrize("line", [PURGE, PURGE.replace("0 1", "5 1")])
+@pytest.mark.parametrize(
+    ("variables", "states"),
+    [
+        ("DB=new\n", ["gone", "back"]),
+        ("PATH=/x\nDB=new\n", ["gone", "back"]),
+        ("PATH=/x\nDB=old\n", ["back", "gone"]),
+        ("DB=x\n", ["unclear", "unclear"]),
+    ],
+)
+def test_the_variables_decide_whose_line_is_left(machine, line, variables, states):
+    file = moved(machine, PAIR)
+    file.write_text(variables + line)
+    found = places.locate(str(file), file.read_bytes())
+    assert [place.state for place in found.values()] == states
+    machine(*UNINSTALL)
+    assert file.read_text() == variables + line
+    assert in_everbell(machine).total() == states.count("gone")
+
+
+@pytest.mark.parametrize("line", [PURGE, PURGE.replace("0 1", "5 1")])
+def test_a_move_leaves_an_active_line_whose_job_is_unclear(machine, line):
+    file = moved(machine, PAIR)
+    file.write_text(f"DB=x\n{line}")
+    assert "can't be told from" in machine(*MOVE)
+    assert file.read_text() == f"DB=x\n{line}"
+    file.write_text(f"DB=new\n{line}")
+    machine(*MOVE)
+    assert file.read_text() == f"DB=new\n{MARK}{line}"

@@ -75,6 +75,10 @@ class Earlier:
         """Return the jobs whose line in a crontab has this state."""
         return [job for job, place in self._places(table).items() if place.state == state]
 
+    def disputed(self, table: Table) -> set[int]:
+        """Return the numbers of the edited lines that may belong to a job with an unclear line."""
+        return {index + 1 for place in self._places(table).values() for index in place.disputed}
+
     def names_of(self, table: Table) -> list[str]:
         """Return the job of each entry, or "", and warn about jobs that a new line may replace."""
         back = self.returned(table)

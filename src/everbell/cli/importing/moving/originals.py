@@ -138,6 +138,15 @@ def jobs_unclear(original: Original) -> list[MovedJob]:
     return [job for job, place in places_of(original).items() if place.state == "unclear"]
 
 
+def jobs_maybe_on(original: Original) -> list[MovedJob]:
+    """Return the jobs with an unclear line that is active or removed: no copy of it is marked."""
+    unclear = jobs_unclear(original)
+    if not unclear:
+        return []
+    lines = set(moved.lines_of(content(original)))
+    return [job for job in unclear if moved.MARK + job.line not in lines]
+
+
 def jobs_replaced(original: Original) -> list[MovedJob]:
     """Return the jobs for which cron runs a similar line, but not their own."""
     if not original.path:

@@ -13,8 +13,8 @@ from everbell.compat.crontab import files, moved, occurrences
 from everbell.compat.crontab.occurrences import Copy, Line, Match, Place
 
 UNCLEAR_HINT = (
-    f"in that file, remove `{moved.MARK.strip()}` from each of those lines that should run, and"
-    " delete the others"
+    f"in that file, remove `{moved.MARK.strip()}` from each of those lines that should run, put"
+    " it below the variables that it had at the move, and delete the others"
 )
 _GONE = Place(state="gone")
 
@@ -70,6 +70,7 @@ class _Search:
         self._other_texts = {text for original in moves for text in original.other_lines}
         self._places: dict[MovedJob, Place] = {}
         self._latest: dict[str, MovedJob] = {}
+        self._recorded: dict[MovedJob, Copy] = {}
         self._taken: set[int] = set()
         self._comments: dict[MovedJob, Line] = {}
         self._staying: dict[MovedJob, set[int]] = {}
@@ -106,6 +107,7 @@ class _Search:
             if not recorded[occurrence].is_marked
         }
         for occurrence, job in owners.items():
+            self._recorded[job] = recorded[occurrence]
             line = match.lines.get(occurrence)
             if line is None:
                 self._places[job] = Place(state="unclear") if occurrence in match.unclear else _GONE
@@ -148,8 +150,24 @@ class _Search:
         # Whether an identical line belongs to a job has been decided by its occurrence.
         gone_texts = {job.line for job in gone}
         new = {index: line for index, line in new.items() if line not in gone_texts}
-        for index, number in moved.similar([job.line for job in gone], new, system=system).items():
-            self._places[gone[number]] = Place(state="back", index=index)
+        similar = moved.similar([job.line for job in gone], new, system=system)
+        copies = occurrences.copies_in(self._lines, (new[index] for index in similar))
+        line_at = {line.index: line for same in copies.values() for line in same}
+        changed_lines: dict[str, list[Line]] = {}
+        for index, number in sorted(similar.items()):
+            changed_lines.setdefault(gone[number].line, []).append(line_at[index])
+        for text, lines in changed_lines.items():
+            self._share_changed([job for job in gone if job.line == text], lines)
+
+    def _share_changed(self, jobs: Sequence[MovedJob], lines: Sequence[Line]) -> None:
+        """Give changed lines to jobs that had identical lines, and so are equally similar."""
+        recorded = {number: self._recorded[job] for number, job in enumerate(jobs)}
+        match = occurrences.match_remaining(recorded, lines)
+        for number, line in match.lines.items():
+            self._places[jobs[number]] = Place(state="back", index=line.index)
+        disputed = frozenset(line.index for line in lines if line not in match.lines.values())
+        for number in match.unclear:
+            self._places[jobs[number]] = Place(state="unclear", disputed=disputed)
 
     def result(self) -> dict[MovedJob, Place]:
         """Return the place of each job. No move switches a line off before its job is stored."""
@@ -168,6 +186,6 @@ def _reconstruct(
     """
     active = [occurrence for occurrence, line in enumerate(imported) if not line.is_marked]
     if len(active) == len(jobs):
-        recorded = [Copy(variables=line.variables, is_marked=True) for line in imported]
+        recorded = occurrences.after_move(imported, {line.index for line in imported})
         return recorded, dict(zip(active, jobs, strict=True))
     return [Copy(variables="", is_marked=True)] * len(jobs), dict(enumerate(jobs))

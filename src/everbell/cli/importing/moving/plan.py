@@ -205,13 +205,14 @@ class Plan:
         """Leave the lines whose moved job is unclear, or has another owner such as a jobs file."""
         back = self._earlier.returned(table)
         unclear = {job.line for job in self._earlier.in_state(table, "unclear")}
+        disputed = self._earlier.disputed(table)
         lines = moved.lines_of(table.data)
         entries = []
         for entry in table.crontab.entries:
             why = ""
             if entry.line in back:
                 why = self._earlier.taken_over([back[entry.line]], owner)
-            elif lines[entry.line - 1] in unclear:
+            elif lines[entry.line - 1] in unclear or entry.line in disputed:
                 why = f"it can't be told from identical moved lines; {places.UNCLEAR_HINT}"
             if why:
                 self._found.stays[f"{table.path}:{entry.line}"] = why
