@@ -16,9 +16,11 @@ _WEEKDAY = rf"{_END}\s++weekday\b"
 _SHARES_WEEKDAY = re.compile(
     rf"\b(?<!to )(?<!to the ){_END}(?=(?:{_AND}{_END})?{_AND}{_WEEKDAY})", re.IGNORECASE
 )
-_OTHER_ORDINAL = re.compile(
-    rf"\b(?<!to )(?<!to the )(second|third|fourth|fifth|[0-9]{{1,2}}(?:st|nd|rd|th))"
-    rf"{_AND}{_WEEKDAY}"
+_ORDINAL = r"(?:first|second|third|fourth|fifth|[0-9]{1,2}(?:st|nd|rd|th))"
+_DATE = re.compile(rf"\b(?<!to )(?<!to the ){_ORDINAL}")
+# The noun is optional, so that a long list without it is read once, not from each of its ordinals.
+_ORDINAL_LIST = re.compile(
+    rf"\b(?:{_ORDINAL}|last)(?:{_AND}(?:{_ORDINAL}|last))*+(?P<noun>\s++weekday\b)?"
 )
 
 
@@ -34,12 +36,18 @@ def as_stored(text: str) -> str:
 
 def date_warnings(days: str) -> tuple[str, ...]:
     """Warn about ``2nd and last weekday``, in lower case: no schedule has a second weekday."""
-    ordinal = _OTHER_ORDINAL.search(as_meant(days))
-    if ordinal is None:
-        return ()
-    word = ordinal[1]
+    text = as_meant(days)
+    dates: list[str] = []
+    for ordinals in _ORDINAL_LIST.finditer(text):
+        if ordinals["noun"]:
+            # The search ends inside the last ordinal, because that one has the noun.
+            dates += _DATE.findall(text, ordinals.start(), ordinals.start("noun") - 1)
+    return tuple(_date_warning(word) for word in dict.fromkeys(dates))
+
+
+def _date_warning(word: str) -> str:
     advice = f"write {word} day to confirm that, or count working days instead of weekdays"
-    return (f"{word} is a date here, which can be a Saturday or Sunday: {advice}",)
+    return f"{word} is a date here, which can be a Saturday or Sunday: {advice}"
 
 
 def _with_noun(text: str, noun: str) -> str:

@@ -76,6 +76,7 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
         return
     # An older node can still store such a phrase, so the next start must check again.
     has_older_nodes = older_nodes(await store.list_nodes(), clock.now_us(), Since.CLEAR_PHRASES)
+    has_failed = False
     async for job in all_jobs(store, JobFilter()):
         try:
             await _correct_phrase(store, clock, history_days, job)
@@ -83,7 +84,8 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
             continue
         except (LimitError, ScheduleError) as error:
             log.warning("can't correct the schedule of job `%s`: %s", job.name, error.message)
-    if not has_older_nodes:
+            has_failed = True  # the next start tries again
+    if not has_older_nodes and not has_failed:
         await store.meta(PHRASES_KEY, "1")
 
 

@@ -136,7 +136,7 @@ def test_first_and_last_share_the_word_weekday(days, field):
     assert parse_schedule(phrase).lint() == []
 
 
-@pytest.mark.parametrize("days", ["second and last", "15th and last", "1st, 2nd and last"])
+@pytest.mark.parametrize("days", ["second and last", "15th and last"])
 def test_another_ordinal_before_a_weekday_is_a_date_with_a_warning(days):
     [warning] = parse_schedule(f"the {days} weekday of the month at 09:00").lint()
     assert "is a date here" in warning
@@ -146,3 +146,18 @@ def test_another_ordinal_before_a_weekday_is_a_date_with_a_warning(days):
 def test_first_and_last_with_another_noun_is_refused(noun):
     with pytest.raises(ScheduleError):
         parse_schedule(f"the first and last {noun} of the month at 09:00")
+
+
+@pytest.mark.parametrize(
+    ("days", "dates"),
+    [
+        ("first, 15th and last", ["first", "15th"]),
+        ("10th, the 20th, and the last", ["10th", "20th"]),
+        ("1st, 2nd and last", ["1st", "2nd"]),
+        ("15th, first and last", ["15th"]),
+        ("1st to 5th, 15th and last", ["15th"]),
+    ],
+)
+def test_each_ordinal_that_stays_a_date_gets_a_warning(days, dates):
+    warnings = parse_schedule(f"the {days} weekday of the month at 09:00").lint()
+    assert [warning.split()[0] for warning in warnings] == dates
