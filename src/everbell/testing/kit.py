@@ -13,6 +13,8 @@ The engine, the planner and the executor are the real ones; clock, event loop an
 so that a year takes seconds and a test behaves the same every time. Async functions that wait
 (``asyncio.sleep``) wait in virtual time; synchronous ones, and those of ``asyncio.to_thread``, are
 called in the test's thread. There are no sockets: a job that opens one needs a test double.
+
+The kit is one machine, named ``kit``, that has every label that the program's jobs select.
 """
 
 from __future__ import annotations
@@ -30,10 +32,11 @@ import msgspec
 
 from everbell import __version__
 from everbell.config.schema import Engine, Execution, NodeSettings, Settings
-from everbell.core.attempts.functions import instant
+from everbell.core.attempts.functions import Function, Functions, instant
 from everbell.domain.errors import UserError
-from everbell.domain.job import US, PythonAction
-from everbell.domain.run import Outcome, Run
+from everbell.domain.job import US, Job, PythonAction
+from everbell.domain.machines.machines import label_wanted, labels_of, matches
+from everbell.domain.run import Outcome, Run, RunKey
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -51,6 +54,8 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.testing.loop import KitLoop
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.machines.machines import update_copies
 from everbell.usecases.runs import runs
 
 if TYPE_CHECKING:
@@ -68,6 +73,8 @@ NUDGE_S = 1e-5
 """A tiny step past each instant, so that runs due at that instant have started."""
 RARELY_S = 6 * 3600.0
 PAGE = 1000
+HOST = "kit"
+FAILED = ("failed", "timed_out")
 
 __all__ = ["Ran", "Time", "freeze"]
 
@@ -94,9 +101,12 @@ class Time:
         self._loop = KitLoop()
         self._base_us = round((at - datetime(1970, 1, 1, tzinfo=UTC)) / timedelta(microseconds=1))
         self._at_us = self._base_us
-        self._dependencies = _dependencies(app, SimClock(self._base_us))
+        self._executor = _Inline(app.functions)
+        self._dependencies = _dependencies(self._executor, SimClock(self._base_us))
         self._services = _services(self._dependencies, self)
         self._node: NodeEngine | None = None
+        self._jobs_changed = asyncio.Event()
+        self._copier: asyncio.Task[None] | None = None
 
     # --- time ------------------------------------------------------------------------------------
 
@@ -142,9 +152,8 @@ class Time:
         return [self._read(name, run) for run in self._drive(self._runs_of(self._job(job)))]
 
     def ran(self, job: JobLike) -> list[str]:
-        """Return the slots of runs in which the function was called and has finished."""
-        called = {"succeeded", "failed", "timed_out"}
-        return [run.slot for run in self.runs(job) if run.state in called]
+        """Return the slots of runs that called the function, and then succeeded or failed."""
+        return [_iso(run.key.slot_us) for run in self._finished_calls(job)]
 
     def last(self, job: JobLike) -> Ran:
         """Return the newest run. AssertionError if there is none."""
@@ -160,9 +169,9 @@ class Time:
         A failed run counts, with a warning if none succeeded; see ``assert_succeeded``.
         """
         self._assert_slots(job, times, at)
-        failed = self._failed(job)
-        if failed and len(failed) == len(self.ran(job)):
-            _warn(f"every run of {_name(job)} failed ({failed[-1].error}); see assert_succeeded")
+        finished = self._finished_calls(job)
+        if finished and all(run.state in FAILED for run in finished):
+            _warn(f"every run of {_name(job)} failed ({finished[-1].error}); see assert_succeeded")
 
     def assert_succeeded(
         self, job: JobLike, *, times: int | None = None, at: list[When] | None = None
@@ -174,7 +183,19 @@ class Time:
         self._assert_slots(job, times, at)
 
     def _failed(self, job: JobLike) -> list[Ran]:
-        return [run for run in self.runs(job) if run.state in {"failed", "timed_out"}]
+        return [run for run in self.runs(job) if run.state in FAILED]
+
+    def _finished_calls(self, job: JobLike) -> list[Run]:
+        # The state isn't enough: a run also fails, without a call, if its ``needs`` aren't met.
+        job_runs = self._drive(self._runs_of(self._job(job)))
+        called = [run for run in job_runs if run.key in self._executor.called]
+        return [run for run in called if run.state in ("succeeded", *FAILED)]
+
+    def _called_slots(self, job: JobLike) -> list[str]:
+        """Return the slots of the runs that have called the function, in any state."""
+        stored = self._drive(self._job(job).stored())
+        slots_us = [key.slot_us for key in self._executor.called if key.job_id == stored.id]
+        return [_iso(slot_us) for slot_us in sorted(slots_us)]
 
     def _assert_slots(self, job: JobLike, times: int | None, at: list[When] | None) -> None:
         slots = self.ran(job)
@@ -187,8 +208,8 @@ class Time:
             assert slots, self._why_not(job)
 
     def assert_not_ran(self, job: JobLike) -> None:
-        """Raise AssertionError if the job ran."""
-        slots = self.ran(job)
+        """Raise AssertionError if the job's function was called, whatever the state of the run."""
+        slots = self._called_slots(job)
         assert not slots, f"{_name(job)} ran at {slots}"
 
     @property
@@ -223,8 +244,45 @@ class Time:
         """Pass a change on to the node."""
         if self._node is not None:
             self._node.changed(change)
+        if change.jobs:
+            self._jobs_changed.set()
 
     def _job(self, job: JobLike) -> AppJob[..., Any]:
+        """Return the job that has the runs: for ``run_on="each"``, the copy on the kit's machine.
+
+        Raises UserError if there is no such job, or if the kit can't run it.
+        """
+        declared = self._declared(job)
+        stored = self._drive(declared.stored())
+        run_on = stored.definition.run_on
+        if not matches(run_on, self._engine.labels):
+            raise UserError(
+                f"the test kit can't run {stored.name!r}: run_on={run_on!r} selects a label that"
+                " no job had when the kit's node started",
+                hint="declare a job with this run_on before you call freeze",
+            )
+        if not stored.definition.on_each:
+            return declared
+        copy = self._drive(self._copy_of(stored))
+        draft = msgspec.structs.replace(declared.draft, definition=copy.definition)
+        return AppJob(self._app, declared.function, draft)
+
+    async def _copy_of(self, original: Job) -> Job:
+        """Return the copy of a job that runs on each machine. Raises UserError."""
+        for template, _, error in await update_copies(self._services):
+            if template.id == original.id:
+                message = f"the test kit can't run {original.name!r}: {error.message}"
+                raise UserError(message, hint=error.hint)
+        return await jobs.find(self._services, LOCAL, f"{original.name}@{HOST}", self._app.project)
+
+    async def _keep_copies(self) -> None:
+        """Update the copies after each change of jobs. A node polls, which would slow tests."""
+        while True:
+            self._jobs_changed.clear()
+            await update_copies(self._services)
+            await self._jobs_changed.wait()
+
+    def _declared(self, job: JobLike) -> AppJob[..., Any]:
         """Return a declared job, or a schedule from run time. Raises UserError."""
         app, name = self._app, _name(job)
         if name in app.jobs:
@@ -266,10 +324,17 @@ class Time:
         self._app.link.node = Attached(self._services, self._loop, self._call)
         self._node = self._new_engine()
         await self._node.start()
+        # Copies are made for the machines that have a node, so this must follow the start.
+        if self._copier is None:
+            self._copier = asyncio.create_task(self._keep_copies())
+        self._jobs_changed.set()
         await _settle()
 
     def _new_engine(self) -> NodeEngine:
-        identity = Identity(name="kit", host="kit", pid=1, version=__version__, workers=1000)
+        labels = labels_of(HOST, _selected_labels(self._app))
+        identity = Identity(
+            name=HOST, host=HOST, pid=1, version=__version__, workers=1000, labels=labels
+        )
         engine = NodeEngine(_SETTINGS, self._dependencies, identity)
         # No other node writes to this store: services that poll for others can sleep.
         idle = (engine.reporter, engine.watcher, engine.placement, engine.retention, engine.holds)
@@ -316,6 +381,8 @@ class Time:
 
     def _why_not(self, job: JobLike) -> str:
         others = [(run.slot, run.state, run.reason) for run in self.runs(job)]
+        if self._called_slots(job):
+            return f"{_name(job)} was called, but no run has succeeded or failed: {others}"
         stored = self._drive(self._job(job).stored())
         following = _iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
         return (
@@ -363,26 +430,56 @@ _SETTINGS = Settings(
 
 
 class _Inline(PythonExecutor):
-    """The real executor, without threads and processes."""
+    """The real executor, without threads and processes.
+
+    ``called`` has the runs in which it has called the job's function; a check doesn't count.
+    """
+
+    def __init__(self, functions: Functions) -> None:
+        super().__init__(_SETTINGS, functions)
+        self.called: set[RunKey] = set()
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Perform one attempt in this process."""
         if isinstance(work.action, PythonAction) and work.action.mode == "subprocess":
-            here = msgspec.structs.replace(work.action, mode="auto")
+            route = self._functions.route_of(work.action)
+            has_problem = route is not None and route.problem  # then a node refuses it too
+            here = work.action if has_problem else msgspec.structs.replace(work.action, mode="auto")
             work = msgspec.structs.replace(work, action=here)
         return await super().run(work, cancel, sink)
+
+    async def _run_in_process(
+        self,
+        function: Function,
+        action: PythonAction,
+        work: AttemptRequest,
+        cancel: asyncio.Event,
+        sink: OutputSink,
+    ) -> Outcome:
+        if not function.check:
+            self.called.add(work.run.key)
+        return await super()._run_in_process(function, action, work, cancel, sink)
 
     async def _in_thread(self, call: calls.Call) -> calls.Result:
         return "", await asyncio.to_thread(calls.inline, call)
 
 
-def _dependencies(app: Everbell, clock: SimClock) -> NodeDependencies:
+def _selected_labels(app: Everbell) -> Iterator[str]:
+    """Yield the labels that the program's jobs name in ``run_on``."""
+    for job in app.jobs.values():
+        definition = job.draft.definition
+        label = label_wanted(definition.run_on) if definition.on_each else definition.run_on
+        if label:
+            yield label
+
+
+def _dependencies(executor: _Inline, clock: SimClock) -> NodeDependencies:
     return NodeDependencies(
         store=SqliteStore.in_memory(),
         clock=clock,
         entropy=SimEntropy("kit"),
         load=SimLoad(),
-        executors={"python": _Inline(_SETTINGS, app.functions)},
+        executors={"python": executor},
         new_sink=lambda _: BoundedSink(1_048_576),
         secret_key=b"the key of tests, not a secret..",
     )
