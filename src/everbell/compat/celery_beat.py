@@ -41,10 +41,13 @@ def job_body(task: Mapping[str, Any], timezone: str, now: datetime) -> dict[str,
     """
     if task["expires"] is not None and _aware(task["expires"]) <= now:
         raise NotImported(f"it expired on {task['expires']:%Y-%m-%d}")
+    # Beat disables a one-off task only when it next checks the task, not when the task runs.
+    is_finished = task["one_off"] and task["total_run_count"] > 0
     body = {
         "name": task["name"].strip(),
         "description": task["description"],
-        "enabled": bool(task["enabled"]),
+        "enabled": bool(task["enabled"]) and not is_finished,
+        "overlap": "allow",  # beat sends a task whether or not its previous run has finished
         "timezone": timezone,
         "repeat": not task["one_off"],
         "start_at": _iso(task["start_time"]),
@@ -103,6 +106,12 @@ def routing(task: Mapping[str, Any]) -> dict[str, Any]:
     found = {name: task[name] for name in _ROUTING if task[name] is not None}
     headers = json.loads(task["headers"] or "{}")
     return {**found, "headers": headers} if headers else found
+
+
+def expiry(task: Mapping[str, Any]) -> dict[str, Any]:
+    """Return when workers discard a message of the task, as an option of ``send_task``."""
+    expires = _iso(task["expires"]) or task["expire_seconds"]
+    return {"expires": expires} if expires else {}
 
 
 def time_limit(code: Any) -> float | None:

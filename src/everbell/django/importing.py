@@ -57,7 +57,7 @@ def import_celery_beat(
         called, routing = celery_beat.call(task), celery_beat.routing(task)
         body, lost = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now), []
         if keep_workers:
-            called.append(routing)
+            called.append(routing | celery_beat.expiry(task))
         else:
             lost += [f"its {', '.join(routing)} has no effect"] if routing else []
             if (code := calls.celery_task(task["task"])) is None:

@@ -2,6 +2,7 @@
 
 import pickle
 from datetime import UTC, datetime, time, timedelta
+from functools import partial
 from io import StringIO
 
 import pytest
@@ -38,7 +39,9 @@ def job(name):
 def test_celery_beat():
     from celery import Celery
 
-    celery = Celery("shop")
+    from everbell.django import calls
+
+    celery = Celery("shop", broker="memory://")
 
     @celery.task(name="shop.add", shared=False)
     def total(first, second):
@@ -95,6 +98,37 @@ def test_celery_beat():
     assert job("report").schedule != "@every 300s"
     models.PeriodicTask.objects.filter(id=queued.id).update(enabled=True)
     assert "changed: mails\nunchanged: 1" in bring("celery-beat", "--keep-workers")
+
+    # The rest compares with what beat does with the same rows.
+    with override_settings(INSTALLED_APPS=["django_celery_beat"]):
+        from django_celery_beat.schedulers import ModelEntry
+
+    end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+    brief = add(name="brief", task="shop.add", interval=interval, expire_seconds=60)
+    ending = add(name="ending", task="shop.add", interval=interval, expires=end)
+    done = add(name="done", task="shop.add", interval=interval, one_off=True, total_run_count=1)
+    add(name="pending", task="shop.add", interval=interval, one_off=True)
+    bring("celery-beat", "--keep-workers")
+    for row in (brief, ending):
+        options = ModelEntry(row, celery).options
+        from_beat = sent_expiry(celery, partial(celery.send_task, row.task, **options))
+        from_job = sent_expiry(celery, partial(calls.run_celery_task, *job(row.name).action.args))
+        assert from_job is not None
+        assert abs(from_job - from_beat) < timedelta(seconds=30)
+    assert not ModelEntry(done, celery).is_due().is_due
+    assert (job("done").enabled, job("pending").enabled) == (done.enabled, True) == (False, True)
+    assert "its expires" not in bring("celery-beat")
+    assert job("sums").overlap == "allow"
+
+
+def sent_expiry(celery, send):
+    """Return when the message that ``send`` publishes expires, or None."""
+    send()
+    with celery.connection_for_read() as broker, broker.SimpleQueue("celery") as queue:
+        message = queue.get(timeout=5)
+        message.ack()
+    expires = message.headers["expires"]
+    return expires and datetime.fromisoformat(expires)
 
 
 def test_a_celery_task_runs_in_the_runner():

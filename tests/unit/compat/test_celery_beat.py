@@ -12,6 +12,7 @@ EMPTY = dict.fromkeys(
     ["every", "minute", "clocked_time", "event", "start_time", "expires", "expire_seconds"]
 )
 TASK = {**EMPTY, "name": "report", "description": "", "enabled": True, "one_off": False}
+TASK["total_run_count"] = 0
 CRONTAB = {
     "minute": "30",
     "hour": "7",
@@ -31,6 +32,7 @@ def test_a_crontab_keeps_its_zone():
         "name": "report",
         "description": "",
         "enabled": True,
+        "overlap": "allow",
         "repeat": True,
         "schedule": "30 7 * * *",
         "exclude": [],
@@ -63,6 +65,11 @@ def test_a_long_interval_that_has_not_run_yet_starts_at_its_start_time():
 )
 def test_months_can_have_names(given, months):
     assert body(**{**CRONTAB, "month_of_year": given})["schedule"] == f"30 7 * {months} *"
+
+
+def test_only_a_one_off_task_is_disabled_by_having_run():
+    assert not body(**CRONTAB, one_off=True, total_run_count=1)["enabled"]
+    assert body(**CRONTAB, total_run_count=1)["enabled"]
 
 
 def test_a_task_that_runs_once():
