@@ -233,6 +233,7 @@ def test_every_action_needs_its_own_permission():
     assert "Default: every day" in said
     assert not {"Run now", "Hold", "Save"} & set(re.findall("Run now|Hold|Save", said))
     assert visitor("run_job").get(HOME).status_code == 403, "running needs viewing"
+    assert visitor("change_job").get(page_of("report")).status_code == 200, "as for any model"
     assert save(viewer, "report", override_interval="05:30").status_code == 403
     for own in posts:
         client = visitor("view_job", own)
