@@ -24,6 +24,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured, SuspiciousOperation
+from django.db import router
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -75,6 +76,8 @@ _ERRORS = {
     "cancelled": "concurrent.futures.CancelledError",
 }
 """Exceptions for runs that ended without raising one."""
+_ERROR_KEYS = {field.name for field in dataclasses.fields(TaskError)}
+"""The keys of the result that ``run_task`` stores for an exception."""
 _NO_HANDLER = logging.NullHandler()
 
 
@@ -128,10 +131,8 @@ class EverbellBackend(BaseTaskBackend):
         super().__init__(alias, params)
         if not self.options:
             return
-        from everbell.integrations import declare
-
         try:
-            declare.check(self.job("task"))
+            self.job("task")
         except UserError as error:
             message = f"TASKS[{alias!r}]['OPTIONS']: {error.message}"
             raise ImproperlyConfigured(message) from error
@@ -148,26 +149,25 @@ class EverbellBackend(BaseTaskBackend):
         """Return the name of a task's job. Each backend has its own options, so its own jobs."""
         return path if self.alias == "default" else f"{path} ({self.alias})"
 
-    def job(self, path: str) -> Draft:
-        """Return the job of a task. Raises ValidationError for invalid options."""
+    def job(self, path: str, stored_zone: str = "") -> Draft:
+        """Return the job of a task. Raises UserError for invalid options.
+
+        Unless the options name a time zone, a job keeps its ``stored_zone``.
+        """
         from everbell.integrations import declare
-        from everbell.shapes.job import to_draft
 
         names = conf.named()
-        body = {
-            "name": self.job_name(path),
-            "action": {
-                "kind": "python",
-                "function": TASK,
-                "kwargs": {"task": path, "backend": self.alias},
-                "app": names.task_app,
-                "mode": self.options.get("mode", "thread"),
-            },
-            "overlap": "allow",
-            "run_on": names.label,
-            **declare.policies({k: v for k, v in self.options.items() if k != "mode"}),
+        options = {"overlap": "allow", "run_on": names.label, **self.options}
+        action = {
+            "kind": "python",
+            "function": TASK,
+            "kwargs": {"task": path, "backend": self.alias},
+            "app": names.task_app,
+            "mode": options.pop("mode", "thread"),
         }
-        return msgspec.structs.replace(to_draft(declare.as_json(body))[0], project=names.project)
+        body = declare.job_body(self.job_name(path), {"action": action}, options)
+        zone = stored_zone or settings.TIME_ZONE or "UTC"
+        return declare.checked_draft(body, names.project, zone)
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Request a run as part of the current transaction."""
@@ -194,7 +194,9 @@ class EverbellBackend(BaseTaskBackend):
         """Return a result. Raises TaskResultDoesNotExist."""
         from everbell.django.models import RequestedRun
 
-        request = RequestedRun.objects.filter(id=result_id).first()
+        # A replica could lack a new request, or still have one that the runner has passed on.
+        primary = router.db_for_write(RequestedRun)
+        request = RequestedRun.objects.using(primary).filter(id=result_id).first()
         if request is not None:
             return _result(Call.decode(request.input), result_id)
         found = asyncio.run(_read(result_id))
@@ -206,7 +208,7 @@ class EverbellBackend(BaseTaskBackend):
 # --- in the runner -------------------------------------------------------------------------------
 
 
-def job_of(request: str) -> Draft:
+def job_of(request: str, stored_zone: str = "") -> Draft:
     """Return the job that has the runs of a task, from the input of one of them.
 
     Raises NotFoundError if the settings of this process don't have its backend.
@@ -215,7 +217,7 @@ def job_of(request: str) -> Draft:
     backend = task_backends[call.backend] if call.backend in task_backends.settings else None
     if not isinstance(backend, EverbellBackend):
         raise NotFoundError(f"TASKS has no backend {call.backend!r} that uses Everbell")
-    return backend.job(call.path)
+    return backend.job(call.path, stored_zone)
 
 
 def run_with_context(path: str, args: list[Any], kwargs: dict[str, Any], /, **more: Any) -> Any:
@@ -392,9 +394,12 @@ def _recorded(found: Recorded, result_id: str) -> TaskResult:
     return result
 
 
-def _error(attempt: Attempt | Run, raised: Any) -> TaskError:
-    if raised is not None:
-        return TaskError(**raised)
+def _error(attempt: Attempt | Run, stored: Any) -> TaskError:
+    """Return why an attempt failed. ``stored`` is what the task has raised or returned."""
+    # An attempt can fail after the task has returned a value, for example because of ``expect``.
+    is_exception = isinstance(stored, dict) and stored.keys() == _ERROR_KEYS
+    if is_exception:
+        return TaskError(**stored)
     path = _ERRORS.get(attempt.state, "builtins.RuntimeError")
     return TaskError(exception_class_path=path, traceback=attempt.error or attempt.state)
 

@@ -19,7 +19,7 @@ from everbell.django import conf
 from everbell.django.models import RequestedRun
 from everbell.django.triggers import FIRST
 from everbell.domain.errors import EverbellError, NotFoundError, UserError
-from everbell.domain.job import US, Job
+from everbell.domain.job import US, Job, Record
 from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
 from everbell.integrations.sync import StoredJobs
@@ -38,7 +38,15 @@ FULL_S = 0.01
 RETRY_S = 1.0
 """Pause while one of the databases is unavailable."""
 REFUSED_US = 10 * US
-"""When to try a task again whose job can't be stored, for example because its name is taken."""
+"""When to try a request again whose job is quarantined, or whose task's job can't be stored."""
+
+
+class _Passed(Record, frozen=True):
+    """What happened to a request. ``run``: the new run, if any. ``stays``: try again later."""
+
+    request: RequestedRun
+    run: RunKey | None = None
+    stays: bool = False
 
 
 class Forwarder:
@@ -51,6 +59,8 @@ class Forwarder:
     def __init__(self, app: Everbell) -> None:
         self._app = app
         self._tasks: dict[str, Job] = {}
+        self._logged_problems: dict[str, str] = {}
+        """Why requests stay in the outbox, by the name of their job."""
         self._adding = asyncio.Lock()
         self._stop = threading.Event()
 
@@ -107,32 +117,47 @@ class Forwarder:
     async def _pass_on(self, requests: list[RequestedRun]) -> set[str]:
         """Queue the runs in Everbell's database, and start tasks on this node.
 
-        Return the ids of tasks that can't be queued now.
+        Return the ids of the requests that stay in the outbox.
         """
         # Together, because the store commits simultaneous calls at once.
-        keys = await asyncio.gather(*map(self._queue, requests))
-        tasks = [key for one, key in zip(requests, keys, strict=True) if one.input and key]
-        if tasks and self._app.node is not None:
-            await self._app.node.engine.run_loop.claim_offered(tasks)
-        return {one.id for one, key in zip(requests, keys, strict=True) if one.input and not key}
+        outcomes = await asyncio.gather(*map(self._queue, requests))
+        task_runs = [passed.run for passed in outcomes if passed.request.input and passed.run]
+        if task_runs and self._app.node is not None:
+            await self._app.node.engine.run_loop.claim_offered(task_runs)
+        return {passed.request.id for passed in outcomes if passed.stays}
 
-    async def _queue(self, request: RequestedRun) -> RunKey | None:
-        """Queue a run and return its key, or None if there is no new run."""
+    async def _queue(self, request: RequestedRun) -> _Passed:
+        """Queue the run of a request, if it needs one and its job can run."""
         try:
             if request.input:
-                return await self._queue_task(request)
-            async with self._adding:
-                return await self._queue_job(request)
+                passed = _Passed(request=request, run=await self._queue_task(request))
+            else:
+                async with self._adding:
+                    passed = await self._queue_job(request)
         except UserError as error:
+            if request.input:  # a task has its own arguments, so no later run does its work
+                return self._postpone(request, str(error))
             log.error("%s was requested, but can't start: %s", request.job, error)  # noqa: TRY400
-            return None
+            return _Passed(request=request)
+        if not passed.stays:
+            self._logged_problems.pop(request.job, None)
+        return passed
 
-    async def _queue_job(self, request: RequestedRun) -> RunKey | None:
+    def _postpone(self, request: RequestedRun, problem: str) -> _Passed:
+        """Leave a request in the outbox. Log the problem once, because thousands may wait."""
+        if self._logged_problems.get(request.job) != problem:
+            self._logged_problems[request.job] = problem
+            log.error("%s was requested, but can't start yet: %s", request.job, problem)
+        return _Passed(request=request, stays=True)
+
+    async def _queue_job(self, request: RequestedRun) -> _Passed:
         services, actor = self._app.services, self._app.actor
         job = await jobs.find(services, actor, request.job, self._app.project)
         if not job.enabled:
             log.info("%s was requested, but it is disabled", job.name)
-            return None
+            return _Passed(request=request)
+        if job.quarantined:  # unlike disabling, this is no decision, and an upgrade can end it
+            return self._postpone(request, f"the job is quarantined: {job.quarantined}")
         # Projects request a job for each row that it should process. A run that hasn't started
         # will see all of them.
         waiting = RunFilter(job_id=job.id, states=("queued",), triggers=("manual",), future=False)
@@ -140,8 +165,9 @@ class Forwarder:
             if run.due_us <= services.clock.now_us() and not await services.store.read_input(
                 run.key
             ):
-                return None
-        return (await runs.trigger(services, job, _key(request.id, job), actor=actor)).key
+                return _Passed(request=request)
+        queued = await runs.trigger(services, job, _key(request.id, job), actor=actor)
+        return _Passed(request=request, run=queued.key)
 
     async def _queue_task(self, request: RequestedRun) -> RunKey:
         services = self._app.services
@@ -168,7 +194,10 @@ async def store_task_job(services: Services, name: str, call: str) -> Job:
     from everbell.django.backend import job_of
 
     names = conf.named()
-    await StoredJobs(services, names.task_app, names.project).store({name: job_of(call)})
+    stored_jobs = StoredJobs(services, names.task_app, names.project)
+    stored = (await stored_jobs.named([name])).get(name)
+    draft = job_of(call, stored.definition.timezone if stored else "")
+    await stored_jobs.store({name: draft})
     return await jobs.find(services, LOCAL, name, names.project)
 
 

@@ -1,11 +1,12 @@
-"""Compares the JSON values that users give to jobs. Pure."""
+"""Compares and copies the JSON values that users give to jobs. Pure."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
+T = TypeVar("T")
 # The order of an object's keys has no meaning.
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
@@ -16,3 +17,9 @@ def is_same_json(left: Any, right: Any) -> bool:
     ``==`` isn't enough: for Python, ``0``, ``0.0`` and ``False`` are equal.
     """
     return left is right or (left == right and _encode(left) == _encode(right))
+
+
+def own_copy(value: T) -> T:
+    """Return a JSON value that shares no list or table with the original."""
+    copy: T = msgspec.to_builtins(value)
+    return copy

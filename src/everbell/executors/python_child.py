@@ -23,9 +23,12 @@ from everbell.core.attempts.functions import (
     Function,
     Hook,
     Skip,
+    actual_error,
+    error_text,
     imported,
     refuse_unstarted,
 )
+from everbell.core.attempts.routes import Route, follow
 
 TRACE_CHARS = 20_000
 
@@ -55,6 +58,7 @@ class CallRequest(msgspec.Struct):
     result_bytes: int
     setup: str = ""
     hooks: tuple[str, ...] = ()
+    route: Route | None = None
 
 
 def main() -> int:
@@ -64,20 +68,12 @@ def main() -> int:
     report = Report()
     try:
         result = _call(request)
-    except Skip as skip:
-        report.skipped = skip.reason
-    except Exception as raised:  # noqa: BLE001  (executor boundary: every error is reported)
-        error: BaseException = raised
+    except SystemExit:
+        raise  # its code becomes that of the process, and so of the run
+    except BaseException as raised:  # noqa: BLE001  (executor boundary: every error is reported)
         if isinstance(raised, Failure):
             _keep(raised.result, request.result_bytes, report)
-            error = raised.__cause__ or raised
-        trace = error.__traceback__.tb_next if error.__traceback__ is not None else None
-        text = "".join(traceback.format_exception(type(error), error, trace))
-        sys.stderr.write(text)
-        report.error_type = type(error).__name__
-        # Only the end is cut: a secret whose beginning is missing couldn't be recognized.
-        report.traceback = f"{error}\n{text}"[:TRACE_CHARS].encode("utf-8", "replace").decode()
-        report.error = f"{type(error).__name__}: {error}"[:2000]
+        _note_error(actual_error(raised), report)
     else:
         if request.check:
             report.skipped = None if result else "nothing_to_do"
@@ -87,14 +83,32 @@ def main() -> int:
     return 1 if report.error else 0
 
 
-def _call(request: CallRequest) -> Any:
-    if request.function == "functools:partial":
+def _note_error(error: BaseException, report: Report) -> None:
+    if isinstance(error, Skip):
+        report.skipped = error.reason
+        return
+    trace = error.__traceback__.tb_next if error.__traceback__ is not None else None
+    text = "".join(traceback.format_exception(type(error), error, trace))
+    sys.stderr.write(text)
+    report.error_type = type(error).__name__
+    # Only the end is cut: a secret whose beginning is missing couldn't be recognized.
+    report.traceback = f"{error}\n{text}"[:TRACE_CHARS].encode("utf-8", "replace").decode()
+    report.error = error_text(error).encode("utf-8", "replace").decode()
+
+
+def _by_name(name: str) -> Any:
+    """Return a function of ``python.allow``, or one for a running node of 1.4."""
+    if name == "functools:partial":
         raise TypeError("another process can't import a partial: use `args` and `kwargs` instead")
+    named = imported(name)
+    # A decorator has replaced the function by its job object.
+    return getattr(named, "function", named)
+
+
+def _call(request: CallRequest) -> Any:
     if request.setup:
         imported(request.setup)()
-    target = imported(request.function)
-    # A decorator has replaced the function by its job object.
-    target = getattr(target, "function", target)
+    target = _by_name(request.function) if request.route is None else follow(request.route)
     if request.context_name:
         request.kwargs.setdefault(request.context_name, request.context)
 

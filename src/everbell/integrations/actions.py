@@ -11,11 +11,13 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from everbell.core.attempts.functions import describe
+from everbell.core.attempts.functions import describe, is_child_of_run
+from everbell.core.attempts.routes import DECLARED
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import PythonAction
 from everbell.integrations.declare import function_name
 from everbell.integrations.host import Host
+from everbell.integrations.routes import route_to
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +39,8 @@ def register_action(
         text = 'job %s is async, so it runs on the event loop despite mode="thread"; %s'
         log.warning(text, job, 'if it blocks, declare it with `def`, or use mode="subprocess"')
     app.functions.add(app.name, described, job)
+    if call_fields["mode"] == "subprocess":
+        _note_route(app, job, function, name)
     return {"kind": "python", "function": name, "app": app.name, **call_fields}
 
 
@@ -45,6 +49,17 @@ def register_check(app: Host, job: str, function: Callable[..., Any]) -> dict[st
     name = _unique_name(app, job, function, f"{function_name(function)}#check")
     app.functions.add(app.name, describe(name, function, check=True), job)
     return {"kind": "python", "function": name, "app": app.name}
+
+
+def _note_route(app: Host, job: str, function: Callable[..., Any], name: str) -> None:
+    """Note how the child of a run finds a function. A problem must not stop the other jobs."""
+    if is_child_of_run():
+        DECLARED[app.name, job] = function
+        return
+    route = route_to(function, app.name, job)
+    app.functions.routes[app.name, name] = route
+    if route.problem:
+        log.warning("%s", route.problem)
 
 
 def _unique_name(app: Host, job: str, function: Callable[..., Any], name: str) -> str:

@@ -25,8 +25,8 @@ no other node.
 The child of a run is the process in which a job with ``mode="subprocess"`` runs. It imports the
 program again, so it declares the same jobs, but it stores none and starts no node.
 
-``everbell.django`` has a subclass, which overrides ``_store``, ``_may_retire``, ``_wait_for_node``
-and ``_open_for_call``.
+``everbell.django`` has a subclass, which overrides ``_store``, ``_may_retire``, ``callable_of``,
+``_wait_for_node`` and ``_open_for_call``.
 """
 
 from __future__ import annotations
@@ -40,8 +40,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
-
-import msgspec
 
 from everbell.bootstrap.loops import run_in_new_loop
 from everbell.config.loader import Loaded, load_settings
@@ -63,7 +61,7 @@ from everbell.integrations.deployment import Deployment
 from everbell.integrations.job import AppJob
 from everbell.integrations.link import Attached, Link, running_loop
 from everbell.integrations.sync import Report, StoredJobs
-from everbell.shapes.job import Draft, to_draft
+from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
@@ -122,8 +120,9 @@ class Everbell:
         self._config = Path(config) if config is not None else None
         self._retire = retire
         self._defaults = policies
-        # The fields of the jobs that name no time zone, until the settings are known.
+        # The fields of the jobs that name no time zone, and the jobs that were warned about.
         self._without_zone: dict[str, dict[str, Any]] = {}
+        self._keeping_zone: set[str] = set()
         # The writes, still in progress, of jobs that were added after the start.
         self._storing: set[Future[None]] = set()
         self._node: Embedded | None = None
@@ -187,32 +186,24 @@ class Everbell:
         """
         if isinstance(function, AppJob):
             function = function.function
-        # `body` has the fields of the job as the HTTP API takes them. Later entries win.
-        body = declare.policies(
-            {
-                "description": declare.first_paragraph(function),
-                **self._defaults,
-                **declare.schedule_fields(schedule),
-                **policies,
-            }
-        )
-        name = name or getattr(function, "__name__", type(function).__name__)
+        options = {  # later entries win
+            "description": declare.first_paragraph(function),
+            **self._defaults,
+            **declare.schedule_fields(schedule),
+            **policies,
+        }
+        name = name or declare.default_name(function)
         self._require_new_name(name)
         call_fields = {"args": args, "kwargs": dict(kwargs or {}), "mode": mode}
-        body["name"] = name
-        body["action"] = register_action(self, name, function, call_fields)
+        calls = {"action": register_action(self, name, function, call_fields)}
         if check is not None:
-            body["check"] = register_check(self, name, check)
+            calls["check"] = register_check(self, name, check)
+        body = declare.job_body(name, calls, options)
         # UTC is provisional, because the settings may not be loaded yet. If the job names no zone,
         # ``_choose_zones`` decides it before the job is stored.
-        job = AppJob(self, function, self._draft(body, default_zone="UTC"))
-
-        if not is_child_of_run():  # the parent process has logged the same warnings
-            declare.warn_of_changed_types(job.name, call_fields)
-            declare.warn_of_non_finite(body)
-            if job.schedule is not None:
-                described = describe(job.name, function)
-                declare.warn_of_missing_arguments(job.name, described, call_fields)
+        job = AppJob(self, function, declare.checked_draft(body, self.project, default_zone="UTC"))
+        if job.schedule is not None and not is_child_of_run():
+            declare.warn_of_missing_arguments(job.name, describe(job.name, function), call_fields)
 
         if "timezone" not in body:
             self._without_zone[job.name] = body
@@ -239,11 +230,9 @@ class Everbell:
             problem = FieldProblem("/name", message, hint=hint)
             raise ValidationError(message, hint=hint, problems=(problem,))
 
-    def _draft(self, body: dict[str, Any], default_zone: str) -> Draft:
-        draft, _ = to_draft(declare.as_json(body), zone=default_zone)
-        declare.check(draft)
-        # A time that has passed must not stop the program when it gets a new database.
-        return msgspec.structs.replace(draft, project=self.project, may_have_ended=True)
+    def callable_of(self, job: str) -> Callable[..., Any]:
+        """Return the application's own callable that a declared job runs."""
+        return self.jobs[job].function
 
     @property
     def drafts(self) -> dict[str, Draft]:
@@ -281,16 +270,15 @@ class Everbell:
     async def _choose_zones(self, services: Services, names: list[str]) -> None:
         """Give ``server.timezone`` to new jobs that name no zone. Stored jobs keep theirs."""
         server_zone = services.settings.server.timezone
-        if server_zone == "UTC":
-            return
         names = [name for name in names if name in self._without_zone]
         stored = await StoredJobs(services, self.name, self.project).named(names)
         for name in names:
+            job = self.jobs[name]
             zone = stored[name].definition.timezone if name in stored else server_zone
-            body = self._without_zone.pop(name, None)
-            if body is not None:
-                self.jobs[name].draft = self._draft(body, zone)
-            if zone != server_zone and self.jobs[name].schedule:
+            if zone != job.draft.definition.timezone:
+                job.draft = declare.checked_draft(self._without_zone[name], self.project, zone)
+            if zone != server_zone and job.schedule and name not in self._keeping_zone:
+                self._keeping_zone.add(name)
                 text = "job %s keeps the time zone %s, although server.timezone is %s; %s"
                 log.warning(text, name, zone, server_zone, "set timezone=... in its code to choose")
 
@@ -318,6 +306,7 @@ class Everbell:
                 continue
             except EverbellError:
                 log.exception("job %s can't be stored, so it doesn't run", name)
+                self._without_zone.pop(name, None)
                 del self.jobs[name]  # it would keep the others from being stored again
                 self._deployment.on_jobs_changed()
             return

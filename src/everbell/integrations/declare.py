@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta, tzinfo
 from functools import cache, partial
 from pathlib import Path
@@ -19,13 +19,13 @@ from typing import Any
 
 import msgspec
 
-from everbell.core.attempts.functions import Function, missing_arguments
+from everbell.core.attempts.functions import Function, is_child_of_run, missing_arguments
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.finite import non_finite_places
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.schedule.builder import When, at, every, zone_name
-from everbell.shapes.job import Draft
+from everbell.shapes.job import Draft, to_draft
 
 log = logging.getLogger(__name__)
 
@@ -52,6 +52,19 @@ def schedule_fields(schedule: ScheduleLike) -> dict[str, Any]:
     return {"schedule": schedule}
 
 
+def stored_values(job: str, values: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy of arguments as the function receives them, and log what JSON has changed.
+
+    All values that a program gives to a job or a run come through here. Raises ValidationError.
+    """
+    converted = as_json(values)
+    if not is_child_of_run():  # the parent process has logged the same warnings
+        for name in changed_types(values):
+            _warn_of_type(job, name)
+        _warn_of_non_finite(job, values)
+    return converted
+
+
 def changed_types(value: Any, depth: int = 20) -> set[str]:
     """Return the names of the types in a value that JSON turns into something else.
 
@@ -62,20 +75,17 @@ def changed_types(value: Any, depth: int = 20) -> set[str]:
     if not isinstance(value, dict | list | tuple):
         return {type(value).__name__}
     names: set[str] = set()
+    if isinstance(value, dict):
+        names |= {f"{type(key).__name__}, as a key," for key in value if not isinstance(key, str)}
     if depth:
         for inner in value.values() if isinstance(value, dict) else value:
             names |= changed_types(inner, depth - 1)
     return names
 
 
-def warn_of_changed_types(job: str, arguments: Any) -> None:
-    """Log, once for each job and type, that the function won't receive an argument as it is."""
-    for name in changed_types(arguments):
-        _warn_of_type(job, name)
-
-
 @cache
 def _warn_of_type(job: str, name: str) -> None:
+    """Log, once for each job and type, that the function won't receive an argument as it is."""
     log.warning(
         "job %s: an argument of type %s arrives as a JSON value, such as a string;"
         " pass that value yourself, and convert it back in the function",
@@ -84,11 +94,31 @@ def _warn_of_type(job: str, name: str) -> None:
     )
 
 
-def warn_of_non_finite(body: Mapping[str, Any]) -> None:
-    """Log each NaN and infinity in a job. An error would keep a working program from starting."""
-    for keys in non_finite_places(body):
+def _warn_of_non_finite(job: str, values: Mapping[str, Any]) -> None:
+    """Log each NaN and infinity. An error would keep a working program from starting."""
+    for keys in non_finite_places(values):
         text = "job %s: %s is not a finite number, so it is stored as None"
-        log.warning(text, body["name"], ".".join(keys))
+        log.warning(text, job, ".".join(keys))
+
+
+def job_body(name: str, calls: dict[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a job as the API takes it. Every way to declare a job builds it here.
+
+    ``calls`` are the fields ``action`` and ``check``; ``options`` are those of ``policies``. Raises
+    ValidationError.
+    """
+    fields = policies(options)
+    if not is_child_of_run():
+        _warn_of_non_finite(name, fields)
+    return {**as_json(fields), "name": name, **stored_values(name, calls)}
+
+
+def checked_draft(body: dict[str, Any], project: str, default_zone: str) -> Draft:
+    """Return the draft of a ``job_body``. Raises ScheduleError, ValidationError."""
+    draft, _ = to_draft(body, zone=default_zone)
+    check(draft)
+    # A time that has passed must not stop the program when it gets a new database.
+    return msgspec.structs.replace(draft, project=project, may_have_ended=True)
 
 
 def warn_of_missing_arguments(job: str, function: Function, call_fields: Mapping[str, Any]) -> None:
@@ -163,7 +193,25 @@ def _plain(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {key: _plain(inner) for key, inner in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [_plain(inner) for inner in value]
+        return [_plain(inner) for inner in _in_order(value)]
+    return value
+
+
+def _in_order(items: Collection[Any]) -> Collection[Any]:
+    """Sort a set: its order differs between processes, so each start would change the job."""
+    if not isinstance(items, set | frozenset):
+        return items
+    try:
+        return sorted(items)
+    except TypeError:
+        return sorted(items, key=repr)
+
+
+def _with_sorted_sets(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _with_sorted_sets(inner) for key, inner in value.items()}
+    if isinstance(value, (list, tuple, set, frozenset)):
+        return [_with_sorted_sets(inner) for inner in _in_order(value)]
     return value
 
 
@@ -196,7 +244,7 @@ def refusal(draft: Draft, problems: Sequence[FieldProblem]) -> ValidationError:
 def as_json(body: dict[str, Any]) -> dict[str, Any]:
     """Return a body as JSON values, as the database returns it. Raises ValidationError."""
     try:
-        plain: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(body))
+        plain: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_with_sorted_sets(body)))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         message = f"args, kwargs and data must be JSON values: {error}"
         raise ValidationError(
@@ -224,6 +272,11 @@ def module_name(module: str) -> str:
         return str(spec.name).removesuffix(".__main__")
     file = getattr(main, "__file__", None)
     return Path(file).stem if file else "__main__"
+
+
+def default_name(function: Callable[..., Any]) -> str:
+    """Return the name of a function's job, unless it is given one."""
+    return getattr(function, "__name__", type(function).__name__)
 
 
 def first_paragraph(function: Callable[..., Any]) -> str:

@@ -6,7 +6,7 @@ instead: the program that hosts a node. A draft is a job as the program's code d
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -49,6 +49,10 @@ class Host(Protocol):
     @property
     def node(self) -> Embedded | None:
         """The node, from the end of its start until its shutdown begins."""
+        ...
+
+    def callable_of(self, job: str) -> Callable[..., Any]:
+        """Return the application's own callable that a declared job runs."""
         ...
 
     def load(self) -> Loaded:

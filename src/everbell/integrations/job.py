@@ -46,10 +46,11 @@ class AppJob(Generic[P, R]):
     """A function that is a job. Calling it directly is an ordinary call, without a run."""
 
     def __init__(self, app: Host, function: Callable[P, R], draft: Draft) -> None:
+        # First, because it copies the callable's attributes, which may have the same names.
+        functools.update_wrapper(self, function)
         self.app = app
         self.function = function
         self.draft = draft
-        functools.update_wrapper(self, function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function."""
@@ -88,8 +89,8 @@ class AppJob(Generic[P, R]):
         job = await self.stored()
         now_us = services.clock.now_us()
         key = RunKey(now_us, job.id, short_id(services.entropy))
-        await runs.trigger(services, job, key, given=RunInput(kwargs=params), actor=self.app.actor)
-        declare.warn_of_changed_types(self.name, params)
+        run_input = RunInput(kwargs=declare.stored_values(self.name, params))
+        await runs.trigger(services, job, key, given=run_input, actor=self.app.actor)
         return RunHandle(self.app, key)
 
     def run_now_sync(self, **params: Any) -> RunHandle:
@@ -109,9 +110,8 @@ class AppJob(Generic[P, R]):
             at_us = now_us + when // timedelta(microseconds=1)
         else:
             at_us = future_runs.read_time(job, str(when), now_us)
-        run_input = RunInput(kwargs=params)
+        run_input = RunInput(kwargs=declare.stored_values(self.name, params))
         run = await future_runs.run_at(services, self.app.actor, job, at_us, given=run_input)
-        declare.warn_of_changed_types(self.name, params)
         return RunHandle(self.app, run.key)
 
     def run_at_sync(self, when: datetime | timedelta | str, /, **params: Any) -> RunHandle:

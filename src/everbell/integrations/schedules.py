@@ -74,8 +74,7 @@ class Schedules:
         if not fields["schedule"] or not isinstance(fields["schedule"], str):
             hint = 'such as "0 8 * * mon", or on.monday.at("08:00")'
             raise ValidationError(f"{schedule!r:.80} is not a schedule", hint=hint)
-        own_kwargs = as_plain_text(declare.as_json(kwargs))
-        declare.warn_of_changed_types(self._job, kwargs)
+        own_kwargs = as_plain_text(declare.stored_values(self._job, kwargs))
         parent = self.app.drafts[self._job]
         draft = _derived(parent, own_kwargs, name=self._name(key), **fields)
         declare.check(draft)
@@ -163,12 +162,12 @@ class Schedules:
 
     def _check_call(self, draft: Draft) -> None:
         """Raise ValidationError for an argument that would fail each run, perhaps in a week."""
-        action = action_of(draft)
-        function = self.app.functions.find(action)
-        assert function is not None
+        function = self.app.callable_of(self._job)
         try:
             # Only unknown names: a decorator of the function may supply missing ones.
-            inspect.signature(function.call, follow_wrapped=False).bind_partial(**action.kwargs)
+            inspect.signature(function, follow_wrapped=False).bind_partial(
+                **action_of(draft).kwargs
+            )
         except ValueError:
             return  # a built-in function without a signature
         except TypeError as error:

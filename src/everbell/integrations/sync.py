@@ -172,6 +172,8 @@ class StoredJobs:
         for draft, job in changes:
             _check(self._services, draft, job)
 
+        for name, job in stored.items():
+            _warn_if_still_enabled(job, drafts[name])
         await self._create([drafts[name] for name in report.created])
         for name in report.changed:
             await self.update(stored[name], lambda job: drafts[job.name])
@@ -269,6 +271,13 @@ def _may_be_race(error: Exception) -> bool:
     """Return whether a conflict may come from another process that stores the same jobs."""
     codes = {problem.code for problem in getattr(error, "problems", ())}
     return not isinstance(error, NameTaken) and OLDER_NODE not in codes
+
+
+def _warn_if_still_enabled(job: Job, draft: Draft) -> None:
+    """Log that ``enabled=False`` applies only to a new job: an operator may have enabled it."""
+    if job.enabled and not draft.enabled:
+        text = "job %s stays enabled, although its code says enabled=False; %s"
+        log.warning(text, job.name, "that applies only to a new job, so use `everbell job disable`")
 
 
 def _warn_if_ended(job: Job) -> None:

@@ -177,11 +177,13 @@ def test_a_result_that_cannot_be_stored_does_not_repeat_the_task(tasks, name, re
 
 def cancel(result):
     """Return the exit code of `run cancel`."""
-    from django.core.management import call_command
+    from django.core.management import CommandError, call_command
 
-    with pytest.raises(SystemExit) as exited:
+    try:
         call_command("everbell", "run", "cancel", result.id)
-    return exited.value.code
+    except CommandError as error:
+        return error.returncode
+    return 0
 
 
 def test_a_task_that_is_cancelled_after_the_runner_has_read_it_does_not_run(tasks, monkeypatch):
@@ -428,6 +430,42 @@ def test_code_of_the_project_does_not_start_a_disabled_job():
     with connect() as client:
         client.jobs.disable("count_async")
         assert count_runs_after_requests(client, "count_async", 1) == 0
+
+
+def test_a_request_for_a_quarantined_job_waits_until_the_job_can_run(monkeypatch, caplog):
+    from everbell.django import outbox, trigger_immediate_job_run
+    from everbell.django.client import connect
+
+    find_job = outbox.jobs.find
+    lookups = []
+
+    async def find_quarantined(*args):
+        job = await find_job(*args)
+        lookups.append(job.name)
+        return replace(job, quarantined="unknown time zone")
+
+    def count_runs():
+        with connect() as client:
+            return len([*client.runs.list(job="of-task")])
+
+    runs_before = count_runs()
+    monkeypatch.setattr(outbox, "REFUSED_US", 1)
+    with monkeypatch.context() as quarantine:
+        quarantine.setattr(outbox.jobs, "find", find_quarantined)
+        trigger_immediate_job_run("of-task")
+        until(lambda: len(lookups) > 2 or not requests(job="of-task"), 10, "three tries")
+        assert requests(job="of-task").exists()
+    until(lambda: not requests(job="of-task"), 10, "the request is passed on")
+    assert count_runs() == runs_before + 1
+    assert caplog.text.count("unknown time zone") == 1
+
+
+@pytest.mark.parametrize("returned", [5, "text", {"rows": 0}])
+def test_a_task_that_returns_a_value_but_misses_expect_has_failed(tasks, returned):
+    result = ended(tasks.echo.using(backend="expecting").enqueue(returned))
+    (error,) = result.errors
+    assert (result.status, error.exception_class) == ("FAILED", RuntimeError)
+    assert "exported" in error.traceback
 
 
 def test_requests_for_a_job_share_the_run_that_is_waiting():

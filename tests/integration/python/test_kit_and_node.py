@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -218,3 +219,20 @@ def test_a_label_that_appears_after_the_start_is_explained():
         time.assert_succeeded("report", times=1)
         with pytest.raises(UserError, match=r"can't run 'dump'.*role=db"):
             time.assert_not_ran("dump")
+
+
+def remove_files(dry_run=False):
+    return dry_run
+
+
+def test_a_callable_that_a_subprocess_cannot_find_fails_as_on_a_node():
+    app = Everbell("shop")
+
+    @functools.wraps(remove_files)
+    def dry():
+        return remove_files(dry_run=True)
+
+    app.add(dry, name="clean", mode="subprocess")
+    with freeze(app) as time:
+        assert 'can\'t run with mode="subprocess"' in time.run_now("clean").error
+        time.assert_not_ran("clean")

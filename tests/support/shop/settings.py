@@ -82,6 +82,7 @@ TASKS = {
     "default": _BACKEND,
     "retrying": {**_BACKEND, "OPTIONS": {"retry": {"max": 1, "delay": 0.1}}},
     "hurried": {**_BACKEND, "OPTIONS": {"timeout": 0.2}},
+    "expecting": {**_BACKEND, "OPTIONS": {"expect": {"text": "exported"}}},
     "apart": {**_BACKEND, "OPTIONS": {"mode": "subprocess"}},
 }
 SCHEDULED_JOBS = {

@@ -24,6 +24,11 @@ async def add_async(first, second=0):
 
 
 @task
+def echo(value):
+    return value
+
+
+@task
 def note(text):
     STARTED.append(text)
 

@@ -22,9 +22,11 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, get_type_hints
 
+from everbell.core.attempts.routes import Route
 from everbell.domain.job import PythonAction, Record
 from everbell.domain.run_input import Parent
 
+MAX_ERROR = 2_000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -223,6 +225,8 @@ class Functions:
         """Environment variables for that child process."""
         self.targets: dict[str, Callable[[PythonAction], Target]] = {}
         """By the name of a function that only passes calls on, how to get an action's target."""
+        self.routes: dict[tuple[str, str], Route] = {}
+        """By (app, name), how the child of a run finds a function."""
 
     def add(self, app: str, function: Function, job: str = "") -> None:
         """Register the function of a job. It replaces an earlier one with the same name."""
@@ -236,6 +240,10 @@ class Functions:
     def find(self, action: PythonAction) -> Function | None:
         """Return the function of an action, if it is registered here."""
         return self._known.get((action.app, action.function))
+
+    def route_of(self, action: PythonAction) -> Route | None:
+        """Return how the child of a run finds an action's function; None = by its name."""
+        return self.routes.get((action.app, action.function))
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         """Yield (app, name) of each function."""
@@ -301,3 +309,15 @@ class Failure(Exception):
     def __init__(self, result: Any) -> None:
         super().__init__("the function failed")
         self.result = result
+
+
+def actual_error(raised: BaseException) -> BaseException:
+    """Return the exception that decides how a run ends: ``Failure`` only carries it."""
+    return (raised.__cause__ or raised) if isinstance(raised, Failure) else raised
+
+
+def error_text(error: BaseException) -> str:
+    """Return type and message of an exception, at most ``MAX_ERROR`` characters."""
+    text = str(error)
+    name = type(error).__name__
+    return f"{name}: {text}"[:MAX_ERROR] if text else name

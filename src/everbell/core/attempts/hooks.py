@@ -17,7 +17,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from everbell.core.attempts.functions import Failure, Function, Hook, context
+from everbell.core.attempts.functions import Function, Hook, actual_error, context
 from everbell.domain.errors import ValidationError
 
 DECLARED: dict[str, Hook] = {}
@@ -90,9 +90,8 @@ class _Around:
         function's error continues to the caller even if the hook catches it, unless the hook
         raises another error.
         """
-        # Failure only carries the result of a failed call. The hook receives the actual error.
-        if isinstance(error, Failure):
-            error = error.__cause__ or error
+        if error is not None:
+            error = actual_error(error)
         trace = None if error is None else error.__traceback__
         try:
             with contextlib.closing(self._generator), contextlib.suppress(StopIteration):

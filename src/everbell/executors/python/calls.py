@@ -150,7 +150,7 @@ async def on_loop(call: Call) -> Result:
         if task.cancelling() > cancelling:
             raise  # the caller itself was cancelled
         return "", Ended(error=error)
-    except (Exception, SystemExit, KeyboardInterrupt) as error:  # noqa: BLE001  (executor boundary)
+    except BaseException as error:  # noqa: BLE001  (executor boundary)
         return "", Ended(error=error)
     return await _guarded(call, begun, task)
 
@@ -173,7 +173,9 @@ async def _guarded(call: Call, begun: Awaitable[Any], task: asyncio.Task[Any]) -
         if task.cancelling() > cancelling + own_cancels:
             raise  # the caller itself was cancelled
         ended = Ended(error=error)
-    except (Exception, SystemExit, KeyboardInterrupt) as error:  # noqa: BLE001  (executor boundary)
+    except GeneratorExit:
+        raise  # the caller itself is being closed
+    except BaseException as error:  # noqa: BLE001  (executor boundary)
         # SystemExit would stop the event loop, and with it the node.
         ended = Ended(error=error)
     finally:

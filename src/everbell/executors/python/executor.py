@@ -25,12 +25,16 @@ from everbell.core.attempts.functions import (
     Function,
     Functions,
     Skip,
+    actual_error,
+    error_text,
     instant,
 )
 from everbell.core.attempts.functions import describe as describe_function
+from everbell.core.attempts.outcomes import refused
 from everbell.core.libraries import loaded_module
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, PythonAction
+from everbell.domain.json_values import own_copy
 from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome, RunKey
 from everbell.executors.deadline import NOT_STARTED
@@ -44,7 +48,6 @@ from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 
 log = logging.getLogger(__name__)
 
-MAX_ERROR = 2_000
 _OWN_FILES = (calls.__file__, hooks.__file__)
 _REASON = {True: "", False: "nothing_to_do"}
 
@@ -78,10 +81,13 @@ class PythonExecutor:
         try:
             function = self._find(action)
         except (RefusedError, ValidationError) as error:
-            return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+            return refused(error.message)
         if action.mode == "subprocess":
+            route = self._functions.route_of(action)
+            if route is not None and route.problem:
+                return refused(route.problem)
             python_call = python_process.PythonCall(
-                function, action.args, action.kwargs, _context(work), self._functions
+                function, action.args, action.kwargs, _context(work), self._functions, route
             )
             return await python_process.run(
                 self._runner, self._settings, python_call, work=work, cancel=cancel, sink=sink
@@ -149,13 +155,17 @@ class PythonExecutor:
         limit = None if work.is_searched else 2 * limits.output_bytes
         capture = Capture(sink, asyncio.get_running_loop(), limit)
         stop: list[str] = []
+        # The node keeps a job's values for all its runs, so the function gets copies to change.
+        args = own_copy(action.args) if action.args else ()
+        kwargs = own_copy(action.kwargs) if action.kwargs else action.kwargs
+        if work.data is not None:
+            work = msgspec.structs.replace(work, data=own_copy(work.data))
         tokens = CURRENT.set(partial(_context, work)), CAPTURE.set(capture), STOP.set(stop)
-        kwargs = action.kwargs
         if function.wants_context and function.wants_context not in kwargs:
             kwargs = {**kwargs, function.wants_context: _context(work)}
         call = calls.Call(
             function,
-            action.args,
+            args,
             kwargs,
             cancel,
             stop,
@@ -192,7 +202,9 @@ class PythonExecutor:
         if ended.error is not None:
             if isinstance(ended.error, Failure):
                 keep_result(ended.error.result, self._settings.python.result_bytes, sink)
-            return _raised(ended.error, sink)
+            if _is_clean_exit(ended.error) and not call.function.check:
+                return Outcome(state="succeeded")
+            return _raised(actual_error(ended.error), sink)
         if call.function.check:
             # The run stores the result of the job's function, not of its check.
             found = bool(ended.result)
@@ -234,9 +246,12 @@ def _stopped(call: calls.Call, why: str, ended: calls.Ended | None) -> Outcome:
     return Outcome(state="cancelled", error=f"cancelled, {rest}", lingers=ended is None)
 
 
+def _is_clean_exit(error: BaseException) -> bool:
+    """Return whether a function has called ``sys.exit(0)``, with which a process succeeds."""
+    return isinstance(error, SystemExit) and (error.code is None or error.code == 0)
+
+
 def _raised(error: BaseException, sink: OutputSink) -> Outcome:
-    if isinstance(error, Failure) and error.__cause__ is not None:
-        error = error.__cause__
     if isinstance(error, Skip):
         return Outcome(state="skipped", reason=of_function(error.reason))
     trace = error.__traceback__
@@ -244,14 +259,7 @@ def _raised(error: BaseException, sink: OutputSink) -> Outcome:
         trace = trace.tb_next  # leave out Everbell's own frames
     lines = traceback.format_exception(type(error), error, trace)
     sink.write("err", "".join(lines).encode("utf-8", "replace"))
-    return Raised(state="failed", error=describe(error), exception=error.with_traceback(trace))
-
-
-def describe(error: BaseException) -> str:
-    """Return type and message of an exception, at most ``MAX_ERROR`` characters."""
-    text = str(error)
-    name = type(error).__name__
-    return f"{name}: {text}"[:MAX_ERROR] if text else name
+    return Raised(state="failed", error=error_text(error), exception=error.with_traceback(trace))
 
 
 def _context(work: AttemptRequest) -> Context:

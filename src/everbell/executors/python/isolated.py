@@ -14,6 +14,7 @@ from everbell.config.schema import Settings
 from everbell.core.attempts import hooks
 from everbell.core.attempts.error_reports import Raised, substitute
 from everbell.core.attempts.functions import CHILD_MODULE, Context, Function, Functions
+from everbell.core.attempts.routes import Route
 from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome
 from everbell.executors.launcher.connection import python_program
@@ -31,6 +32,7 @@ class PythonCall(NamedTuple):
     kwargs: dict[str, Any]
     context: Context
     program: Functions
+    route: Route | None
 
 
 async def run(
@@ -51,6 +53,7 @@ async def run(
         report_path = directory / "report"
         request = {
             "function": python_call.function.name.partition("#")[0],
+            "route": python_call.route,
             "args": python_call.args,
             "kwargs": python_call.kwargs,
             "context": python_call.context,

@@ -1,0 +1,102 @@
+"""How the child of a run finds the very callable that was declared.
+
+A name such as ``shop:clean`` isn't enough: a wrapper has the name of the function inside it, a
+method that of the class that defines it, and an object that of its class. So the program works out
+a ``Route`` when it declares the job (``integrations.routes``), and the child follows it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from types import FrameType, ModuleType
+from typing import Any, NamedTuple
+
+MAX_WRAPPERS = 50
+"""Ends the search in a proxy that has every attribute, also ``__wrapped__``."""
+
+DECLARED: dict[tuple[str, str], Callable[..., Any]] = {}
+"""In the child of a run: the callables of the jobs that its imports declare, by program and job."""
+
+
+class Route(NamedTuple):
+    """The way to the callable of one job.
+
+    The child imports ``module``. If that declares the ``job`` of the program ``app``, it has the
+    callable. Otherwise, ``attribute`` of the module is the callable. In both cases, the callable
+    must have this ``outline``. ``problem``: why there is no way; the job's runs fail with it.
+    """
+
+    module: str
+    attribute: str
+    app: str
+    job: str
+    outline: list[str]
+    problem: str = ""
+
+
+def outline_of(function: Any) -> list[str]:
+    """Return the names of a callable's wrappers and code, which are the same in each process."""
+    names = []
+    if inspect.ismethod(function):
+        owner = function.__self__
+        names.append((owner if isinstance(owner, type) else type(owner)).__qualname__)
+    while function is not None and len(names) < MAX_WRAPPERS:
+        # Unlike `__qualname__`, the name of the code isn't copied by `functools.wraps`.
+        code = getattr(function, "__code__", None)
+        names.append(getattr(code, "co_qualname", None) or type(function).__qualname__)
+        function = getattr(function, "__wrapped__", None)
+    return names
+
+
+def follow(route: Route) -> Callable[..., Any]:
+    """Return a job's callable. Raises TypeError, and whatever the import raises."""
+    module = importlib.import_module(route.module)
+    named: Any = DECLARED.get((route.app, route.job))
+    if named is None:
+        with contextlib.suppress(AttributeError):
+            named = attrgetter(route.attribute)(module)
+    # A decorator may have replaced the function by its job object.
+    candidates: list[Callable[..., Any]] = [named, getattr(named, "function", named)]
+    for candidate in candidates:
+        if outline_of(candidate) == route.outline:
+            return candidate
+    raise TypeError(
+        f"in a new process, {route.module}:{route.attribute} is not the callable that job"
+        f" {route.job} was declared with; create it at the top level of a module"
+    )
+
+
+def importing_module() -> str:
+    """Return the module whose import is running the caller; "" = there is none.
+
+    A script doesn't count: its code may be under ``if __name__ == "__main__"``.
+    """
+    for frame in _frames():
+        module = _module_of(frame)
+        if frame.f_code.co_name == "<module>" and module is not None:
+            return "" if module.__name__ == "__main__" else module.__name__
+    return ""
+
+
+def calling_module() -> ModuleType | None:
+    """Return the module of the application's code that has called Everbell."""
+    modules = filter(None, map(_module_of, _frames()))
+    return next((module for module in modules if not module.__name__.startswith("everbell.")), None)
+
+
+def _frames() -> Iterator[FrameType]:
+    frame = inspect.currentframe()
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _module_of(frame: FrameType) -> ModuleType | None:
+    """Return the module of a frame; None for code that ``exec`` runs with its own variables."""
+    module = sys.modules.get(frame.f_globals.get("__name__", ""))
+    return module if module is not None and vars(module) is frame.f_globals else None
