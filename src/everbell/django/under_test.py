@@ -11,6 +11,8 @@ import os
 import shutil
 import sys
 import tempfile
+import threading
+import traceback
 from dataclasses import dataclass
 from multiprocessing.util import Finalize
 from pathlib import Path
@@ -23,7 +25,16 @@ SETTING = "EVERBELL_TEST_DATABASE_URL"
 """The Django setting that names a database for tests, instead of the temporary one."""
 _INHERITED = "_EVERBELL_TEST_DATABASE_URL"
 """The environment variable that gives the database of a test to the child process of a run."""
+_DIRECTORY_PREFIX = "everbell-test-"
 _PROGRAMS = ("manage.py", "django-admin", "django/__main__.py")
+_PYTEST_CALLS = frozenset({
+    ("_pytest.config", "_prepareconfig"),  # loads plugins, and the first `conftest.py`
+    ("_pytest.main", "pytest_cmdline_main"),  # collects and runs the tests
+    ("_pytest.config", "main"),  # calls both, except in a worker of xdist
+    ("_pytest.config", "_main"),  # the same, in newer versions
+})  # fmt: skip
+"""The module and name of the functions that are active while pytest runs."""
+_has_seen_pytest = threading.Event()
 
 
 @dataclass
@@ -47,9 +58,11 @@ def django_command() -> str | None:
 
 
 def is_under_test() -> bool:
-    """Return whether this process runs the project's tests."""
+    """Return whether this process runs the project's tests, or a job that a test has started."""
+    if _is_child_of_test():
+        return True
     # These two are known from the start, so they also cover code that runs during an import.
-    if django_command() == "test" or "pytest_django.plugin" in sys.modules:
+    if django_command() == "test" or _is_pytest_process():
         return True
     # Any other runner calls `setup_test_environment`. Its public trace, `mail.outbox`, proves
     # nothing: the mail backend `locmem` creates that too, such as on a staging server.
@@ -57,10 +70,47 @@ def is_under_test() -> bool:
     return hasattr(state, "saved_data")
 
 
+def _is_child_of_test() -> bool:
+    if _INHERITED not in os.environ:
+        return False
+    from everbell.core.attempts.functions import is_child_of_run
+
+    return is_child_of_run()
+
+
+def _is_pytest_process() -> bool:
+    """Return whether pytest is running in this process, or was at an earlier call.
+
+    The answer stays, because a thread or an exit handler of a test can outlast pytest.
+    """
+    if "_pytest.config" in sys.modules and not _has_seen_pytest.is_set() and _is_pytest_running():
+        _has_seen_pytest.set()
+    return _has_seen_pytest.is_set()
+
+
+def _is_pytest_running() -> bool:
+    """Return whether any thread is inside pytest.
+
+    Only the call stack shows that. Production code may import pytest and its plugins. Older
+    versions don't set PYTEST_VERSION, and every program that a test starts inherits that variable.
+    """
+    for innermost_frame in sys._current_frames().values():  # noqa: SLF001  (a documented function)
+        for frame, _line in traceback.walk_stack(innermost_frame):
+            call = (frame.f_globals.get("__name__"), frame.f_code.co_name)
+            if call in _PYTEST_CALLS:
+                return True
+    return False
+
+
 def temporary_database() -> TemporaryDatabase | None:
     """Return the database of this process; None = it runs no tests, or they name a database."""
     if not is_under_test() or _named_url():
         return None
+    if _is_child_of_test():
+        path = Path(os.environ[_INHERITED].removeprefix("sqlite:///"))
+        # A child doesn't see a database that its test has named with `override_settings`.
+        is_temporary = path.parent.name.startswith(_DIRECTORY_PREFIX)
+        return TemporaryDatabase(path.parent, has_jobs=True) if is_temporary else None
     return _database_of(os.getpid())
 
 
@@ -69,15 +119,11 @@ def database_url() -> str:
 
     Raises ConfigError.
     """
-    from everbell.core.attempts.functions import is_child_of_run
-
-    if is_child_of_run():
-        return os.environ.get(_INHERITED, "")
     if not is_under_test():
         return ""
-    url = _named_url() or _database_of(os.getpid()).url
-    os.environ[_INHERITED] = url
-    return url
+    if not _is_child_of_test():
+        os.environ[_INHERITED] = _named_url() or _database_of(os.getpid()).url
+    return os.environ[_INHERITED]
 
 
 def clear_test_database() -> None:
@@ -87,7 +133,7 @@ def clear_test_database() -> None:
     if this process doesn't use a temporary database.
     """
     if not is_under_test():
-        hint = "call it in a test, under `manage.py test` or pytest-django"
+        hint = "call it in a test, under `manage.py test` or pytest"
         raise ConflictError("this process runs no tests, so nothing was cleared", hint=hint)
     database = temporary_database()
     if database is None:
@@ -108,7 +154,7 @@ def _named_url() -> str:
 @functools.cache
 def _database_of(pid: int) -> TemporaryDatabase:
     """Return the database of a process. With ``--parallel``, workers inherit this cache."""
-    directory = tempfile.mkdtemp(prefix=f"everbell-test-{pid}-")
+    directory = tempfile.mkdtemp(prefix=f"{_DIRECTORY_PREFIX}{pid}-")
     # Not `atexit`: Django's workers are processes of `multiprocessing`, which end without it.
     Finalize(None, shutil.rmtree, (directory,), {"ignore_errors": True}, exitpriority=0)
     return TemporaryDatabase(Path(directory))

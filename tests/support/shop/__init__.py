@@ -22,7 +22,11 @@ def shop_in(directory: Path) -> Iterator[Path]:
     from django.db import connection
     from django.test import override_settings
 
-    with patch.dict(os.environ, SETTINGS, SHOP_DIR=str(directory)):
+    with (
+        patch.dict(os.environ, SETTINGS, SHOP_DIR=str(directory)),
+        # The shop plays a real installation, although pytest runs in this process.
+        patch("everbell.django.under_test._is_pytest_process", return_value=False),
+    ):
         django.setup()
         # Django sets the time zone of the whole process; later tests must not inherit it.
         os.environ["TZ"] = settings.TIME_ZONE
