@@ -35,7 +35,7 @@ def _settings() -> Iterator[checks.CheckMessage]:
     from everbell.domain.jobs.action_rules import MAIL
 
     try:
-        conf.load()
+        conf.load(may_connect=False)
         conf.read_dict("SCHEDULED_JOBS")
     except ConfigError as error:
         for one in error.problems or (error,):

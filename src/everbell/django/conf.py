@@ -52,6 +52,11 @@ class Named(Record, frozen=True):
         """The program that the jobs of tasks belong to. They are stored when first needed."""
         return f"{self.app}:tasks"
 
+    @property
+    def place_key(self) -> str:
+        """The key in ``store.meta`` under which `migrate` records this project; see ``sharing``."""
+        return f"django_place:{self.project}"
+
 
 def read_dict(name: str) -> dict[str, Any]:
     """Return an optional setting of the project. Raises ConfigError if it is not a dict."""
@@ -80,8 +85,12 @@ def named() -> Named:
     return found
 
 
-def load() -> Loaded:
-    """Return Everbell's settings for this project. Raises ConfigError."""
+def load(*, may_connect: bool = True) -> Loaded:
+    """Return Everbell's settings for this project. Raises ConfigError, StoreError.
+
+    With PostgreSQL's option ``service``, the first call connects to find the database. A caller
+    that only checks the settings passes ``may_connect=False``, and must not use ``database.url``.
+    """
     given = {k: v for k, v in read_dict("EVERBELL").items() if k != "project"}
     home = Path(getattr(settings, "BASE_DIR", ".")).absolute()
     first = load_settings(None, os.environ, given, cwd=home, origin="EVERBELL")
@@ -106,7 +115,21 @@ def load() -> Loaded:
     labels = {"node.labels": [*first.settings.node.labels, named().label]}
     overrides = {**given, **own, **labels}
     loaded = load_settings(None, os.environ, overrides, cwd=home, origin="EVERBELL")
-    return _for_tests(loaded, test_url) if test_url else loaded
+    if test_url:
+        return _for_tests(loaded, test_url)
+    if may_connect and "database.url" in own and _is_named_by_service():
+        from everbell.django.pg_service import with_database_in_use
+
+        names = named()
+        return with_database_in_use(loaded, names.project, names.place_key)
+    return loaded
+
+
+def _is_named_by_service() -> bool:
+    """Return whether only PostgreSQL's service file has the name of the project's database."""
+    database = connection.settings_dict
+    is_postgres = connection.vendor == "postgresql"
+    return is_postgres and not database["NAME"] and "service" in database["OPTIONS"]
 
 
 def _for_tests(real: Loaded, url: str) -> Loaded:
@@ -181,7 +204,9 @@ def _postgres_url(own: dict[str, Any]) -> str:
     query |= {name.lower(): own[name] for name in ("HOST", "PORT") if own[name]}
     name = quote(str(own["NAME"] or ""), safe="")
     at = f"{login}@" if login else ""
-    return f"postgresql://{at}/{name}" + (f"?{urlencode(query, safe='/')}" if query else "")
+    # For the driver, even an empty path names a database, and overrides that of the service.
+    path = "" if _is_named_by_service() else f"/{name}"
+    return f"postgresql://{at}{path}" + (f"?{urlencode(query, safe='/')}" if query else "")
 
 
 def mail_to() -> tuple[str, ...]:

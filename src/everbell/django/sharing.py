@@ -1,0 +1,83 @@
+"""Notices Django projects that share Everbell's database by accident.
+
+Two projects are separate for Django if they differ in PostgreSQL's ``search_path``, or in the
+suffix of their SQLite file. That value is called their place here. Everbell derives the same
+database for both, so each project would disable the other's jobs as no longer in the code.
+
+The first project that stores its jobs records its place. A project with another place is a guest.
+A guest disables no job, and records the names of its jobs, so that the first project keeps them.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from django.db import connection
+
+from everbell.django import conf, under_test
+from everbell.domain.job import Record
+
+if TYPE_CHECKING:
+    from everbell.ports.store import Store
+
+log = logging.getLogger(__name__)
+
+_GUEST_JOBS_KEY = "django_guest_jobs"
+"""The key in ``store.meta`` of a JSON list with the names of the guests' jobs."""
+_SEARCH_PATH = re.compile(r"search[_-]path=(\S*)", re.IGNORECASE)
+
+
+class Sharing(Record, frozen=True):
+    """What this project knows about other Django projects in its database."""
+
+    is_guest: bool = False
+    guest_jobs: frozenset[str] = frozenset()
+
+    def may_retire(self, name: str) -> bool:
+        """Return whether a stored job can only have come from this project's code."""
+        return not self.is_guest and name not in self.guest_jobs
+
+
+async def read_sharing(store: Store) -> Sharing:
+    """Compare this project with what the database has recorded. Raises StoreError."""
+    # A project that sets its name has said which jobs are its own. Tests have another file name.
+    if "project" in conf.read_dict("EVERBELL") or under_test.is_under_test():
+        return Sharing()
+    first_place = await store.meta(conf.named().place_key)
+    guest_jobs = json.loads(await store.meta(_GUEST_JOBS_KEY) or "[]")
+    is_guest = first_place not in {"", _own_place()}
+    return Sharing(is_guest=is_guest, guest_jobs=frozenset(guest_jobs))
+
+
+async def record_sharing(store: Store, job_names: Iterable[str]) -> Sharing:
+    """Record this project before it stores its jobs, and warn a guest. Raises StoreError."""
+    first_place = await store.meta(conf.named().place_key, _own_place())
+    sharing = await read_sharing(store)
+    if sharing.is_guest:
+        guest_jobs = sorted(sharing.guest_jobs.union(job_names))
+        await store.meta(_GUEST_JOBS_KEY, json.dumps(guest_jobs), overwrite=True)
+        log.warning(
+            "no scheduled job is disabled, because Everbell's database belongs to a Django project "
+            "with %s, and this one has %s; give this project its own name with "
+            'EVERBELL = {"project": "NAME"}, or set "project": "default" if it is the same project',
+            first_place,
+            _own_place(),
+        )
+    return sharing
+
+
+def _own_place() -> str:
+    """Return the place of this project. The text is stored, so never change its wording."""
+    database = connection.settings_dict
+    if connection.vendor == "sqlite":
+        # Not the directory, which may change with each deployment.
+        return f"the file {Path(str(database['NAME'])).name}"
+    # In `options`, a backslash protects a space, as in `search_path=shop,\ public`.
+    options = str(database["OPTIONS"].get("options", "")).replace("\\ ", "")
+    search_paths = _SEARCH_PATH.findall(options)
+    return f"the search_path {search_paths[-1]}" if search_paths else "no search_path"
