@@ -48,7 +48,8 @@ ALIASES = {
 class State:
     """The values of the common options, wherever they were on the command line.
 
-    A program with its own settings and ``secrets`` can pass both.
+    A program with its own settings and ``secrets`` can pass both. In a subclass, it can also
+    override ``on_command``, ``on_call``, ``server_url``, ``check_server`` and ``set_up_program``.
     """
 
     def __init__(self, loaded: Loaded | None = None, secrets: Secrets | None = None) -> None:
@@ -58,6 +59,24 @@ class State:
         self.overrides: dict[str, str] = {}
         self.secrets = secrets
         self._loaded = loaded
+
+    @property
+    def server_url(self) -> str | None:
+        """The server that ``--server`` or EVERBELL_SERVER names; None = use the database here."""
+        return self.server or os.environ.get("EVERBELL_SERVER") or None
+
+    def on_command(self, name: str) -> None:
+        """Prepare for the command or group ``name``, before it reads its arguments."""
+
+    def on_call(self, operation: str, body: Any, query: Mapping[str, Any]) -> None:
+        """React to a successful operation of the API on the database here."""
+
+    def check_server(self, url: str) -> None:
+        """Raise UsageError if commands must not connect to this server."""
+
+    def set_up_program(self, home: Path, *, new: bool) -> bool:  # noqa: ARG002
+        """Do the work of `init` for a program's own directory; False = ``home`` is not that."""
+        return False
 
     def load(self, *, notes: bool = True, own: bool = False) -> Loaded:
         """Read the settings once; ``notes`` prints remarks about them. Raises ConfigError.
@@ -88,7 +107,7 @@ class State:
             hint = "run it on the node's machine, in its directory or with --config"
             raise UsageError(f"`{command}` works on local files, not on a --server", hint=hint)
         loaded = self.load(notes=False, own=own)
-        if url := os.environ.get("EVERBELL_SERVER"):
+        if url := self.server_url:
             note(f"`{command}` works on {loaded.directory}, not on EVERBELL_SERVER ({url})")
         return loaded
 
@@ -198,7 +217,7 @@ class _Name(click.types.StringParamType):
         from everbell.cli.completion import known_names
 
         at = ctx.find_object(State) or State()
-        if at.server or os.environ.get("EVERBELL_SERVER"):
+        if at.server_url:
             return []
         known = known_names(ctx, param, incomplete, lambda: at.load(notes=False))
         return [CompletionItem(name) for name in known]

@@ -161,6 +161,7 @@ LAYOUT = Layout(
 @click.version_option(__version__, prog_name="everbell", message="%(prog)s %(version)s")
 def cli() -> None:
     """Everbell is a cron server that accounts for every scheduled run."""
+    state().on_command(click.get_current_context().invoked_subcommand or "")
 
 
 class Verb(LazyGroup):

@@ -157,8 +157,7 @@ def test_a_parked_job_has_no_next_run(client, capsys):
     assert "send_orders" not in capsys.readouterr().out
     call_command("scheduled_jobs", "enable", "send_orders")
     assert "next run -" in capsys.readouterr().out
-    with pytest.raises(SystemExit):
-        call_command("everbell", "job", "enable", "send_orders")
+    call_command("everbell", "job", "enable", "send_orders")
     assert capsys.readouterr().out.endswith("enabled\n")
 
 

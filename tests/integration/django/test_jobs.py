@@ -276,9 +276,7 @@ def test_code_of_the_project_starts_a_job_when_its_transaction_is_committed():
 
 
 def test_the_whole_command_line_works_on_the_projects_jobs(capfd):
-    with pytest.raises(SystemExit) as ended:
-        call_command("everbell", "why", "refund")
-    assert ended.value.code == 0
+    call_command("everbell", "why", "refund")
     assert "refund" in capfd.readouterr().out
 
 

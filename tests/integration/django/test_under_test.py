@@ -233,3 +233,85 @@ def test_a_separate_setting_names_a_database_for_tests(tmp_path):
 def test_a_server_that_keeps_its_mails_in_memory_is_not_under_test(tmp_path):
     project = Project(tmp_path)
     assert project.python("-c", AFTER_A_MAIL + LIST) == "refused\nreal\n"
+
+
+IMPORTS_PYTEST = """
+import pytest
+import pytest_django.asserts
+import pytest_django.plugin
+"""
+
+
+def test_an_import_of_pytest_is_not_a_test(tmp_path):
+    project = Project(tmp_path)
+    assert project.python("-c", IMPORTS_PYTEST + LIST) == "real\n"
+
+
+WITHOUT_A_PLUGIN = """
+import django
+django.setup()
+"""
+IN_A_THREAD = """
+from concurrent.futures import ThreadPoolExecutor
+from everbell.django import schedules
+
+def test_a_thread_has_the_database_of_the_tests():
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(schedules("digest").list).result() == []
+"""
+PYTEST_MAIN = """
+import os, sys, pytest
+os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+sys.exit(pytest.main(["-p", "xdist.plugin", "-n", "1", "test_thread.py"]))
+"""
+
+
+def test_any_running_pytest_counts_also_in_a_worker_of_xdist(tmp_path):
+    project = Project(tmp_path)
+    project.write("conftest.py", WITHOUT_A_PLUGIN + DURING_IMPORT)
+    project.write("test_thread.py", IN_A_THREAD)
+    assert "1 passed" in project.python("-c", PYTEST_MAIN)
+    project.assert_untouched()
+
+
+COMMAND_LINE = """
+import os
+import socket
+from pathlib import Path
+
+from django.core.management import CommandError, call_command
+from django.test import SimpleTestCase, override_settings
+
+from everbell.django.client import connect
+
+
+class CommandLine(SimpleTestCase):
+    databases = {"default"}
+
+    def test_no_command_reaches_a_server(self):
+        server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        port = server.getsockname()[1]
+        url = f"http://127.0.0.1:{port}"
+        os.environ.update(EVERBELL_SERVER=url, EVERBELL_API_KEY="a", EVERBELL_API_SECRET="b")
+        call_command("everbell", "job", "disable", "digest")
+        with connect() as client:
+            assert not client.jobs.get("digest").enabled
+        call_command("everbell", "init")
+        assert not Path("everbell.toml").exists()
+        for words in (["job", "list", "--server", url], ["ping", f"{url}/ping/a"], ["init", "b"]):
+            with self.assertRaises(CommandError) as refused:
+                call_command("everbell", *words)
+            assert refused.exception.returncode == 2
+        in_memory = {"EVERBELL_TEST_DATABASE_URL": "memory:", "EVERBELL": {"server.port": port}}
+        with override_settings(**in_memory), self.assertRaises(CommandError):
+            call_command("everbell", "job", "list")
+        server.setblocking(False)
+        self.assertRaises(BlockingIOError, server.accept)
+"""
+
+
+def test_the_command_line_of_a_test_reaches_no_server(tmp_path):
+    project = Project(tmp_path)
+    project.write("mails/tests.py", COMMAND_LINE)
+    assert "Ran 1 test" in project.python("manage.py", "test")
+    project.assert_untouched()

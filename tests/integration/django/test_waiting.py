@@ -5,7 +5,7 @@ import re
 from datetime import timedelta
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.utils import timezone
 
 from support.shop import shop_in
@@ -35,10 +35,13 @@ def everbell(capsys):
     """Return a function that runs `manage.py everbell`, and returns what it printed."""
 
     def run(*words, code=0):
-        with pytest.raises(SystemExit) as ended:
+        exit_code = 0
+        try:
             call_command("everbell", *words)
+        except CommandError as error:
+            exit_code = error.returncode
         printed = capsys.readouterr()
-        assert ended.value.code == code, printed.err
+        assert exit_code == code, printed.err
         return json.loads(printed.out)["data"] if "--json" in words else printed.out + printed.err
 
     return run

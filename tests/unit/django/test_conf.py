@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.test import override_settings
 
 from everbell.domain.errors import ConfigError, DatabaseMissing
@@ -30,7 +30,7 @@ POSTGRES = {"NAME": "shop", "USER": "", "PASSWORD": "", "HOST": "", "PORT": "", 
         ),
         (
             {"OPTIONS": {"sslmode": "require", "pool": True, "service": "main"}, "NAME": None},
-            "postgresql:///?service=main&sslmode=require",
+            "postgresql://?service=main&sslmode=require",
         ),
     ],
 )
@@ -128,8 +128,10 @@ def test_a_setting_of_the_wrong_type_is_one_error(name):
 
 
 def test_the_command_line_explains_a_missing_database(capsys):
-    with pytest.raises(SystemExit):
+    with pytest.raises(CommandError) as failed:
         call_command("everbell", "job", "list")
+    assert isinstance(failed.value, SystemExit)  # what programs for earlier versions catch
+    assert failed.value.returncode == failed.value.code == 2
     assert "`manage.py migrate` creates it" in capsys.readouterr().err
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -70,7 +69,7 @@ def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
     own = state().host()
     loaded = state().load(notes=False)
     # A machine can have both. Then the crontab is the node's, unless the command names a server.
-    is_remote = state().server or os.environ.get("EVERBELL_SERVER")
+    is_remote = state().server_url
     here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
     if not run_on:
         return here, False

@@ -15,7 +15,6 @@ from everbell.domain.errors import NotFoundError
 if TYPE_CHECKING:
     from everbell.cli.api import Api
     from everbell.config.loader import Loaded
-    from everbell.config.secrets import Secrets
 
 
 class Outbox(Protocol):
@@ -55,8 +54,8 @@ class Outbox(Protocol):
 class OutboxState(State):
     """The state of a command in an application that has an outbox."""
 
-    def __init__(self, loaded: Loaded, secrets: Secrets, outbox: Outbox) -> None:
-        super().__init__(loaded, secrets)
+    def __init__(self, loaded: Loaded, outbox: Outbox) -> None:
+        super().__init__(loaded)
         self.outbox = outbox
 
 

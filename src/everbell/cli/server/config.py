@@ -173,6 +173,8 @@ def init(directory: str | None, *, new: bool) -> None:
     replaced by an empty one, unless you add --new.
     """
     home = target_directory(directory)
+    if state().set_up_program(home, new=new):
+        return
     set_up(state(), home, new=new)
     prefix = "" if home.absolute() == Path.cwd() else f"cd {home} && "
     say(f"next: {prefix}everbell start")
@@ -207,17 +209,24 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
             note(warning)
     if loaded.settings.database.url != "memory:":
         create = exists or new or not secrets.databases
-        if made := create_admin(loaded, secrets, create=create):
-            kept = (Path(loaded.directory) / ".everbell").exists()
-            where = "stored in .everbell for commands here" if kept else "shown only once"
-            say(f"created an admin credential ({where}):")
-            click.echo(f"api_key     {made.api_key}")
-            click.echo(f"api_secret  {made.api_secret}")
+        set_up_admin(loaded, secrets, create=create)
     flags = {part: at.overrides.get(f"database.{part}") for part in PARTS}
     parts = {part: value for part, value in flags.items() if value}
     if parts and write_database(path, parts):
         say(f"stored the database's address and login in {path} (mode 0600), for commands here")
     return loaded
+
+
+def set_up_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> None:
+    """Create and print an admin credential, unless the database has any credential."""
+    admin_key = create_admin(loaded, secrets, create=create)
+    if admin_key is None:
+        return
+    is_stored = (Path(loaded.directory) / ".everbell").exists()
+    where = "stored in .everbell for commands here" if is_stored else "shown only once"
+    say(f"created an admin credential ({where}):")
+    click.echo(f"api_key     {admin_key.api_key}")
+    click.echo(f"api_secret  {admin_key.api_secret}")
 
 
 def generate_secrets() -> Secrets:

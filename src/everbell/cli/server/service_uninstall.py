@@ -149,11 +149,11 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
     """Return the API, all jobs, and those that will stop; None if they can't be read."""
     at = state()
     if kind is NODE:
-        if at.server or os.environ.get("EVERBELL_SERVER"):
+        if at.server_url:
             hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
             raise UsageError("`service uninstall` works on this machine's node", hint=hint)
         at = _state_of(kind)
-    elif not (at.server or os.environ.get("EVERBELL_SERVER")):
+    elif not at.server_url:
         return None, None, []
     try:
         api = connect(at, changes=changes)

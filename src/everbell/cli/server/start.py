@@ -96,7 +96,9 @@ def start(
         from everbell.cli.server.config import set_up as set_up_directory
 
         at.config = at.config or os.environ.get("EVERBELL_CONFIG")  # the one that it starts with
-        set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
+        home = Path(at.config).expanduser().parent if at.config else Path()
+        if not at.set_up_program(home, new=False):
+            set_up_directory(at, home)
     loaded = at.load(own=True)
     if processes > 1:
         _refuse_unshared(loaded.settings)

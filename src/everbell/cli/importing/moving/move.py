@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -30,7 +29,7 @@ POLL_S = 1.0
 
 def server() -> str:
     """Return the URL or the directory in which this command finds jobs."""
-    url = state().server or os.environ.get("EVERBELL_SERVER")
+    url = state().server_url
     return url or str(state().load(notes=False).directory)
 
 

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from argparse import REMAINDER, ArgumentParser
+from collections.abc import Sequence
 from typing import Any
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError
 
 from everbell.cli.main import run
-from everbell.cli.messages import show_error
-from everbell.cli.runs.outbox import OutboxState
-from everbell.django import conf
-from everbell.django.cli_outbox import ProjectOutbox
+from everbell.cli.messages import EXIT_OK, show_error
+from everbell.django.cli_state import ProjectState
 from everbell.domain.errors import EverbellError
+
+
+class CommandFailed(CommandError, SystemExit):
+    """A command has failed. Programs for earlier versions catch SystemExit, so it is both."""
+
+    def __init__(self, exit_code: int) -> None:
+        super().__init__(f"the command failed with exit code {exit_code}")
+        self.returncode = exit_code
+        self.code = exit_code
 
 
 class Command(BaseCommand):
@@ -27,14 +34,20 @@ class Command(BaseCommand):
         parser.add_argument("args", nargs=REMAINDER)
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Run an `everbell` command and exit with its code."""
-        try:
-            loaded = conf.load()
-            secrets = asyncio.run(conf.read_secrets(loaded))
-        except EverbellError as error:
-            sys.exit(show_error(error))
-        sys.exit(run(argv[2:], OutboxState(loaded, secrets, ProjectOutbox())))
+        """Run a command from the shell, and exit with its code."""
+        sys.exit(_run_command(argv[2:]))
 
     def handle(self, *args: str, **_: Any) -> None:
-        """Do the same for ``call_command``."""
-        self.run_from_argv(["manage.py", "everbell", *args])
+        """Run a command for ``call_command``. Raises CommandFailed."""
+        exit_code = _run_command(args)
+        if exit_code != EXIT_OK:
+            raise CommandFailed(exit_code)
+
+
+def _run_command(args: Sequence[str]) -> int:
+    """Run an `everbell` command, print its errors, and return its exit code."""
+    try:
+        project_state = ProjectState()
+    except EverbellError as error:
+        return show_error(error)
+    return run(args, project_state)

@@ -1,0 +1,108 @@
+"""Gives the command line the database, the project and the test mode of a Django project."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from django.apps import apps
+
+from everbell.cli.messages import UsageError, note, say
+from everbell.cli.runs.outbox import OutboxState
+from everbell.config.passwords import without_password
+from everbell.django import conf, under_test
+from everbell.django.cli_outbox import ProjectOutbox
+from everbell.domain.errors import ConflictError
+
+_NOT_IN_TESTS = frozenset({"ping", "service", "stop"})
+"""Commands that reach a server or a process without the API, whichever database is in use."""
+_PROJECT_IN_QUERY = frozenset(
+    {"limits_set", "limits_delete", "secrets_set", "secrets_rotate", "secrets_delete"}
+)
+"""Operations that write to the project `default`, unless their query names another."""
+
+
+class ProjectState(OutboxState):
+    """The state of a command of ``manage.py everbell``. Raises as ``conf.load``."""
+
+    def __init__(self) -> None:
+        super().__init__(conf.load(), ProjectOutbox())
+        self._is_under_test = under_test.is_under_test()
+        self._has_noted_project = False
+
+    @property
+    def server_url(self) -> str | None:
+        """The server to use. Tests ignore EVERBELL_SERVER, as they ignore ``database.url``."""
+        return self.server if self._is_under_test else super().server_url
+
+    def check_server(self, url: str) -> None:
+        """Raise UsageError in a test, because any server may have the real jobs."""
+        self._refuse_in_test(f"connect to the server {url}")
+
+    def on_command(self, name: str) -> None:
+        """Read the secrets of the database. Raises UsageError, ConfigError, StoreError."""
+        if name in _NOT_IN_TESTS:
+            self._refuse_in_test(f"use `{name}`")
+        if name != "init":  # the only command that works without a database
+            self.secrets = asyncio.run(conf.read_secrets(self.load()))
+
+    def on_call(self, operation: str, body: Any, query: Mapping[str, Any]) -> None:
+        """Say so if the command has written to `default`, although this project has a name.
+
+        The default stays, because scripts of earlier versions have their data there.
+        """
+        project = self.outbox.project
+        if project == "default" or self._has_noted_project:
+            return
+        if _writes_to_default(operation, body, query):
+            self._has_noted_project = True
+            note(
+                f"this command wrote to the project `default`, but the jobs of this Django project "
+                f"are in `{project}`; to write there, add --project {project}"
+            )
+
+    def set_up_program(self, home: Path, *, new: bool) -> bool:
+        """Create the project's database as `migrate` does, and an admin credential.
+
+        It writes no files: a new key in `.everbell` would lock the project out of its database.
+        Raises ConflictError (``new``, but there is a database), ConfigError, StoreError.
+        """
+        from everbell.bootstrap.storage import database_exists
+        from everbell.cli.server.config import set_up_admin
+
+        loaded = self.load()
+        if home.resolve() not in {Path.cwd(), Path(loaded.directory).resolve()}:
+            self._refuse_in_test("set up another directory")
+            return False
+        url = without_password(loaded.settings.database.url)
+        has_existed = database_exists(loaded)
+        if new and has_existed:
+            hint = "move it away first, or leave out --new to keep it"
+            raise ConflictError(f"there is a database at {url}", hint=hint)
+        asyncio.run(apps.get_app_config("everbell").store_jobs())
+        say(f"{'kept' if has_existed else 'created'} the database {url}")
+        if url != "memory:":
+            self.secrets = asyncio.run(conf.read_secrets(loaded))
+            set_up_admin(loaded, self.secrets, create=False)
+        say("next: manage.py scheduled_jobs_runner")
+        return True
+
+    def _refuse_in_test(self, action: str) -> None:
+        if self._is_under_test:
+            hint = "in tests, `manage.py everbell` works only on the database of the tests"
+            raise UsageError(f"a test can't {action}", hint=hint)
+
+
+def _writes_to_default(operation: str, body: Any, query: Mapping[str, Any]) -> bool:
+    """Return whether an operation writes to the project `default` because it names none."""
+    if operation in _PROJECT_IN_QUERY:
+        return not query.get("project")
+    if operation == "jobs_create":
+        jobs = body if isinstance(body, list) else [body]
+    elif operation == "jobs_apply" and not body.get("plan") and not body.get("project"):
+        jobs = body["jobs"]
+    else:
+        return False
+    return not all(job.get("project") or job.get("project_id") for job in jobs)
