@@ -11,6 +11,8 @@ from urllib.request import HTTPCookieProcessor, build_opener
 
 import pytest
 
+from everbell import Everbell
+from everbell.cli import main
 from everbell.cli.rights.sign_in import browser_address
 from everbell.config.schema import Server
 from support.nodes import STEADY_NODE, NodeProcess, until
@@ -86,3 +88,17 @@ def test_an_alert_links_to_the_page_of_its_run(tmp_path):
                 assert "broken" in page.read().decode()
         finally:
             node.close()
+
+
+def test_a_node_without_a_port_gets_no_link_to_one(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    app = Everbell("shop")
+    app.start_background(delay_s=0, force=True)
+    try:
+        assert app.wait_background(120)
+        assert main.run(["open"]) == 0
+    finally:
+        app.stop_background()
+    printed = capsys.readouterr()
+    assert printed.out.startswith("/ui/sign-in?link=")
+    assert "server.public_url" in printed.err

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from typing import TYPE_CHECKING, Any
 
@@ -61,7 +60,7 @@ def open_() -> None:
 def print_link(api: Api, answer: dict[str, Any]) -> None:
     """Print a link to the dashboard, with the address that a browser needs."""
     at = state()
-    if server := at.server or os.environ.get("EVERBELL_SERVER"):
+    if server := at.server_url:
         address = (server if "://" in server else f"http://{server}").rstrip("/")
         address = address.removesuffix("/api/v1")
     else:
@@ -74,12 +73,22 @@ def print_link(api: Api, answer: dict[str, Any]) -> None:
 
 
 def _own_address(api: Api) -> str:
-    """Return the address of a running node, whose port may differ from that in the settings."""
+    """Return the address of a running node, whose port may differ from that in the settings.
+
+    It is empty if all nodes run inside programs, because only those know where they mount the API.
+    """
     at = state()
     server = at.load(notes=False).settings.server
     nodes = [it for it in api.call("nodes_list")["data"] if it["state"] in LIVING]
     nodes = [it for it in nodes if "agent" not in it["roles"]]
     serving = [it for it in nodes if it["address"]]
+    if nodes and not serving and not server.public_url:
+        note(
+            "the running nodes have no port of their own, so this is only the path of the link; "
+            "if your application mounts the API, put that address in front of the path, "
+            "or set server.public_url to that address"
+        )
+        return ""
     here = [it["address"] for it in serving if it["host"] == at.host()]
     configured = f"{server.scheme}://{server.host}:{server.port}"
     address = browser_address(server, configured if configured in here or not here else here[0])
