@@ -36,8 +36,9 @@ from everbell.core.attempts.functions import (
     refuse_unstarted,
 )
 from everbell.django import conf
-from everbell.django.calls import fresh_connections, run_function
+from everbell.django.calls import run_function
 from everbell.django.client import services
+from everbell.django.connections import fresh_connections
 from everbell.django.triggers import request_run
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import US, Record

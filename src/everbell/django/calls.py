@@ -5,15 +5,16 @@ These run either in a thread of the runner, or in a new process, where Django is
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import queue
 import sys
 import threading
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from contextvars import copy_context
+from importlib import import_module
 from queue import Empty
 from typing import Any
 
@@ -21,14 +22,18 @@ import django
 from asgiref.sync import async_to_sync
 from django.apps import apps
 from django.core.management import call_command, get_commands, load_command_class
-from django.db import close_old_connections, connections
+from django.db import connections
 from django.db.models import QuerySet
 from django.utils.module_loading import import_string
 
-from everbell.core.attempts.functions import Skip, Target, context, imported
+from everbell.core.attempts.functions import Skip, Target, context, describe, imported
+from everbell.django.connections import fresh_connections
+from everbell.django.declared import DECLARED, Declared
 from everbell.domain.job import PythonAction
 from everbell.domain.run import PLANNED
 
+DECLARED_AS = ":#"
+"""In a path, this comes before the name of a job; see ``function_at``."""
 _asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 """For each command: held while its ``should_run`` is running."""
 
@@ -82,13 +87,13 @@ def _may_run(name: str) -> bool:
 def run_function(
     path: str, args: list[Any], kwargs: dict[str, Any], context_name: str = "", /, **more: Any
 ) -> Any:
-    """Call ``module:function``; its parameter ``context_name`` gets the context of the run.
+    """Call the ``function_at`` a path; its parameter ``context_name`` gets the context of the run.
 
     ``more`` are the keyword arguments of one run, or of a schedule from run time.
     """
     if not apps.ready:
         django.setup()
-    function, kwargs = target(imported(path)), kwargs | more
+    function, kwargs = function_at(path), kwargs | more
     if context_name:
         kwargs = {context_name: context(), **kwargs}
     with fresh_connections():
@@ -127,6 +132,39 @@ def celery_task(name: str) -> Any:
     return current_app.tasks.get(name)
 
 
+def function_at(path: str) -> Callable[..., Any]:
+    """Return the function ``module:name``, or for ``module:#JOB`` the one of that declared job.
+
+    The second form is for a callable that no name gives, such as a wrapper. Importing the module,
+    if there is one, declares the job. Raises LookupError, AttributeError, and as the import does.
+    """
+    module, is_declared, job = path.partition(DECLARED_AS)
+    if not is_declared:
+        return target(imported(path))
+    if module:
+        import_module(module)
+    for declared in DECLARED:
+        if declared.module == module and job_name(declared) == job:
+            return target(declared.function)
+    raise LookupError(f"job {job} isn't declared here; declare it at the top level of a module")
+
+
+def leads_to(path: str, function: Callable[..., Any]) -> bool:
+    """Return whether a path gives a function, perhaps inside decorators above ``@scheduled``."""
+    try:
+        # Not `is`: each access to a method creates a new object.
+        return inspect.unwrap(function_at(path), stop=lambda inner: inner == function) == function
+    except Exception:  # noqa: BLE001  (an import runs the project's own code)
+        return False
+
+
+def job_name(declared: Declared) -> str:
+    """Return the name of a declared function's job."""
+    from everbell.integrations.declare import default_name
+
+    return str(declared.options.get("name", default_name(target(declared.function))))
+
+
 def _find_celery_task(name: str) -> None:
     if name and celery_task(name) is None:
         raise LookupError(f"Celery has no task {name}")
@@ -139,7 +177,7 @@ def _find_command(name: str) -> None:
 
 TARGETS: dict[str, Callable[[PythonAction], Target]] = {
     f"{__name__}:run_command": lambda action: Target(_find_command, action.args[0]),
-    f"{__name__}:run_function": lambda action: Target(imported, action.args[0]),
+    f"{__name__}:run_function": lambda action: Target(function_at, action.args[0]),
     # With a routing, only Celery's workers need the task.
     f"{__name__}:run_celery_task": lambda action: Target(
         _find_celery_task, "" if action.args[3:] else action.args[0]
@@ -173,6 +211,8 @@ def with_connections(function: Callable[..., Any]) -> Callable[..., Any]:
         with fresh_connections():
             return function(*args, **kwargs)
 
+    # Together with its module, this names the job's action. A partial or an object has none.
+    call.__qualname__ = getattr(function, "__qualname__", type(function).__qualname__)
     return call
 
 
@@ -188,6 +228,20 @@ def as_check(function: Callable[..., Any]) -> Callable[..., bool]:
     return check
 
 
+def both_checks(check: Callable[..., Any], should_run: Callable[[], bool]) -> Callable[..., Any]:
+    """Return a check that asks a job's own ``check``, and then its command's ``should_run``."""
+
+    @functools.wraps(check)
+    def both(**kwargs: Any) -> bool:
+        return bool(check(**kwargs)) and should_run()
+
+    @functools.wraps(check)
+    async def both_async(**kwargs: Any) -> bool:
+        return bool(await check(**kwargs)) and await asyncio.to_thread(should_run)
+
+    return both_async if describe("", check).is_async else both
+
+
 def has_work(name: str, should_run: Callable[[], Any]) -> bool:
     """Return whether a command has something to do. Raises what ``should_run`` raises."""
     # A thread can't be killed. Without this, a query that hangs would use up all threads.
@@ -197,16 +251,3 @@ def has_work(name: str, should_run: Callable[[], Any]) -> bool:
         return as_check(should_run)()
     finally:
         _asking[name].release()
-
-
-@contextmanager
-def fresh_connections() -> Iterator[None]:
-    """Drop connections of this thread that are broken or too old, before and after the block."""
-    if any(connection.in_atomic_block for connection in connections.all(initialized_only=True)):
-        yield  # a hook or a test has opened a transaction, which closing would end
-        return
-    close_old_connections()
-    try:
-        yield
-    finally:
-        close_old_connections()

@@ -6,6 +6,8 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
+from everbell.core.attempts.routes import importing_module
+
 if TYPE_CHECKING:
     from everbell.core.attempts.functions import Context, Hook
     from everbell.integrations.declare import ScheduleLike
@@ -15,11 +17,15 @@ H = TypeVar("H", bound="Hook")
 
 
 class Declared(NamedTuple):
-    """A function that was declared as a job, and the arguments of the decorator."""
+    """A function that was declared as a job, and the arguments of the decorator.
+
+    ``module``: the one whose import has declared it; "" = none has.
+    """
 
     function: Any
     schedule: Any
     options: dict[str, Any]
+    module: str = ""
 
 
 DECLARED: list[Declared] = []
@@ -45,7 +51,7 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
         return scheduled(**options)(schedule)
 
     def declare(function: F) -> F:
-        DECLARED.append(Declared(function, schedule, options))
+        DECLARED.append(Declared(function, schedule, options, importing_module()))
         return function
 
     return declare
@@ -54,7 +60,7 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
 def around(hook: H) -> H:
     """Run each job, task and check inside the decorated generator; see ``Everbell.around``."""
     from everbell.core.attempts import hooks
-    from everbell.django.calls import fresh_connections
+    from everbell.django.connections import fresh_connections
     from everbell.integrations.declare import function_name
 
     def with_connections(run: Context) -> Iterator[None]:

@@ -68,8 +68,8 @@ def argument_problem(record: Record) -> str:
 def _missing_arguments(record: Record) -> list[str]:
     """Return the parameters for which a job has no value. Raises what importing its code raises."""
     # The admin is loaded by every process of the project, and most never need these.
-    from everbell.core.attempts.functions import describe, imported, missing_arguments
-    from everbell.django.calls import target
+    from everbell.core.attempts.functions import describe, missing_arguments
+    from everbell.django.calls import function_at
 
     action = record.action
     if path := task_of(record):
@@ -88,4 +88,4 @@ def _missing_arguments(record: Record) -> list[str]:
         path, own_args, own_kwargs = action.args[:3]
         args = [*context, *own_args]
         names += own_kwargs
-    return missing_arguments(describe(path, target(imported(path))), args, names)
+    return missing_arguments(describe(path, function_at(path)), args, names)

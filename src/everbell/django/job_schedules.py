@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 from asgiref.sync import sync_to_async
 from django.db import transaction
 
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import FieldProblem, NotFoundError
 
 if TYPE_CHECKING:  # every process of the project imports this module
     from everbell.integrations.declare import ScheduleLike
     from everbell.integrations.schedules import JobSchedule, Key, Schedules
+    from everbell.shapes.job import Draft
 
 
 class ProjectSchedules:
@@ -26,7 +27,7 @@ class ProjectSchedules:
 
     def set(self, key: Key, schedule: ScheduleLike, /, **kwargs: Any) -> None:
         """Add or replace a schedule. Raises ScheduleError and ValidationError at once."""
-        self._of_job.check(key, schedule, **kwargs)
+        self._refuse_past(key, self._of_job.check(key, schedule, **kwargs))
         self._on_commit(partial(self._of_job.set_sync, key, schedule, **copy.deepcopy(kwargs)))
 
     def pause(self, key: Key, /) -> None:
@@ -49,6 +50,21 @@ class ProjectSchedules:
         """Return all stored schedules of the function, oldest first."""
         return self._of_job.list_sync()
 
+    def _refuse_past(self, key: Key, draft: Draft) -> None:
+        """Raise ValidationError for a schedule without a time left, unless it is stored already."""
+        from everbell.domain.jobs.job_rules import schedule_problem
+        from everbell.integrations.declare import refusal
+        from everbell.telemetry.clock import SystemClock
+
+        attached = self._of_job.app.link.current  # the test kit has its own clock
+        now_us = (attached.services.clock if attached else SystemClock()).now_us()
+        _, problem = schedule_problem(draft.definition, "", now_us, now_us)
+        if not isinstance(problem, FieldProblem):
+            return
+        stored = self.get(key)
+        if stored is None or stored.schedule != draft.definition.schedule:
+            raise refusal(draft, [problem])
+
     aset = sync_to_async(set)  # noqa: A003
     apause = sync_to_async(pause)
     aresume = sync_to_async(resume)
@@ -66,7 +82,7 @@ def schedules(job: Any, *, using: str | None = None) -> ProjectSchedules:
     from everbell.django.registry import close_to, project_jobs
 
     project = project_jobs()
-    name = job if isinstance(job, str) else project.names.get(target(job), "")
+    name = job if isinstance(job, str) else project.job_of(target(job))
     if name not in project.jobs:
         hint = "declare it with @scheduled in the schedules.py or tasks.py of an application"
         message = f"{getattr(job, '__name__', job)!r:.80} is not a scheduled job"

@@ -31,11 +31,12 @@ from everbell.config.secrets import Secrets
 from everbell.core.attempts.functions import Functions, describe
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED, HOOKS
+from everbell.django.sharing import Sharing, read_sharing, record_sharing
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
-from everbell.integrations.declare import function_name
+from everbell.integrations.declare import default_name, first_paragraph, function_name
 from everbell.integrations.sync import Report
 from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
@@ -97,8 +98,8 @@ class ProjectJobs(Everbell):
         )
         self.functions = Functions(HOOKS, child_setup="django:setup")
         self.functions.targets.update(calls.TARGETS)
-        self.names: dict[Callable[..., Any], str] = {}
-        """The name of the first job of each function."""
+        self.callables: dict[str, Callable[..., Any]] = {}
+        """The function of each job that has one, without what Everbell puts around it."""
         called: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]
         if getattr(settings, "TASKS", None):
             from everbell.django.backend import run_task
@@ -106,6 +107,7 @@ class ProjectJobs(Everbell):
             called.append(run_task)
         for function in called:
             self.functions.add(names.task_app, describe(function_name(function), function))
+        self.sharing = Sharing()
         self.problems: list[Problem] = []
         sources = chain(_modules(), _commands(), _functions(), _settings())
         broken = {source.job for source in sources if not self._declare(source)}
@@ -117,7 +119,17 @@ class ProjectJobs(Everbell):
             del self.jobs[unmet.source]
         self._check_followers()
 
+    def callable_of(self, job: str) -> Callable[..., Any]:
+        """See ``Everbell``."""
+        return self.callables.get(job) or super().callable_of(job)
+
+    def job_of(self, function: Callable[..., Any]) -> str:
+        """Return the name of the first job of a function; "" = it has none."""
+        return next((job for job, own in self.callables.items() if own == function), "")
+
     def _may_retire(self, name: str) -> bool:
+        if not self.sharing.may_retire(name):
+            return False
         # A job that can't be imported right now must not be disabled.
         return self._broken.isdisjoint((name, None))
 
@@ -205,6 +217,7 @@ class ProjectJobs(Everbell):
         """Store the jobs of the code, and the alerts for ``SCHEDULED_JOBS_EMAIL``."""
         from everbell.django.mail import keep_alerts
 
+        self.sharing = await record_sharing(services.store, self.jobs)
         await super()._store(services, is_node=is_node)
         await keep_alerts(services)
 
@@ -255,6 +268,7 @@ class ProjectJobs(Everbell):
     async def compare(self) -> Report:
         """Return what ``register`` would change. Raises DatabaseMissing."""
         async with self._open(create=False) as services:
+            self.sharing = await read_sharing(services.store)
             return await self._deployment.compare(services)
 
     @asynccontextmanager
@@ -390,34 +404,49 @@ def _import(path: str, _: ProjectJobs) -> None:
 
 
 def _functions() -> Iterator[Source]:
-    for one in DECLARED:
-        function = calls.target(one.function)
-        place = f"{function.__module__}.{function.__qualname__}"
-        declare = functools.partial(_add_function, function, one.schedule, one.options)
-        yield Source(place, one.options.get("name", function.__name__), declare)
+    for declared in DECLARED:
+        function = calls.target(declared.function)
+        job = calls.job_name(declared)
+        path = f"{declared.module}{calls.DECLARED_AS}{job}"
+        add = functools.partial(_add_function, function, path, declared.schedule, declared.options)
+        yield Source(function_name(function).replace(":", "."), job, add)
 
 
 def _add_function(
-    function: Callable[..., Any], schedule: Any, options: dict[str, Any], to: ProjectJobs
+    function: Callable[..., Any],
+    declared_path: str,
+    schedule: Any,
+    options: dict[str, Any],
+    to: ProjectJobs,
 ) -> None:
-    options = {"name": function.__name__, "description": inspect.getdoc(function) or "", **options}
-    to.names.setdefault(function, options["name"])
+    """Add the job of a function. ``declared_path`` leads to it if its own name doesn't."""
+    is_partial = isinstance(function, functools.partial)
+    description = first_paragraph(function) if is_partial else inspect.getdoc(function) or ""
+    options = {"name": default_name(function), "description": description, **options}
     if callable(check := options.get("check")) and not inspect.iscoroutinefunction(check):
         options["check"] = calls.as_check(check)
-    path = f"{function.__module__}:{function.__qualname__}"
-    about = describe(path, function)
-    task = getattr(inspect.getmodule(function), function.__name__, None)
-    args, kwargs = tuple(options.pop("args", ())), dict(options.pop("kwargs", {}))
-    if getattr(task, "takes_context", False):
+    args = tuple(options.pop("args", ()))
+    kwargs = dict(options.pop("kwargs", {}))
+    own_path = function_name(function)
+    about = describe(own_path, function)
+    if _takes_task_context(function):
         from everbell.django.backend import run_with_context
 
-        to.add(run_with_context, schedule, args=(path, args, kwargs), **options)
+        to.add(run_with_context, schedule, args=(own_path, args, kwargs), **options)
     elif about.is_async or options.get("mode") == "subprocess":
         # In a thread, an async function uses database connections as in a view.
+        path = own_path if calls.leads_to(own_path, function) else declared_path
         called = (path, args, kwargs, about.wants_context)
         to.add(calls.run_function, schedule, args=called, **{"mode": "thread", **options})
     else:
         to.add(calls.with_connections(function), schedule, args=args, kwargs=kwargs, **options)
+    to.callables[options["name"]] = function
+
+
+def _takes_task_context(function: Callable[..., Any]) -> bool:
+    """Return whether a function is that of a task, which has its name and takes a context."""
+    task = getattr(inspect.getmodule(function), default_name(function), None)
+    return getattr(task, "takes_context", False) and calls.target(task) is function
 
 
 def _settings() -> Iterator[Source]:
@@ -439,12 +468,19 @@ def _add_setting(name: str, options: Any, to: ProjectJobs) -> None:
         message = "it needs a command or a function"
         raise ValidationError(message, hint='such as "command": "clearsessions"')
     if command is None:
-        _add_function(calls.target(import_string(function)), schedule, options, to)
+        path = ":".join(function.rsplit(".", 1))
+        _add_function(calls.target(import_string(function)), path, schedule, options, to)
         return
     if command not in (known := get_commands()):
         raise ValidationError(f"there is no command {command!r}", hint=close_to(command, known))
-    about = load_command_class(known[command], command).help
+    if options.get("kwargs"):
+        hint = 'give its options as on the command line: "args": ["--days", "7"]'
+        raise ValidationError("a command takes no `kwargs`", hint=hint)
+    loaded = load_command_class(known[command], command)
     timeout = TIMEOUT_MINUTES * 60
-    options = {"mode": "subprocess", "timeout": timeout, "description": about, **options}
+    options = {"mode": "subprocess", "timeout": timeout, "description": loaded.help, **options}
+    if should_run := _check(getattr(loaded, "ScheduledJob", None), command):
+        own_check = options.get("check")
+        options["check"] = calls.both_checks(own_check, should_run) if own_check else should_run
     args = (command, *options.pop("args", ()))
     to.add(calls.run_command, schedule, args=args, **options)

@@ -1,0 +1,125 @@
+"""In a Django project, a job is stored and runs alike, however it is declared."""
+
+import asyncio
+import importlib
+import sys
+from datetime import UTC, datetime
+
+import pytest
+from django.core.management import call_command
+from django.db import transaction
+from django.test import override_settings
+from msgspec.structs import replace
+
+from everbell import Everbell
+from everbell.domain.errors import ValidationError
+from everbell.testing.kit import freeze
+from support.shop import shop_in
+
+pytestmark = pytest.mark.slow
+OPTIONS = {"retry": 2, "timeout": 90, "tags": {"b", "a", "c"}, "misfire": "skip"}
+OPTIONS |= {"description": "The same job", "overlap": "queue", "start": datetime(2026, 1, 1)}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def shop(tmp_path_factory):
+    with shop_in(tmp_path_factory.mktemp("shop")) as directory:
+        call_command("migrate", verbosity=0)
+        yield directory
+
+
+@pytest.fixture
+def wrapped():
+    """Declare the jobs of ``support.shop.wrapped`` for one test."""
+    from everbell.django.declared import DECLARED
+
+    before = DECLARED[:]
+    yield importlib.import_module("support.shop.wrapped")
+    DECLARED[:] = before
+    del sys.modules["support.shop.wrapped"]
+
+
+def project(**scheduled_jobs):
+    from everbell.django.registry import ProjectJobs
+
+    with override_settings(SCHEDULED_JOBS=scheduled_jobs):
+        return ProjectJobs()
+
+
+@pytest.mark.usefixtures("wrapped")
+def test_wrappers_and_partials_apply_in_each_mode():
+    app = project(safe={"function": "support.shop.wrapped.safe", "mode": "subprocess"})
+    names = ("wrapped", "wrapped async", "partial", "partial outside", "safe")
+
+    async def result(name):
+        return await (await app.jobs[name].run_now()).result(120)
+
+    async def results():
+        async with app.running():
+            return await asyncio.gather(*map(result, names))
+
+    assert app.problems == []
+    assert asyncio.run(results()) == ["dry_run=True"] * len(names)
+
+
+def test_the_same_job_is_stored_alike_in_each_way_and_a_second_deployment_changes_nothing(wrapped):
+    from django.conf import settings
+
+    from everbell.django import scheduled
+    from everbell.django.backend import EverbellBackend
+
+    options = OPTIONS | {"kwargs": {"dry_run": True}}
+    scheduled("0 2 * * *", name="decorator", **options)(wrapped.clean)
+    setting = {"function": "support.shop.wrapped.clean", "schedule": "0 2 * * *", **options}
+    command = {"command": "clearsessions", "schedule": "0 2 * * *", **OPTIONS}
+    plain = Everbell("plain", database="memory:", timezone=settings.TIME_ZONE)
+    plain.add(wrapped.clean, "0 2 * * *", **options)
+    app = project(setting=setting, command=command)
+    task = EverbellBackend("default", {"OPTIONS": OPTIONS}).job("shop.task")
+    drafts = [app.drafts[name] for name in ("decorator", "setting", "command")]
+    expected = plain.drafts["clean"].definition
+    own_fields = {"name": "clean", "action": expected.action, "run_on": "", "schedule": "0 2 * * *"}
+    for draft in (*drafts, task):
+        assert replace(draft.definition, **own_fields) == expected
+
+    assert {"decorator", "setting", "command"} <= set(asyncio.run(app.register()).created)
+    assert asyncio.run(project(setting=setting, command=command).register()).changed == ()
+    for program, names in ((plain, ["clean"]), (app, ["decorator", "setting"])):
+        with freeze(program, "2026-03-01T12:00:00Z") as time:
+            time.advance(days=1)
+            for name in names:
+                assert [run.result for run in time.runs(name)] == ["dry_run=True"]
+
+
+@pytest.mark.parametrize("own_check", [{}, {"check": lambda: True}])
+def test_a_command_in_the_settings_is_asked_whether_it_should_run(own_check):
+    app = project(again={"command": "report", "schedule": "@hourly", **own_check})
+    with freeze(app, "2026-03-01T12:30:00Z") as time:
+        time.advance(hours=1)
+        assert [(run.state, run.reason) for run in time.runs("again")] == [
+            ("skipped", "nothing_to_do")
+        ]
+
+
+def test_a_command_takes_no_kwargs():
+    [problem] = project(again={"command": "report", "kwargs": {"days": 7}}).problems
+    assert problem.message == "a command takes no `kwargs`"
+
+
+def test_the_job_of_a_task_keeps_its_stored_zone():
+    from everbell.django.backend import EverbellBackend
+
+    backend = EverbellBackend("default", {})
+    assert backend.job("shop.task", stored_zone="UTC").definition.timezone == "UTC"
+
+
+@pytest.mark.parametrize(
+    ("schedule", "kwargs", "message"),
+    [(datetime(2020, 1, 1, tzinfo=UTC), {}, "schedule"), ("@daily", {"minimun": 1}, "minimun")],
+)
+@pytest.mark.parametrize("job", ["count_users", "count-users-outside"])
+def test_a_schedule_is_refused_before_the_commit(job, schedule, kwargs, message):
+    from everbell.django import schedules
+
+    with transaction.atomic(), pytest.raises(ValidationError, match=message):
+        schedules(job).set("a", schedule, **kwargs)
