@@ -1,6 +1,7 @@
-"""Generates the JavaScript client's ``schemas.d.ts`` from ``docs/reference/openapi.json``.
+"""Generates parts of the JavaScript client.
 
-``--check`` only reports whether it is outdated (exit code 1).
+``schemas.d.ts`` comes from ``docs/reference/openapi.json``, and the table of operations in
+``everbell.js`` from the Python client. ``--check`` only reports outdated files (exit code 1).
 """
 
 import json
@@ -9,8 +10,12 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from everbell.client.operations import OPERATIONS, Repeat
+
 ROOT = Path(__file__).resolve().parents[1]
 TARGET = ROOT / "clients" / "javascript" / "schemas.d.ts"
+CLIENT = TARGET.with_name("everbell.js")
+REPEAT_WORDS = {Repeat.READS: "again", Repeat.WITH_KEY: "key", Repeat.NEVER: "never"}
 NOTE = "// Generated from docs/reference/openapi.json by scripts/gen_js_types.py.\n"
 WORDS = {
     "string": "string", "integer": "number", "number": "number", "boolean": "boolean",
@@ -71,8 +76,21 @@ def interface(name: str, schema: dict[str, Any], timed: set[str]) -> str:
     return "\n".join([*lines, "}"])
 
 
-def main() -> int:
-    """Write the types, or compare them."""
+def client_source() -> str:
+    """Return ``everbell.js`` with the current table of operations."""
+    rows = [
+        f"  {name}: ['{operation.method}', '{operation.path}', '{REPEAT_WORDS[operation.repeat]}']"
+        for name, operation in OPERATIONS.items()
+    ]
+    source = CLIENT.read_text()
+    opening = "export const OPERATIONS = {\n"
+    start = source.index(opening) + len(opening)
+    end = source.index("\n}\n", start)
+    return source[:start] + ",\n".join(rows) + source[end:]
+
+
+def types_source() -> str:
+    """Return ``schemas.d.ts``."""
     spec = json.loads((ROOT / "docs" / "reference" / "openapi.json").read_text())
     shapes = spec["components"]["schemas"]
     timed = {
@@ -81,14 +99,21 @@ def main() -> int:
         if "everbell-duration" in json.dumps(shape) and not name.endswith("Out")
     }
     parts = [interface(name, shape, timed) for name, shape in shapes.items()]
-    wanted = NOTE + "\n" + "\n\n".join(parts) + "\n"
-    if TARGET.exists() and TARGET.read_text() == wanted:
-        return 0
-    if "--check" in sys.argv[1:]:
-        print("clients/javascript/schemas.d.ts is out of date; run scripts/gen_js_types.py")
-        return 1
-    TARGET.write_text(wanted)
-    return 0
+    return NOTE + "\n" + "\n\n".join(parts) + "\n"
+
+
+def main() -> int:
+    """Write the files, or compare them."""
+    exit_code = 0
+    for target, wanted in {TARGET: types_source(), CLIENT: client_source()}.items():
+        if target.exists() and target.read_text() == wanted:
+            continue
+        if "--check" in sys.argv[1:]:
+            print(f"{target.relative_to(ROOT)} is out of date; run scripts/gen_js_types.py")
+            exit_code = 1
+        else:
+            target.write_text(wanted)
+    return exit_code
 
 
 if __name__ == "__main__":

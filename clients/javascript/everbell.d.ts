@@ -338,9 +338,12 @@ export class InvalidSchedule extends Invalid {
 }
 export class RateLimited extends ApiError {}
 export class ServerFailed extends ApiError {}
-/** No connection could be made, so nothing was sent. */
+/** No connection could be made. Nothing was sent, unless the error is also an AnswerLost. */
 export class Unreachable extends EverbellError {}
-/** The request was sent, but its response was lost, so it may have been done. */
+/**
+ * The request was sent, but its response was lost, so it may have been done.
+ * Test for this class first, with `instanceof`: the error may also be an Unreachable or an ApiError.
+ */
 export class AnswerLost extends EverbellError {}
 /** Not a response from this API. */
 export class AnswerUnreadable extends EverbellError {}

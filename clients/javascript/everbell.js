@@ -24,108 +24,111 @@ export const FINAL_STATES = new Set([
   'succeeded', 'failed', 'timed_out', 'cancelled', 'lost', 'missed', 'skipped'
 ])
 
-// Operation: [method, path, flags]. `key` accepts an Idempotency-Key; `again` can be repeated safely,
-// although its method does not imply that.
+// Operation: [method, path, repeat]. After a lost response, a request is repeated if it only reads
+// (`again`) or has an Idempotency-Key (`key`), and otherwise `never`.
+// Generated from everbell/client/operations.py by scripts/gen_js_types.py; change that instead.
 export const OPERATIONS = {
   projects_create: ['POST', '/projects', 'key'],
-  projects_list: ['GET', '/projects'],
-  projects_get: ['GET', '/projects/{id}'],
-  projects_replace: ['PUT', '/projects/{id}'],
-  projects_change: ['PATCH', '/projects/{id}', 'again'],
-  projects_secret: ['GET', '/projects/{id}/signing-secret'],
-  projects_rotate_secret: ['POST', '/projects/{id}/signing-secret/rotate'],
-  projects_delete: ['DELETE', '/projects/{id}'],
-  credentials_create: ['POST', '/credentials'],
-  credentials_list: ['GET', '/credentials'],
-  credentials_get: ['GET', '/credentials/{id}'],
-  credentials_change: ['PATCH', '/credentials/{id}'],
-  credentials_revoke: ['DELETE', '/credentials/{id}'],
-  credentials_rotate: ['POST', '/credentials/{id}/rotate'],
-  sessions_link: ['POST', '/sign-in-links'],
-  sessions_list: ['GET', '/sessions'],
-  sessions_revoke: ['DELETE', '/sessions/{id}'],
-  people_invite: ['POST', '/people'],
-  people_list: ['GET', '/people'],
-  people_change: ['PATCH', '/people/{id}', 'again'],
-  people_reset: ['POST', '/people/{id}/reset'],
-  people_remove: ['DELETE', '/people/{id}'],
+  projects_list: ['GET', '/projects', 'again'],
+  projects_get: ['GET', '/projects/{id}', 'again'],
+  projects_replace: ['PUT', '/projects/{id}', 'never'],
+  projects_change: ['PATCH', '/projects/{id}', 'never'],
+  projects_secret: ['GET', '/projects/{id}/signing-secret', 'again'],
+  projects_rotate_secret: ['POST', '/projects/{id}/signing-secret/rotate', 'never'],
+  projects_delete: ['DELETE', '/projects/{id}', 'never'],
+  credentials_create: ['POST', '/credentials', 'never'],
+  credentials_list: ['GET', '/credentials', 'again'],
+  credentials_get: ['GET', '/credentials/{id}', 'again'],
+  credentials_change: ['PATCH', '/credentials/{id}', 'never'],
+  credentials_revoke: ['DELETE', '/credentials/{id}', 'never'],
+  credentials_rotate: ['POST', '/credentials/{id}/rotate', 'never'],
+  sessions_link: ['POST', '/sign-in-links', 'never'],
+  sessions_list: ['GET', '/sessions', 'again'],
+  sessions_revoke: ['DELETE', '/sessions/{id}', 'never'],
+  people_invite: ['POST', '/people', 'never'],
+  people_list: ['GET', '/people', 'again'],
+  people_change: ['PATCH', '/people/{id}', 'never'],
+  people_reset: ['POST', '/people/{id}/reset', 'never'],
+  people_remove: ['DELETE', '/people/{id}', 'never'],
   jobs_create: ['POST', '/jobs', 'key'],
-  jobs_apply: ['POST', '/apply', 'again'],
-  jobs_list: ['GET', '/jobs'],
-  jobs_get: ['GET', '/jobs/{id}'],
-  jobs_replace: ['PUT', '/jobs/{id}'],
-  jobs_change: ['PATCH', '/jobs/{id}', 'again'],
-  jobs_delete: ['DELETE', '/jobs/{id}'],
-  jobs_enable: ['POST', '/jobs/{id}/enable', 'again'],
-  jobs_disable: ['POST', '/jobs/{id}/disable', 'again'],
-  jobs_resolve: ['POST', '/jobs/{id}/resolve', 'again'],
-  jobs_skip_next: ['POST', '/jobs/{id}/skip-next'],
-  jobs_run_instead: ['POST', '/jobs/{id}/run-instead'],
-  jobs_hold: ['POST', '/jobs/{id}/hold'],
-  jobs_next: ['GET', '/jobs/{id}/next'],
-  jobs_why: ['GET', '/jobs/{id}/why'],
-  jobs_backfill: ['POST', '/jobs/{id}/backfill'],
+  jobs_apply: ['POST', '/apply', 'never'],
+  jobs_list: ['GET', '/jobs', 'again'],
+  jobs_get: ['GET', '/jobs/{id}', 'again'],
+  jobs_replace: ['PUT', '/jobs/{id}', 'never'],
+  jobs_change: ['PATCH', '/jobs/{id}', 'never'],
+  jobs_delete: ['DELETE', '/jobs/{id}', 'never'],
+  jobs_enable: ['POST', '/jobs/{id}/enable', 'never'],
+  jobs_disable: ['POST', '/jobs/{id}/disable', 'never'],
+  jobs_resolve: ['POST', '/jobs/{id}/resolve', 'never'],
+  jobs_skip_next: ['POST', '/jobs/{id}/skip-next', 'never'],
+  jobs_run_instead: ['POST', '/jobs/{id}/run-instead', 'never'],
+  jobs_hold: ['POST', '/jobs/{id}/hold', 'never'],
+  jobs_next: ['GET', '/jobs/{id}/next', 'again'],
+  jobs_why: ['GET', '/jobs/{id}/why', 'again'],
+  jobs_backfill: ['POST', '/jobs/{id}/backfill', 'never'],
   jobs_run: ['POST', '/jobs/{id}/runs', 'key'],
-  runs_list: ['GET', '/runs'],
-  runs_get: ['GET', '/runs/{id}'],
-  runs_output: ['GET', '/runs/{id}/output'],
-  runs_cancel: ['POST', '/runs/{id}/cancel', 'again'],
-  runs_retry: ['POST', '/runs/{id}/retry'],
-  failed_list: ['GET', '/failed-work'],
-  failed_count: ['GET', '/failed-work/count'],
-  failed_retry: ['POST', '/failed-work/retry', 'again'],
-  failed_dismiss: ['POST', '/failed-work/dismiss', 'again'],
-  failed_scan: ['POST', '/failed-work/scan', 'again'],
-  simulate: ['GET', '/simulate'],
-  verify: ['GET', '/verify'],
-  holds_create: ['POST', '/holds'],
-  holds_list: ['GET', '/holds'],
-  holds_release: ['POST', '/holds/{id}/release'],
-  limits_list: ['GET', '/limits'],
-  limits_get: ['GET', '/limits/{id}'],
-  limits_set: ['PUT', '/limits/{id}'],
-  limits_delete: ['DELETE', '/limits/{id}'],
-  secrets_list: ['GET', '/secrets'],
-  secrets_get: ['GET', '/secrets/{id}'],
-  secrets_set: ['PUT', '/secrets/{id}'],
-  secrets_rotate: ['POST', '/secrets/{id}/rotate', 'again'],
-  secrets_delete: ['DELETE', '/secrets/{id}'],
+  runs_list: ['GET', '/runs', 'again'],
+  runs_get: ['GET', '/runs/{id}', 'again'],
+  runs_output: ['GET', '/runs/{id}/output', 'again'],
+  runs_cancel: ['POST', '/runs/{id}/cancel', 'never'],
+  runs_retry: ['POST', '/runs/{id}/retry', 'never'],
+  failed_list: ['GET', '/failed-work', 'again'],
+  failed_count: ['GET', '/failed-work/count', 'again'],
+  failed_retry: ['POST', '/failed-work/retry', 'never'],
+  failed_dismiss: ['POST', '/failed-work/dismiss', 'never'],
+  failed_scan: ['POST', '/failed-work/scan', 'never'],
+  verify: ['GET', '/verify', 'again'],
+  holds_create: ['POST', '/holds', 'never'],
+  holds_list: ['GET', '/holds', 'again'],
+  holds_release: ['POST', '/holds/{id}/release', 'never'],
+  limits_list: ['GET', '/limits', 'again'],
+  limits_get: ['GET', '/limits/{id}', 'again'],
+  limits_set: ['PUT', '/limits/{id}', 'never'],
+  limits_delete: ['DELETE', '/limits/{id}', 'never'],
+  secrets_list: ['GET', '/secrets', 'again'],
+  secrets_get: ['GET', '/secrets/{id}', 'again'],
+  secrets_set: ['PUT', '/secrets/{id}', 'never'],
+  secrets_rotate: ['POST', '/secrets/{id}/rotate', 'never'],
+  secrets_delete: ['DELETE', '/secrets/{id}', 'never'],
+  simulate: ['GET', '/simulate', 'again'],
   schedules_preview: ['POST', '/schedules/preview', 'again'],
-  nodes_list: ['GET', '/nodes'],
-  nodes_drain: ['POST', '/nodes/{id}/drain', 'again'],
-  nodes_resume: ['POST', '/nodes/{id}/resume', 'again'],
-  nodes_remove: ['DELETE', '/nodes/{id}'],
-  agents_add: ['POST', '/agents'],
-  agents_list: ['GET', '/agents'],
-  agents_remove: ['DELETE', '/agents/{id}'],
-  cluster_get: ['GET', '/cluster'],
-  status_get: ['GET', '/status'],
-  doctor: ['GET', '/doctor'],
-  settings_list: ['GET', '/settings'],
-  report: ['GET', '/report'],
-  totals: ['GET', '/totals'],
-  ledger: ['GET', '/ledger'],
-  slots: ['GET', '/slots'],
-  next_runs: ['GET', '/next-runs'],
-  events: ['GET', '/events'],
-  jobs_count: ['GET', '/job-counts'],
-  jobs_versions: ['GET', '/jobs/{id}/versions'],
-  jobs_erase_actions: ['DELETE', '/jobs/{id}/earlier-actions'],
-  jobs_restore: ['POST', '/jobs/{id}/restore'],
-  jobs_alerts: ['GET', '/jobs/{id}/alerts'],
-  jobs_run_many: ['POST', '/batch/runs'],
-  jobs_delete_finished: ['DELETE', '/finished-jobs'],
-  jobs_change_many: ['POST', '/batch/changes'],
+  nodes_list: ['GET', '/nodes', 'again'],
+  nodes_drain: ['POST', '/nodes/{id}/drain', 'never'],
+  nodes_resume: ['POST', '/nodes/{id}/resume', 'never'],
+  nodes_remove: ['DELETE', '/nodes/{id}', 'never'],
+  agents_add: ['POST', '/agents', 'never'],
+  agents_list: ['GET', '/agents', 'again'],
+  agents_remove: ['DELETE', '/agents/{id}', 'never'],
+  cluster_get: ['GET', '/cluster', 'again'],
+  status_get: ['GET', '/status', 'again'],
+  doctor: ['GET', '/doctor', 'again'],
+  settings_list: ['GET', '/settings', 'again'],
+  report: ['GET', '/report', 'again'],
+  totals: ['GET', '/totals', 'again'],
+  ledger: ['GET', '/ledger', 'again'],
+  slots: ['GET', '/slots', 'again'],
+  next_runs: ['GET', '/next-runs', 'again'],
+  events: ['GET', '/events', 'again'],
+  jobs_count: ['GET', '/job-counts', 'again'],
+  jobs_versions: ['GET', '/jobs/{id}/versions', 'again'],
+  jobs_erase_actions: ['DELETE', '/jobs/{id}/earlier-actions', 'never'],
+  jobs_restore: ['POST', '/jobs/{id}/restore', 'never'],
+  jobs_alerts: ['GET', '/jobs/{id}/alerts', 'again'],
+  jobs_run_many: ['POST', '/batch/runs', 'never'],
+  jobs_delete_finished: ['DELETE', '/finished-jobs', 'never'],
+  jobs_change_many: ['POST', '/batch/changes', 'never'],
   crontabs_preview: ['POST', '/crontabs/preview', 'again'],
-  runs_lines: ['GET', '/runs/{id}/lines'],
-  holds_get: ['GET', '/holds/{id}'],
-  audit_list: ['GET', '/audit'],
-  health_live: ['GET', '/healthz'],
-  health_ready: ['GET', '/readyz'],
-  openapi: ['GET', '/openapi.json']
+  runs_lines: ['GET', '/runs/{id}/lines', 'again'],
+  holds_get: ['GET', '/holds/{id}', 'again'],
+  audit_list: ['GET', '/audit', 'again'],
+  health_live: ['GET', '/healthz', 'again'],
+  health_ready: ['GET', '/readyz', 'again'],
+  openapi: ['GET', '/openapi.json', 'again']
 }
 
 // --- errors --------------------------------------------------------------------------------------
+
+const errorsAfterLostResponse = new WeakSet()
 
 export class EverbellError extends Error {
   constructor (message, hint = '', options = undefined) {
@@ -169,10 +172,19 @@ export class InvalidSchedule extends Invalid {
 }
 export class RateLimited extends ApiError {}
 export class ServerFailed extends ApiError {}
-/** No connection could be made, so nothing was sent. */
+/** No connection could be made. Nothing was sent, unless the error is also an AnswerLost. */
 export class Unreachable extends EverbellError {}
-/** The request was sent, but its response was lost, so it may have been done. */
-export class AnswerLost extends EverbellError {}
+/**
+ * The request was sent, but its response was lost, so it may have been done.
+ * Test for this class first, with `instanceof`: the error may also be an Unreachable or an ApiError.
+ */
+export class AnswerLost extends EverbellError {
+  // A class has only one parent, so errors of other classes join this class through a set.
+  static [Symbol.hasInstance] (error) {
+    if (this === AnswerLost && errorsAfterLostResponse.has(error)) return true
+    return super[Symbol.hasInstance](error)
+  }
+}
 /** Not a response from this API. */
 export class AnswerUnreadable extends EverbellError {}
 /** The run did not end in time; it continues. */
@@ -187,6 +199,18 @@ function apiError (status, problem, retryAfterMs) {
   let Kind = BY_STATUS[status] || (status >= 500 ? ServerFailed : ApiError)
   if (problem.code === 'invalid_schedule') Kind = InvalidSchedule
   return new Kind(status, problem, retryAfterMs)
+}
+
+/** Return an error that is an AnswerLost, and has the class and the fields of `error`. */
+function asAnswerLost (error) {
+  const reason = error.hint ? error.message.replace(`\nhint: ${error.hint}`, '') : error.message
+  const message = `a response was lost, so the request may have been done: ${reason}`
+  // The hint of `error` assumes that nothing was done.
+  const hint = 'check whether the request took effect'
+  const lostError = Reflect.construct(EverbellError, [message, hint, { cause: error }], error.constructor)
+  Object.assign(lostError, error, { hint })
+  errorsAfterLostResponse.add(lostError)
+  return lostError
 }
 
 async function refusal (answer) {
@@ -269,7 +293,7 @@ class Core {
   }
 
   request (name, { id, query = {}, body, ifMatch, idempotencyKey, headers = {} } = {}) {
-    const [method, path, flag] = OPERATIONS[name]
+    const [method, path, repeat] = OPERATIONS[name]
     const url = this.url + (path.includes('{id}') ? path.replace('{id}', segment(id)) : path) +
       queryOf(query)
     const sent = { accept: 'application/json', ...this.headers(), ...headers }
@@ -278,14 +302,11 @@ class Core {
       if (!ifMatch) throw new TypeError('ifMatch is empty: projects in lists have no etag, use get()')
       sent['if-match'] = ifMatch
     }
-    if (flag === 'key') sent['idempotency-key'] = idempotencyKey || randomUUID()
-    const conditional = 'if-match' in sent && !['GET', 'DELETE'].includes(method)
-    // If a conditional change succeeded, repeating it would fail because of the new version.
-    const again = !conditional && (flag !== undefined || ['GET', 'PUT', 'DELETE'].includes(method))
+    if (repeat === 'key') sent['idempotency-key'] = idempotencyKey || randomUUID()
     // Redirects are not followed, because their target would receive the key.
     const init = { method, headers: sent, redirect: 'manual' }
     if (body !== undefined) init.body = JSON.stringify(body)
-    return { url, init, again }
+    return { url, init, repeat }
   }
 
   async once ({ url, init }, signal, read) {
@@ -302,7 +323,9 @@ class Core {
     const cause = error.cause || error
     const codes = [cause.code, ...(cause.errors || []).map(one => one.code)]
     const why = cause.message || cause.code || String(error)
-    if (codes.some(code => NEVER_SENT.has(code))) {
+    // A host can also become unreachable on an open connection, after the request was sent.
+    const wasConnected = ['read', 'write'].includes(cause.syscall)
+    if (!wasConnected && codes.some(code => NEVER_SENT.has(code))) {
       const hint = UNKNOWN_AUTHORITY.has(cause.code)
         ? 'if your own authority signed the certificate, set NODE_EXTRA_CA_CERTS to its PEM file'
         : 'is the server running, and the url right?'
@@ -314,7 +337,7 @@ class Core {
   /** Send a request, and repeat it if that is safe. Returns the result of `read`. */
   async send (name, options, read) {
     const request = this.request(name, options)
-    let lost = false
+    const attempts = new Attempts(request.repeat)
     for (let attempt = 0; ; attempt++) {
       let asked
       try {
@@ -323,9 +346,8 @@ class Core {
           throw await refusal(answer)
         })
       } catch (error) {
-        if (lost && request.init.method === 'DELETE' && error instanceof NotFound) return undefined
-        if (attempt >= this.retries || !worthRepeating(request, error)) throw error
-        lost ||= error instanceof AnswerLost
+        attempts.record(error)
+        if (attempt >= this.retries || !attempts.mayRepeat(error)) throw attempts.finalError(error)
         asked = error.retryAfterMs
       }
       await sleep(pauseMs(attempt, asked))
@@ -398,15 +420,41 @@ function tag (it, etag) {
   Object.defineProperty(it, 'etag', { value })
 }
 
-function worthRepeating (request, error) {
-  if (error instanceof Unreachable) return true
-  if (error instanceof AnswerLost) return request.again
-  if (!(error instanceof ApiError) || !RETRY_STATUS.has(error.status)) return false
-  if ((error.retryAfterMs || 0) > LONGEST_RETRY_AFTER_MS) return false
-  // Only these mean that nothing was done. Others may come from a proxy, or the outcome is unknown.
-  const nothingDone = error.status === 429 ||
-    (error.status === 503 && error.code && error.code !== 'store_unknown_outcome')
-  return nothingDone || request.again
+/** The failed attempts of one request. `repeat` comes from the table of operations. */
+class Attempts {
+  #repeat
+  #wasResponseLost = false
+
+  constructor (repeat) { this.#repeat = repeat }
+
+  /** Remember whether a failed attempt may have taken effect. */
+  record (failure) {
+    if (hidesOutcome(failure)) this.#wasResponseLost = true
+  }
+
+  /** Return whether another attempt after the recorded `failure` is safe and may help. */
+  mayRepeat (failure) {
+    if (this.#wasResponseLost && this.#repeat === 'never') return false
+    if (!(failure instanceof ApiError)) return failure instanceof Unreachable || failure instanceof AnswerLost
+    const retryAfterMs = failure.retryAfterMs || 0
+    return RETRY_STATUS.has(failure.status) && retryAfterMs <= LONGEST_RETRY_AFTER_MS
+  }
+
+  /** Return the error to throw when the recorded `failure` is the last. */
+  finalError (failure) {
+    if (!this.#wasResponseLost) return failure
+    // A read can't have caused the server's error, so that error is the whole truth.
+    const isRefusedChange = failure instanceof ApiError && this.#repeat !== 'again'
+    return failure instanceof Unreachable || isRefusedChange ? asAnswerLost(failure) : failure
+  }
+}
+
+/** Return whether a response was lost: by this client, a proxy, or the server's database. */
+function hidesOutcome (failure) {
+  if (!(failure instanceof ApiError)) return failure instanceof AnswerLost
+  // Without a code, the response comes from a proxy.
+  if (failure.status === 503) return ['', 'store_unknown_outcome'].includes(failure.code)
+  return [502, 504].includes(failure.status)
 }
 
 /** Parses server-sent events from chunks that may end anywhere. */
@@ -645,6 +693,8 @@ class Runs extends Group {
   async * follow (id, { attempt, after } = {}) {
     // Always start with the first attempt, whichever is running now.
     let place = after || `${attempt || 1}-0`
+    const [, , repeat] = OPERATIONS.runs_output
+    const attempts = new Attempts(repeat)
     for (let failed = 0; ; failed++) {
       let asked
       try {
@@ -668,7 +718,8 @@ class Runs extends Group {
       } catch (error) {
         const passing = error instanceof Unreachable || error instanceof AnswerLost ||
           RETRY_STATUS.has(error.status) || TRANSIENT.has(error.code)
-        if (!passing || failed >= this._core.retries) throw error
+        attempts.record(error)
+        if (!passing || failed >= this._core.retries) throw attempts.finalError(error)
         asked = error.retryAfterMs
       }
       await sleep(pauseMs(failed, asked))

@@ -381,9 +381,26 @@ def test_what_was_not_done_is_repeated(server: Server) -> None:
     assert said_by(server, "return client.runs.retry('1-2')") == {"id": "1-3"}
 
 
-def test_a_deletion_whose_answer_was_lost_is_done(server: Server) -> None:
-    server.script = [None, problem(404, "not_found")]
-    assert said_by(server, "return client.jobs.delete(1)") is None
+@pytest.mark.parametrize("lost_response", [(502, {}, ""), problem(503, "store_unknown_outcome")])
+def test_a_response_that_was_lost_upstream_counts_as_lost(
+    server: Server, lost_response: Any
+) -> None:
+    server.script = [lost_response]
+    call = """
+const error = await client.jobs.delete(1).catch(error => error)
+const isLost = error instanceof api.AnswerLost
+return [isLost, error instanceof api.ServerFailed, error.status, error.hint]
+"""
+    hint = "check whether the request took effect"
+    assert said_by(server, call) == [True, True, lost_response[0], hint]
+    assert len(server.seen) == 1
+
+
+def test_a_host_that_vanishes_may_have_received_the_request(server: Server) -> None:
+    options = """{ fetch: async () => {
+  throw new TypeError('fetch failed', { cause: { code: 'EHOSTUNREACH', syscall: 'read' } })
+} }"""
+    assert said_by(server, "return client.runs.retry('1-2')", options)["name"] == "AnswerLost"
 
 
 def test_notes_reach_the_caller(server: Server) -> None:

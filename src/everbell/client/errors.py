@@ -15,13 +15,18 @@
     |   |   `-- InvalidSchedule     with the text and the position in it
     |   |-- RateLimited        429, after all retries; ``retry_after_s``
     |   `-- ServerFailed       5xx, after all retries
-    |-- Unreachable            no connection, so nothing was sent
+    |-- Unreachable            no connection; nothing was sent, unless it is also an AnswerLost
     |-- AnswerLost             sent without a complete response: it may have been done
     |-- AnswerUnreadable       not a response from this API, or from a newer version
     `-- WaitTimeout            the run didn't end in time (also a TimeoutError)
+
+An error that follows a lost response is an ``AnswerLost`` as well as its own class, such as
+``Unreachable`` or ``NotFound``. So catch ``AnswerLost`` first.
 """
 
 from __future__ import annotations
+
+import functools
 
 import msgspec
 
@@ -114,7 +119,7 @@ class TooLarge(ApiError):
 
 
 class Invalid(ApiError):
-    """Invalid fields; ``fields`` lists each. Nothing was done."""
+    """Invalid fields; ``fields`` lists each. Nothing was done, unless it is also an AnswerLost."""
 
 
 class InvalidSchedule(Invalid):
@@ -140,11 +145,22 @@ class ServerFailed(ApiError):
 
 
 class Unreachable(ClientError):
-    """No connection could be made, so nothing was sent."""
+    """No connection could be made. Nothing was sent, unless it is also an AnswerLost."""
 
 
 class AnswerLost(ClientError):
-    """The request was sent, but its response was lost, so it may have been done."""
+    """The request was sent, but its response was lost, so it may have been done.
+
+    Catch this class first: the error may also be an ``Unreachable`` or an ``ApiError``.
+    """
+
+
+class AnswerLostAndUnreachable(AnswerLost, Unreachable):
+    """A response was lost, and then no connection could be made.
+
+    Unlike the other combinations, this class has a name in the module, so that a process pool can
+    pass it on like any ``Unreachable``.
+    """
 
 
 class AnswerUnreadable(ClientError):
@@ -181,3 +197,22 @@ def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> Ap
     if problem.code == "invalid_schedule":
         kind = InvalidSchedule
     return kind(msgspec.structs.replace(problem, status=status), retry_after_s)
+
+
+def as_answer_lost(error: ApiError | Unreachable) -> ClientError:
+    """Return an error that is an AnswerLost, and has the class and the fields of ``error``."""
+    message = f"a response was lost, so the request may have been done: {error.message}"
+    # The hint of `error` assumes that nothing was done.
+    hint = "check whether the request took effect"
+    if isinstance(error, ApiError):
+        problem = msgspec.structs.replace(error.problem, detail=message, hint=hint)
+        own_class: type = type(error)
+        kind = _with_answer_lost(own_class)
+        return kind(problem, error.retry_after_s)
+    return AnswerLostAndUnreachable(message, hint=hint)
+
+
+@functools.cache
+def _with_answer_lost(kind: type) -> type[ApiError]:
+    """Return the class that both ``except AnswerLost`` and ``except kind`` catch."""
+    return type(f"AnswerLostAnd{kind.__name__}", (AnswerLost, kind), {"__module__": __name__})

@@ -1,130 +1,138 @@
-"""Every operation of the API: its method, its URL, and whether it can be repeated.
+"""Every operation of the API: its method, its URL, and whether it may be repeated.
 
 ``tests/integration/client`` compares this table and the methods of both clients with
 ``docs/reference/openapi.json``: a new operation needs a row here, and a method.
+``scripts/gen_js_types.py`` copies the table into the JavaScript client.
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 
+class Repeat(Enum):
+    """Whether a request may be sent again after its response was lost.
+
+    A repeat must have no further effect, whatever has happened to the state meanwhile. PUT and
+    DELETE don't meet that rule: a repeat would undo another client's change, or delete a new record
+    with the same name.
+    """
+
+    READS = auto()
+    """Yes, because the operation changes nothing."""
+
+    WITH_KEY = auto()
+    """Yes, because the server recognizes the repeat by its Idempotency-Key."""
+
+    NEVER = auto()
+
+
 class Operation(NamedTuple):
-    """A row: ``keyed`` accepts an Idempotency-Key; ``again`` can be repeated safely."""
+    """A row of the table. ``{id}`` in the path is replaced by an id, uuid or name."""
 
     method: str
     path: str
-    keyed: bool = False
-    again: bool = False
+    repeat: Repeat
 
 
 OPERATIONS = {
-    "projects_create": Operation("POST", "/projects", keyed=True),
-    "projects_list": Operation("GET", "/projects"),
-    "projects_get": Operation("GET", "/projects/{id}"),
-    "projects_replace": Operation("PUT", "/projects/{id}"),
-    "projects_change": Operation("PATCH", "/projects/{id}", again=True),
-    "projects_secret": Operation("GET", "/projects/{id}/signing-secret"),
-    "projects_rotate_secret": Operation("POST", "/projects/{id}/signing-secret/rotate"),
-    "projects_delete": Operation("DELETE", "/projects/{id}"),
-    "credentials_create": Operation("POST", "/credentials"),
-    "credentials_list": Operation("GET", "/credentials"),
-    "credentials_get": Operation("GET", "/credentials/{id}"),
-    "credentials_change": Operation("PATCH", "/credentials/{id}", again=True),
-    "credentials_revoke": Operation("DELETE", "/credentials/{id}"),
-    "credentials_rotate": Operation("POST", "/credentials/{id}/rotate"),
-    "sessions_link": Operation("POST", "/sign-in-links"),
-    "sessions_list": Operation("GET", "/sessions"),
-    "sessions_revoke": Operation("DELETE", "/sessions/{id}"),
-    "people_invite": Operation("POST", "/people"),
-    "people_list": Operation("GET", "/people"),
-    "people_change": Operation("PATCH", "/people/{id}", again=True),
-    "people_reset": Operation("POST", "/people/{id}/reset"),
-    "people_remove": Operation("DELETE", "/people/{id}"),
-    "jobs_create": Operation("POST", "/jobs", keyed=True),
-    "jobs_apply": Operation("POST", "/apply", again=True),
-    "jobs_list": Operation("GET", "/jobs"),
-    "jobs_get": Operation("GET", "/jobs/{id}"),
-    "jobs_replace": Operation("PUT", "/jobs/{id}"),
-    "jobs_change": Operation("PATCH", "/jobs/{id}", again=True),
-    "jobs_delete": Operation("DELETE", "/jobs/{id}"),
-    "jobs_enable": Operation("POST", "/jobs/{id}/enable", again=True),
-    "jobs_disable": Operation("POST", "/jobs/{id}/disable", again=True),
-    "jobs_resolve": Operation("POST", "/jobs/{id}/resolve", again=True),
-    "jobs_skip_next": Operation("POST", "/jobs/{id}/skip-next"),
-    "jobs_run_instead": Operation("POST", "/jobs/{id}/run-instead"),
-    "jobs_hold": Operation("POST", "/jobs/{id}/hold"),
-    "jobs_next": Operation("GET", "/jobs/{id}/next"),
-    "jobs_why": Operation("GET", "/jobs/{id}/why"),
-    "jobs_backfill": Operation("POST", "/jobs/{id}/backfill"),
-    "jobs_run": Operation("POST", "/jobs/{id}/runs", keyed=True),
-    "runs_list": Operation("GET", "/runs"),
-    "runs_get": Operation("GET", "/runs/{id}"),
-    "runs_output": Operation("GET", "/runs/{id}/output"),
-    "runs_cancel": Operation("POST", "/runs/{id}/cancel", again=True),
-    "runs_retry": Operation("POST", "/runs/{id}/retry"),
-    "failed_list": Operation("GET", "/failed-work"),
-    "failed_count": Operation("GET", "/failed-work/count"),
-    "failed_retry": Operation("POST", "/failed-work/retry", again=True),
-    "failed_dismiss": Operation("POST", "/failed-work/dismiss", again=True),
-    "failed_scan": Operation("POST", "/failed-work/scan", again=True),
-    "verify": Operation("GET", "/verify"),
-    "holds_create": Operation("POST", "/holds"),
-    "holds_list": Operation("GET", "/holds"),
-    "holds_release": Operation("POST", "/holds/{id}/release"),
-    "limits_list": Operation("GET", "/limits"),
-    "limits_get": Operation("GET", "/limits/{id}"),
-    "limits_set": Operation("PUT", "/limits/{id}"),
-    "limits_delete": Operation("DELETE", "/limits/{id}"),
-    "secrets_list": Operation("GET", "/secrets"),
-    "secrets_get": Operation("GET", "/secrets/{id}"),
-    "secrets_set": Operation("PUT", "/secrets/{id}"),
-    "secrets_rotate": Operation("POST", "/secrets/{id}/rotate", again=True),
-    "secrets_delete": Operation("DELETE", "/secrets/{id}"),
-    "simulate": Operation("GET", "/simulate"),
-    "schedules_preview": Operation("POST", "/schedules/preview", again=True),
-    "nodes_list": Operation("GET", "/nodes"),
-    "nodes_drain": Operation("POST", "/nodes/{id}/drain", again=True),
-    "nodes_resume": Operation("POST", "/nodes/{id}/resume", again=True),
-    "nodes_remove": Operation("DELETE", "/nodes/{id}"),
-    "agents_add": Operation("POST", "/agents"),
-    "agents_list": Operation("GET", "/agents"),
-    "agents_remove": Operation("DELETE", "/agents/{id}"),
-    "cluster_get": Operation("GET", "/cluster"),
-    "status_get": Operation("GET", "/status"),
-    "doctor": Operation("GET", "/doctor"),
-    "settings_list": Operation("GET", "/settings"),
-    "report": Operation("GET", "/report"),
-    "totals": Operation("GET", "/totals"),
-    "ledger": Operation("GET", "/ledger"),
-    "slots": Operation("GET", "/slots"),
-    "next_runs": Operation("GET", "/next-runs"),
-    "events": Operation("GET", "/events"),
-    "jobs_count": Operation("GET", "/job-counts"),
-    "jobs_versions": Operation("GET", "/jobs/{id}/versions"),
-    "jobs_erase_actions": Operation("DELETE", "/jobs/{id}/earlier-actions"),
-    "jobs_restore": Operation("POST", "/jobs/{id}/restore"),
-    "jobs_alerts": Operation("GET", "/jobs/{id}/alerts"),
-    "jobs_run_many": Operation("POST", "/batch/runs"),
-    "jobs_delete_finished": Operation("DELETE", "/finished-jobs"),
-    "jobs_change_many": Operation("POST", "/batch/changes"),
-    "crontabs_preview": Operation("POST", "/crontabs/preview", again=True),
-    "runs_lines": Operation("GET", "/runs/{id}/lines"),
-    "holds_get": Operation("GET", "/holds/{id}"),
-    "audit_list": Operation("GET", "/audit"),
-    "health_live": Operation("GET", "/healthz"),
-    "health_ready": Operation("GET", "/readyz"),
-    "openapi": Operation("GET", "/openapi.json"),
+    "projects_create": Operation("POST", "/projects", Repeat.WITH_KEY),
+    "projects_list": Operation("GET", "/projects", Repeat.READS),
+    "projects_get": Operation("GET", "/projects/{id}", Repeat.READS),
+    "projects_replace": Operation("PUT", "/projects/{id}", Repeat.NEVER),
+    "projects_change": Operation("PATCH", "/projects/{id}", Repeat.NEVER),
+    "projects_secret": Operation("GET", "/projects/{id}/signing-secret", Repeat.READS),
+    "projects_rotate_secret": Operation(
+        "POST", "/projects/{id}/signing-secret/rotate", Repeat.NEVER
+    ),
+    "projects_delete": Operation("DELETE", "/projects/{id}", Repeat.NEVER),
+    "credentials_create": Operation("POST", "/credentials", Repeat.NEVER),
+    "credentials_list": Operation("GET", "/credentials", Repeat.READS),
+    "credentials_get": Operation("GET", "/credentials/{id}", Repeat.READS),
+    "credentials_change": Operation("PATCH", "/credentials/{id}", Repeat.NEVER),
+    "credentials_revoke": Operation("DELETE", "/credentials/{id}", Repeat.NEVER),
+    "credentials_rotate": Operation("POST", "/credentials/{id}/rotate", Repeat.NEVER),
+    "sessions_link": Operation("POST", "/sign-in-links", Repeat.NEVER),
+    "sessions_list": Operation("GET", "/sessions", Repeat.READS),
+    "sessions_revoke": Operation("DELETE", "/sessions/{id}", Repeat.NEVER),
+    "people_invite": Operation("POST", "/people", Repeat.NEVER),
+    "people_list": Operation("GET", "/people", Repeat.READS),
+    "people_change": Operation("PATCH", "/people/{id}", Repeat.NEVER),
+    "people_reset": Operation("POST", "/people/{id}/reset", Repeat.NEVER),
+    "people_remove": Operation("DELETE", "/people/{id}", Repeat.NEVER),
+    "jobs_create": Operation("POST", "/jobs", Repeat.WITH_KEY),
+    "jobs_apply": Operation("POST", "/apply", Repeat.NEVER),
+    "jobs_list": Operation("GET", "/jobs", Repeat.READS),
+    "jobs_get": Operation("GET", "/jobs/{id}", Repeat.READS),
+    "jobs_replace": Operation("PUT", "/jobs/{id}", Repeat.NEVER),
+    "jobs_change": Operation("PATCH", "/jobs/{id}", Repeat.NEVER),
+    "jobs_delete": Operation("DELETE", "/jobs/{id}", Repeat.NEVER),
+    "jobs_enable": Operation("POST", "/jobs/{id}/enable", Repeat.NEVER),
+    "jobs_disable": Operation("POST", "/jobs/{id}/disable", Repeat.NEVER),
+    "jobs_resolve": Operation("POST", "/jobs/{id}/resolve", Repeat.NEVER),
+    "jobs_skip_next": Operation("POST", "/jobs/{id}/skip-next", Repeat.NEVER),
+    "jobs_run_instead": Operation("POST", "/jobs/{id}/run-instead", Repeat.NEVER),
+    "jobs_hold": Operation("POST", "/jobs/{id}/hold", Repeat.NEVER),
+    "jobs_next": Operation("GET", "/jobs/{id}/next", Repeat.READS),
+    "jobs_why": Operation("GET", "/jobs/{id}/why", Repeat.READS),
+    "jobs_backfill": Operation("POST", "/jobs/{id}/backfill", Repeat.NEVER),
+    "jobs_run": Operation("POST", "/jobs/{id}/runs", Repeat.WITH_KEY),
+    "runs_list": Operation("GET", "/runs", Repeat.READS),
+    "runs_get": Operation("GET", "/runs/{id}", Repeat.READS),
+    "runs_output": Operation("GET", "/runs/{id}/output", Repeat.READS),
+    "runs_cancel": Operation("POST", "/runs/{id}/cancel", Repeat.NEVER),
+    "runs_retry": Operation("POST", "/runs/{id}/retry", Repeat.NEVER),
+    "failed_list": Operation("GET", "/failed-work", Repeat.READS),
+    "failed_count": Operation("GET", "/failed-work/count", Repeat.READS),
+    "failed_retry": Operation("POST", "/failed-work/retry", Repeat.NEVER),
+    "failed_dismiss": Operation("POST", "/failed-work/dismiss", Repeat.NEVER),
+    "failed_scan": Operation("POST", "/failed-work/scan", Repeat.NEVER),
+    "verify": Operation("GET", "/verify", Repeat.READS),
+    "holds_create": Operation("POST", "/holds", Repeat.NEVER),
+    "holds_list": Operation("GET", "/holds", Repeat.READS),
+    "holds_release": Operation("POST", "/holds/{id}/release", Repeat.NEVER),
+    "limits_list": Operation("GET", "/limits", Repeat.READS),
+    "limits_get": Operation("GET", "/limits/{id}", Repeat.READS),
+    "limits_set": Operation("PUT", "/limits/{id}", Repeat.NEVER),
+    "limits_delete": Operation("DELETE", "/limits/{id}", Repeat.NEVER),
+    "secrets_list": Operation("GET", "/secrets", Repeat.READS),
+    "secrets_get": Operation("GET", "/secrets/{id}", Repeat.READS),
+    "secrets_set": Operation("PUT", "/secrets/{id}", Repeat.NEVER),
+    "secrets_rotate": Operation("POST", "/secrets/{id}/rotate", Repeat.NEVER),
+    "secrets_delete": Operation("DELETE", "/secrets/{id}", Repeat.NEVER),
+    "simulate": Operation("GET", "/simulate", Repeat.READS),
+    "schedules_preview": Operation("POST", "/schedules/preview", Repeat.READS),
+    "nodes_list": Operation("GET", "/nodes", Repeat.READS),
+    "nodes_drain": Operation("POST", "/nodes/{id}/drain", Repeat.NEVER),
+    "nodes_resume": Operation("POST", "/nodes/{id}/resume", Repeat.NEVER),
+    "nodes_remove": Operation("DELETE", "/nodes/{id}", Repeat.NEVER),
+    "agents_add": Operation("POST", "/agents", Repeat.NEVER),
+    "agents_list": Operation("GET", "/agents", Repeat.READS),
+    "agents_remove": Operation("DELETE", "/agents/{id}", Repeat.NEVER),
+    "cluster_get": Operation("GET", "/cluster", Repeat.READS),
+    "status_get": Operation("GET", "/status", Repeat.READS),
+    "doctor": Operation("GET", "/doctor", Repeat.READS),
+    "settings_list": Operation("GET", "/settings", Repeat.READS),
+    "report": Operation("GET", "/report", Repeat.READS),
+    "totals": Operation("GET", "/totals", Repeat.READS),
+    "ledger": Operation("GET", "/ledger", Repeat.READS),
+    "slots": Operation("GET", "/slots", Repeat.READS),
+    "next_runs": Operation("GET", "/next-runs", Repeat.READS),
+    "events": Operation("GET", "/events", Repeat.READS),
+    "jobs_count": Operation("GET", "/job-counts", Repeat.READS),
+    "jobs_versions": Operation("GET", "/jobs/{id}/versions", Repeat.READS),
+    "jobs_erase_actions": Operation("DELETE", "/jobs/{id}/earlier-actions", Repeat.NEVER),
+    "jobs_restore": Operation("POST", "/jobs/{id}/restore", Repeat.NEVER),
+    "jobs_alerts": Operation("GET", "/jobs/{id}/alerts", Repeat.READS),
+    "jobs_run_many": Operation("POST", "/batch/runs", Repeat.NEVER),
+    "jobs_delete_finished": Operation("DELETE", "/finished-jobs", Repeat.NEVER),
+    "jobs_change_many": Operation("POST", "/batch/changes", Repeat.NEVER),
+    "crontabs_preview": Operation("POST", "/crontabs/preview", Repeat.READS),
+    "runs_lines": Operation("GET", "/runs/{id}/lines", Repeat.READS),
+    "holds_get": Operation("GET", "/holds/{id}", Repeat.READS),
+    "audit_list": Operation("GET", "/audit", Repeat.READS),
+    "health_live": Operation("GET", "/healthz", Repeat.READS),
+    "health_ready": Operation("GET", "/readyz", Repeat.READS),
+    "openapi": Operation("GET", "/openapi.json", Repeat.READS),
 }
-_REPEATABLE = frozenset(("GET", "PUT", "DELETE"))
-
-
-def repeatable(operation: Operation, *, conditional: bool) -> bool:
-    """Return whether a request whose response was lost may be sent again.
-
-    A conditional change may not: if the first request succeeded, the second one would fail, as if
-    another client had made the change.
-    """
-    if conditional and operation.method not in {"GET", "DELETE"}:
-        return False
-    return operation.keyed or operation.again or operation.method in _REPEATABLE

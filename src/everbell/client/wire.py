@@ -21,7 +21,7 @@ from everbell.client.errors import (
     Unreachable,
     api_error,
 )
-from everbell.client.operations import OPERATIONS, repeatable
+from everbell.client.operations import OPERATIONS, Repeat
 from everbell.client.records import ACTION_KINDS, KNOWN_ACTIONS, Job, JobIn, Project, Run
 
 T = TypeVar("T")
@@ -82,7 +82,7 @@ class Request(NamedTuple):
     url: str
     headers: dict[str, str]
     body: bytes | None
-    repeatable: bool
+    repeat: Repeat
 
     def __repr__(self) -> str:
         return f"{self.method} {self.url}"
@@ -126,10 +126,9 @@ def request(at: Options, ask: Ask) -> Request:
         if not ask.if_match:
             raise ValueError("if_match is empty: projects in lists have no ETag, use get()")
         headers["if-match"] = ask.if_match
-    if operation.keyed:
+    if operation.repeat is Repeat.WITH_KEY:
         headers["idempotency-key"] = ask.idempotency_key or secrets.token_hex(16)
-    again = repeatable(operation, conditional=ask.if_match is not None)
-    return Request(ask.operation, operation.method, url, headers, body, again)
+    return Request(ask.operation, operation.method, url, headers, body, operation.repeat)
 
 
 def segment(key: object) -> str:
@@ -277,22 +276,6 @@ def following(query: Mapping[str, Any], got: Page[Any]) -> dict[str, Any] | None
 def refusal(reply: Reply) -> ApiError:
     """Return the error in a response."""
     return api_error(reply.status, reply.body, retry_after(reply.headers))
-
-
-def worth_repeating(sent: Request, error: ApiError) -> bool:
-    """Return whether the same request may be sent again after this error.
-
-    429 and 503 mean that nothing was done, unless the database's reply was lost or the response is
-    from a proxy. In these cases, only requests that can be done twice are repeated.
-    """
-    if error.status not in RETRY_CODES:
-        return False
-    if (error.retry_after_s or 0.0) > LONGEST_RETRY_AFTER_S:
-        return False
-    done_nothing = error.status == 429 or (
-        error.status == 503 and error.code not in {"", "store_unknown_outcome"}
-    )
-    return done_nothing or sent.repeatable
 
 
 def retry_after(headers: Mapping[str, str]) -> float | None:

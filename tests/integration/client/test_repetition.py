@@ -158,17 +158,41 @@ def test_what_was_not_done_is_repeated_whatever_it_is(make_face: Any, server: Se
 
 
 def test_aiohttp_does_not_repeat_a_deletion(make_face: Any, server: Server) -> None:
-    """If aiohttp repeated it, the client would take the 404 for the answer to its first try."""
+    """aiohttp repeats a deletion automatically if a reused connection breaks."""
     opening = MADE.replace(b"connection: close", KEEP_ALIVE)
     server.script = [opening, None, problem(404, "not_found")]
     face = face_of(make_face, server)
     face.do(lambda c: c.projects.get("ops"))
-    assert face.do(lambda c: c.jobs.delete(1)) is None
+    with pytest.raises(AnswerLost):
+        face.do(lambda c: c.jobs.delete(1))
+    assert len(server.seen) == 2
 
 
-def test_a_deletion_whose_answer_was_lost_is_done(make_face: Any, server: Server) -> None:
-    server.script = [None, problem(404, "not_found")]
-    assert face_of(make_face, server).do(lambda c: c.jobs.delete(1)) is None
+@pytest.mark.parametrize(
+    "lost_response", [answer(502, ""), answer(503, ""), problem(503, "store_unknown_outcome")]
+)
+def test_a_response_that_was_lost_upstream_counts_as_lost(
+    make_face: Any, server: Server, lost_response: bytes
+) -> None:
+    server.script = [lost_response]
+    with pytest.raises(ServerFailed) as caught:
+        face_of(make_face, server).do(lambda c: c.jobs.delete(1))
+    assert isinstance(caught.value, AnswerLost)
+    assert len(server.seen) == 1
+
+
+@pytest.mark.parametrize("status", [401, 404, 409, 412, 422, 429, 500])
+def test_an_error_after_a_lost_response_says_that_the_request_may_be_done(
+    make_face: Any, server: Server, status: int
+) -> None:
+    server.script = [problem(504, "timeout", retry_after="0"), problem(status, "refused")]
+    face = face_of(make_face, server, retries=1)
+    face.client._core.transport.random = lambda: 0.0
+    with pytest.raises(AnswerLost, match="may have been done: so it is") as caught:
+        face.do(lambda c: c.jobs.run(1))
+    assert isinstance(caught.value, type(caught.value.__cause__))
+    assert caught.value.status == status
+    assert caught.value.hint == "check whether the request took effect"
 
 
 def test_patience_ends(make_face: Any, server: Server) -> None:

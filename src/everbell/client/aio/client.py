@@ -31,8 +31,8 @@ class AsyncClient:
 
     Missing arguments come from EVERBELL_SERVER, EVERBELL_API_KEY and EVERBELL_API_SECRET.
     ``timeout`` limits each attempt, in seconds; ``retries`` is the maximum number of retries
-    after a broken connection, 429 or 503. Requests are only repeated if that can't do their work
-    twice: those that create jobs or runs have an Idempotency-Key. Redirects and proxies are not
+    after a broken connection, 429 or 503. After a lost response, only reads and requests with an
+    Idempotency-Key are repeated; other requests raise AnswerLost. Redirects and proxies are not
     used. ``on_note`` is a plain function that receives each warning of the server about a request
     that succeeded, such as that a new job will never run.
     """

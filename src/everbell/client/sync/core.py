@@ -10,8 +10,10 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from everbell.client import wire
+from everbell.client.attempts import Attempts, Failure
 from everbell.client.base import Output, Page
-from everbell.client.errors import AnswerLost, ApiError, NotFound, Problem, Unreachable, api_error
+from everbell.client.errors import AnswerLost, ApiError, Problem, Unreachable, api_error
+from everbell.client.operations import OPERATIONS
 from everbell.client.records import Run
 from everbell.client.sync.transport import Transport
 from everbell.client.wire import End
@@ -45,30 +47,22 @@ class Core:
     def reply(self, ask: wire.Ask) -> wire.Reply:
         """Send a request, and repeat it if that is safe. Raises ClientError."""
         request = wire.request(self.at, ask)
-        lost = False
+        attempts = Attempts(request.repeat)
+        failure: Failure
         for attempt in range(self.at.retries + 1):
-            last = attempt == self.at.retries
-            least_s = None
             try:
                 reply = self.transport.send(request)
-            except Unreachable:
-                if last:
-                    raise
-            except AnswerLost:
-                lost = True
-                if last or not request.repeatable:
-                    raise
+            except (Unreachable, AnswerLost) as connection_error:
+                failure = connection_error
             else:
                 if 200 <= reply.status < 300:
                     self._report_notes(request, reply)
                     return reply
-                error = wire.refusal(reply)
-                if lost and request.method == "DELETE" and isinstance(error, NotFound):
-                    # It was deleted by the attempt whose response was lost.
-                    return reply
-                if last or not wire.worth_repeating(request, error):
-                    raise error
-                least_s = error.retry_after_s
+                failure = wire.refusal(reply)
+            attempts.record(failure)
+            if attempt == self.at.retries or not attempts.may_repeat(failure):
+                raise attempts.final_error(failure)
+            least_s = failure.retry_after_s if isinstance(failure, ApiError) else None
             self.pause(attempt, least_s)
         raise AssertionError("the last attempt returns or raises")
 
@@ -84,6 +78,7 @@ class Core:
 
     def follow(self, run: object, attempt: int | None, after: str) -> Generator[Output | End]:
         """Yield a run's output and its end; reconnect if necessary. Raises ClientError."""
+        attempts = Attempts(OPERATIONS["runs_output"].repeat)
         failed = 0
         while True:
             try:
@@ -96,9 +91,10 @@ class Core:
                         if isinstance(event, End):
                             return
                 raise AnswerLost("the stream ended before the run did")
-            except (Unreachable, AnswerLost):
+            except (Unreachable, AnswerLost) as connection_error:
+                attempts.record(connection_error)
                 if failed == self.at.retries:
-                    raise
+                    raise attempts.final_error(connection_error)  # noqa: B904 - it has its cause
                 least_s = None
             except ApiError as error:
                 passing = error.status in wire.RETRY_CODES or error.code in _TRANSIENT
