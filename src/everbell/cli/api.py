@@ -25,6 +25,7 @@ from everbell.cli.messages import UNSET, UsageError, keep_trace, note
 from everbell.client import wire
 from everbell.client.base import Output, Page
 from everbell.client.errors import AnswerLost, AnswerUnreadable, Unauthenticated, Unreachable
+from everbell.client.operations import Repeat
 from everbell.client.sync.core import Core
 from everbell.client.sync.transport import Stream, Transport
 from everbell.client.wire import End
@@ -56,6 +57,8 @@ class Api:
         self, transport: Transport, url: str = "", headers: Mapping[str, str] | None = None
     ) -> None:
         self.is_local = not url
+        self.on_call: Callable[[str, Any, Mapping[str, Any]], None] | None = None
+        """Receives the operation, body and query of each successful ``call``."""
         address = (url or "http://localhost") + wire.PREFIX
         options = wire.Options(address, dict(headers or {}), TIMEOUT_S, 0)
         self._core = Core(options, transport)
@@ -77,6 +80,8 @@ class Api:
             raise Unauthenticated(replace(error.problem, hint=KEY_HINT)) from None
         except ValueError as error:
             raise UsageError(str(error)) from None
+        if self.on_call is not None:
+            self.on_call(operation, body, query or {})
         if not reply.body.strip():
             notes = wire.header_notes(reply)
             return {"notes": list(notes)} if notes else {}
@@ -154,16 +159,18 @@ class Api:
 
 def open_api(at: State, *, create: bool, reads: bool, changes: bool, timeout: float | None) -> Api:
     """Return the API; see ``connect``."""
-    url = at.server or os.environ.get("EVERBELL_SERVER") or None
+    url = at.server_url
     loaded = at.load(notes=False) if url is None else None
     if loaded is not None and loaded.settings.database.url.startswith("memory:"):
         server = loaded.settings.server
         url = f"{server.scheme}://{server.host}:{server.port}"
     if url is not None:
+        at.check_server(url)
         api = _remote(at, url, timeout)
     else:
         assert loaded is not None
         api = Api(_local(at, timeout, create=create, reads=reads, changes=changes))
+        api.on_call = at.on_call
     return api
 
 
@@ -280,7 +287,9 @@ class NodeTransport(Transport):
         if self._database is None:
             try:
                 return super().send(request)
-            except (Unreachable, AnswerLost):
+            except (Unreachable, AnswerLost) as error:
+                if isinstance(error, AnswerLost) and request.repeat is Repeat.NEVER:
+                    raise
                 self._database = self._open_database()
         return self._database.send(request)
 

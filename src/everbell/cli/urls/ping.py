@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import sys
 from threading import Thread
@@ -67,7 +66,7 @@ def _url(target: str, project: str | None) -> str:
         hint = "`everbell job get NAME` shows it"
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
-        server = state().server or os.environ.get("EVERBELL_SERVER") or "127.0.0.1:9091"
+        server = state().server_url or "127.0.0.1:9091"
         return f"{server if '://' in server else f'http://{server}'}/ping/{target}"
     found = get_job(connect(state(), reads=True), target, project)
     if "ping_url" not in found:
@@ -115,12 +114,18 @@ def _send(
 ) -> ClientError | None:
     """Send a ping, again after each pause until it arrives; return the last error."""
     from everbell.client import wire
-    from everbell.client.errors import AnswerLost, Unreachable, api_error
+    from everbell.client.attempts import Attempts, Failure
+    from everbell.client.errors import AnswerLost, ApiError, Unreachable, api_error
+    from everbell.client.operations import Repeat
     from everbell.client.sync.transport import Transport
 
     transport = Transport(TIMEOUT_S, None)
-    request = wire.Request("ping", "POST", url, {}, text, repeatable=True)
+    # A ping isn't in the table of operations. This loop sends it again after any lost response,
+    # because a missing ping raises a false alarm. `attempts` only chooses the error.
+    request = wire.Request("ping", "POST", url, {}, text, Repeat.NEVER)
+    attempts = Attempts(request.repeat)
     error: ClientError | None = None
+    failure: Failure
     for pause_s in (*(PAUSES_S if pauses_s is None else pauses_s), None):
         if (problem := _send_by_proxy(url, text)) is None:
             return None
@@ -128,15 +133,17 @@ def _send(
             say(f"the ping through the proxy failed ({problem}); trying without it")
         try:
             reply = transport.send(request)
-        except (Unreachable, AnswerLost) as lost:
-            error = lost
+        except (Unreachable, AnswerLost) as connection_error:
+            failure = connection_error
         else:
             transport.close()
             if reply.status < 300:
                 return None
-            error = api_error(reply.status, reply.body)
-            if reply.status not in wire.RETRY_CODES:
-                return error
+            failure = api_error(reply.status, reply.body)
+        attempts.record(failure)
+        error = attempts.final_error(failure)
+        if isinstance(failure, ApiError) and failure.status not in wire.RETRY_CODES:
+            return error
         if pause_s is not None:
             transport.sleep(pause_s)
     return error
