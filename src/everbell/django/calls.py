@@ -27,6 +27,7 @@ from django.db.models import QuerySet
 from django.utils.module_loading import import_string
 
 from everbell.core.attempts.functions import Skip, Target, context, describe, imported
+from everbell.core.attempts.routes import is_inside
 from everbell.django.connections import fresh_connections
 from everbell.django.declared import DECLARED, Declared
 from everbell.domain.job import PythonAction
@@ -152,10 +153,15 @@ def function_at(path: str) -> Callable[..., Any]:
 def leads_to(path: str, function: Callable[..., Any]) -> bool:
     """Return whether a path gives a function, perhaps inside decorators above ``@scheduled``."""
     try:
-        # Not `is`: each access to a method creates a new object.
-        return inspect.unwrap(function_at(path), stop=lambda inner: inner == function) == function
+        return is_inside(function, function_at(path))
     except Exception:  # noqa: BLE001  (an import runs the project's own code)
         return False
+
+
+def is_another_job(path: str, function: Callable[..., Any]) -> bool:
+    """Return whether a path gives a wrapper of a function that was declared as a job itself."""
+    named = function_at(path)
+    return named != function and any(declared.function is named for declared in DECLARED)
 
 
 def job_name(declared: Declared) -> str:

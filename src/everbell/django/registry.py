@@ -29,6 +29,7 @@ from everbell.compat import pgeu
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
 from everbell.core.attempts.functions import Functions, describe
+from everbell.core.attempts.routes import is_inside
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED, HOOKS
 from everbell.django.sharing import Sharing, read_sharing, record_sharing
@@ -435,7 +436,10 @@ def _add_function(
         to.add(run_with_context, schedule, args=(own_path, args, kwargs), **options)
     elif about.is_async or options.get("mode") == "subprocess":
         # In a thread, an async function uses database connections as in a view.
-        path = own_path if calls.leads_to(own_path, function) else declared_path
+        has_own_path = calls.leads_to(own_path, function)
+        if has_own_path and calls.is_another_job(own_path, function):
+            has_own_path = False
+        path = own_path if has_own_path else declared_path
         called = (path, args, kwargs, about.wants_context)
         to.add(calls.run_function, schedule, args=called, **{"mode": "thread", **options})
     else:
@@ -446,7 +450,7 @@ def _add_function(
 def _takes_task_context(function: Callable[..., Any]) -> bool:
     """Return whether a function is that of a task, which has its name and takes a context."""
     task = getattr(inspect.getmodule(function), default_name(function), None)
-    return getattr(task, "takes_context", False) and calls.target(task) is function
+    return getattr(task, "takes_context", False) and is_inside(function, calls.target(task))
 
 
 def _settings() -> Iterator[Source]:

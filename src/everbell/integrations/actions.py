@@ -54,7 +54,7 @@ def register_check(app: Host, job: str, function: Callable[..., Any]) -> dict[st
 def _note_route(app: Host, job: str, function: Callable[..., Any], name: str) -> None:
     """Note how the child of a run finds a function. A problem must not stop the other jobs."""
     if is_child_of_run():
-        DECLARED[app.name, job] = function
+        DECLARED[app.name, job].append(function)
         return
     route = route_to(function, app.name, job)
     app.functions.routes[app.name, name] = route

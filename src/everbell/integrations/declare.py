@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta, tzinfo
 from functools import cache, partial
@@ -209,7 +210,9 @@ def _in_order(items: Collection[Any]) -> Collection[Any]:
 
 def _with_sorted_sets(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _with_sorted_sets(inner) for key, inner in value.items()}
+        # As JSON reads it: the `items` of Django's `QueryDict` has only each key's last value.
+        items = value.items() if isinstance(value, OrderedDict) else dict.items(value)
+        return {key: _with_sorted_sets(inner) for key, inner in items}
     if isinstance(value, (list, tuple, set, frozenset)):
         return [_with_sorted_sets(inner) for inner in _in_order(value)]
     return value

@@ -30,13 +30,15 @@ def route_to(function: Callable[..., Any], app: str, job: str) -> Route:
     importing = importing_module()
     if importing:  # so another import declares the job again
         return route._replace(module=importing)
-    if _is_being_decorated(function):
+    if _has_no_name_yet(function):
         return route
+    if _replaces_another(function):
+        return route._replace(attribute="")  # under a main guard, the name keeps giving the other
     problem = (
         f'job {job} can\'t run with mode="subprocess": in a new process, the name'
         f" {own_module}:{own_attribute} wouldn't give the callable that was declared, such as a"
-        " wrapper or an object; assign that to a variable at the top level of a module, and add"
-        " the variable"
+        " wrapper or an object; assign that to a variable at the top level of a module that the"
+        " script imports, and add the variable"
     )
     return route._replace(problem=problem)
 
@@ -45,7 +47,9 @@ def _places(function: Callable[..., Any]) -> Iterator[_Place]:
     """Yield the places that may have a callable, the one of its own name first."""
     own_module = _module_of(function)
     if own_module is not None and hasattr(function, "__qualname__"):
-        yield _Place(own_module, function.__qualname__)
+        # A Celery task has the name of its function, and keeps that as `run`.
+        for inner in ("", ".__wrapped__", ".run"):
+            yield _Place(own_module, f"{function.__qualname__}{inner}")
     is_method = inspect.ismethod(function)
     wanted = function.__self__ if inspect.ismethod(function) else function
     suffix = f".{function.__name__}" if is_method else ""
@@ -53,6 +57,8 @@ def _places(function: Callable[..., Any]) -> Iterator[_Place]:
     if isinstance(wanted, type) and owners_module is not None:
         yield _Place(owners_module, wanted.__qualname__ + suffix)
     for module in filter(None, (owners_module, calling_module())):
+        if module.__name__ == "__main__":
+            continue  # under its main guard, a script may give a variable another value
         # Only identities are compared: reading an attribute of a lazy object could fail.
         for name in [name for name, value in vars(module).copy().items() if value is wanted]:
             yield _Place(module, name + suffix)
@@ -72,14 +78,19 @@ def _gives(place: _Place, function: Callable[..., Any]) -> bool:
     return named is function or getattr(named, "function", None) is function
 
 
-def _is_being_decorated(function: Callable[..., Any]) -> bool:
-    """Return whether a function is defined right now, so that its name doesn't exist yet."""
-    module = _module_of(function)
-    if module is None or not hasattr(function, "__qualname__") or inspect.ismethod(function):
+def _has_no_name_yet(function: Callable[..., Any]) -> bool:
+    """Return whether a function is being defined and decorated right now."""
+    if not hasattr(function, "__qualname__") or inspect.ismethod(function):
         return False
     outermost_name = function.__qualname__.partition(".")[0]
-    if not hasattr(module, outermost_name):
-        return True
-    # An earlier job may have had the same name, but a wrapper is around what the name gives.
-    earlier = getattr(getattr(module, outermost_name), "function", None)
-    return earlier is not None and inspect.unwrap(earlier) is not inspect.unwrap(function)
+    return not hasattr(_module_of(function), outermost_name)
+
+
+def _replaces_another(function: Callable[..., Any]) -> bool:
+    """Return whether a function is being defined with a name that gives another function."""
+    named = getattr(_module_of(function), getattr(function, "__qualname__", ""), None)
+    if named is None or inspect.ismethod(function):
+        return False
+    # A wrapper, in contrast, is around what its name gives.
+    earlier = getattr(named, "function", named)
+    return inspect.unwrap(earlier) is not inspect.unwrap(function)

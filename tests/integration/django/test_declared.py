@@ -49,17 +49,19 @@ def project(**scheduled_jobs):
 @pytest.mark.usefixtures("wrapped")
 def test_wrappers_and_partials_apply_in_each_mode():
     app = project(safe={"function": "support.shop.wrapped.safe", "mode": "subprocess"})
-    names = ("wrapped", "wrapped async", "partial", "partial outside", "safe")
+    dry = ("wrapped", "wrapped async", "partial", "partial outside", "safe", "rehearsal")
+    expected = dict.fromkeys(dry, "dry_run=True")
+    expected |= {"real": "dry_run=False", "guarded": "locked work"}
 
     async def result(name):
         return await (await app.jobs[name].run_now()).result(120)
 
     async def results():
         async with app.running():
-            return await asyncio.gather(*map(result, names))
+            return await asyncio.gather(*map(result, expected))
 
     assert app.problems == []
-    assert asyncio.run(results()) == ["dry_run=True"] * len(names)
+    assert asyncio.run(results()) == list(expected.values())
 
 
 def test_the_same_job_is_stored_alike_in_each_way_and_a_second_deployment_changes_nothing(wrapped):

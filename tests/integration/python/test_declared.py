@@ -2,11 +2,14 @@
 
 import asyncio
 import importlib
+import json
 import logging
 import math
+import subprocess
 import sys
 
 import pytest
+from django.utils.datastructures import MultiValueDict
 
 from everbell import context
 from everbell.testing.kit import freeze
@@ -99,6 +102,54 @@ def twice():
 def twice():
     return 2
 """
+SCRIPT = """
+import asyncio, functools, json
+import declared_factory
+from declared_library import Cleaner, clean, safe
+from everbell import Everbell
+
+app = Everbell("script", database="memory:")
+cleaner = Cleaner(1)
+
+def locked(job):
+    return lambda: f"locked {job()}"
+
+@app.job(mode="subprocess")
+def clean():
+    return "the script's"
+
+@locked
+@app.job(mode="subprocess")
+def guarded():
+    return "work"
+
+async def result(job):
+    handle = await job.run_now()
+    run = await handle.wait(120)
+    return await handle.result() if run.state == "succeeded" else run.state
+
+async def results(app):
+    async with app.running():
+        return dict(zip(app.jobs, await asyncio.gather(*map(result, app.jobs.values()))))
+
+if __name__ == "__main__":
+    cleaner = Cleaner(2)
+    app.add(cleaner.run, name="replaced object", mode="subprocess")
+    app.add(safe.__wrapped__, name="inner function", mode="subprocess")
+    print(json.dumps(asyncio.run(results(app)) | asyncio.run(results(declared_factory.staging))))
+"""
+FACTORY = """
+import functools
+from declared_library import clean
+from everbell import Everbell
+
+def create(dry_run):
+    app = Everbell("factory", database="memory:")
+    app.add(functools.partial(clean, dry_run), name="two programs", mode="subprocess")
+    return app
+
+staging, production = create(True), create(False)
+"""
 
 
 @pytest.fixture
@@ -157,7 +208,7 @@ async def test_a_callable_that_only_this_process_has_does_not_run_as_another(lib
     job = app.add(library.clean, mode="subprocess")
     async with app.running():
         run, _ = await ended(job)
-    assert (run.state, "is not the callable that job clean" in run.error) == ("failed", True)
+    assert (run.state, "the one callable that job clean" in run.error) == ("failed", True)
 
 
 def test_the_kit_refuses_what_a_node_refuses(library, program):
@@ -232,3 +283,25 @@ async def test_a_stored_job_keeps_its_zone_and_an_operators_choice(program, capl
     assert (job.definition.timezone, job.enabled, job.version) == ("Asia/Tokyo", True, 1)
     assert "keeps the time zone Asia/Tokyo" in caplog.text
     assert "stays enabled, although its code says enabled=False" in caplog.text
+
+
+def test_a_script_runs_no_other_callable_than_the_declared_one(library, tmp_path):
+    (tmp_path / "declared_factory.py").write_text(FACTORY)
+    (tmp_path / "script.py").write_text(SCRIPT)
+    script = subprocess.run(
+        [sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=True
+    )
+    assert json.loads(script.stdout) == {
+        "clean": "the script's",
+        "guarded": "locked work",
+        "replaced object": "failed",
+        "inner function": "dry_run=False",
+        "two programs": "failed",
+    }
+    assert "job replaced object can't run" in script.stderr.splitlines()[0]
+
+
+def test_a_dictionary_with_several_values_for_a_key_keeps_them(library, program):
+    query = MultiValueDict({"id": ["1", "2"]})
+    job = program().add(library.end, kwargs={"how": query})
+    assert job.draft.definition.action.kwargs == {"how": {"id": ["1", "2"]}}

@@ -26,3 +26,20 @@ scheduled(name="wrapped", mode="subprocess")(dry(clean))
 scheduled(name="wrapped async")(dry(clean_async))
 scheduled(name="partial")(functools.partial(clean, True))
 scheduled(name="partial outside", mode="subprocess")(functools.partial(clean, True))
+
+
+def locked(function):
+    return lambda: f"locked {function()}"
+
+
+@locked
+@scheduled(mode="subprocess")
+def guarded():
+    return "work"
+
+
+@scheduled(name="rehearsal", mode="subprocess")
+@dry
+@scheduled(name="real", mode="subprocess")
+def stacked(dry_run=False):
+    return f"dry_run={dry_run}"

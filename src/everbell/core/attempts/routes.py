@@ -11,7 +11,9 @@ import contextlib
 import importlib
 import inspect
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterator
+from itertools import islice
 from operator import attrgetter
 from types import FrameType, ModuleType
 from typing import Any, NamedTuple
@@ -19,16 +21,20 @@ from typing import Any, NamedTuple
 MAX_WRAPPERS = 50
 """Ends the search in a proxy that has every attribute, also ``__wrapped__``."""
 
-DECLARED: dict[tuple[str, str], Callable[..., Any]] = {}
-"""In the child of a run: the callables of the jobs that its imports declare, by program and job."""
+DECLARED: defaultdict[tuple[str, str], list[Callable[..., Any]]] = defaultdict(list)
+"""In the child of a run: the callables of the jobs that its imports declare, by program and job.
+
+A job has several if a factory builds programs with the same name.
+"""
 
 
 class Route(NamedTuple):
     """The way to the callable of one job.
 
-    The child imports ``module``. If that declares the ``job`` of the program ``app``, it has the
-    callable. Otherwise, ``attribute`` of the module is the callable. In both cases, the callable
-    must have this ``outline``. ``problem``: why there is no way; the job's runs fail with it.
+    The child imports ``module``. If that declares one callable for the ``job`` of the program
+    ``app``, the child has it. Otherwise, ``attribute`` of the module is the callable, unless it is
+    "". In both cases, the callable must have this ``outline``. ``problem``: why there is no way;
+    the job's runs fail with it.
     """
 
     module: str
@@ -50,25 +56,56 @@ def outline_of(function: Any) -> list[str]:
         code = getattr(function, "__code__", None)
         names.append(getattr(code, "co_qualname", None) or type(function).__qualname__)
         function = getattr(function, "__wrapped__", None)
-    return names
+    return [str(name) for name in names]  # Celery's proxies have names of their own class
+
+
+def is_inside(inner: object, outer: object) -> bool:
+    """Return whether ``outer`` is ``inner`` or wraps it, also without ``functools.wraps``."""
+    layers = [outer]
+    for layer in islice(layers, MAX_WRAPPERS):  # the list grows meanwhile
+        if layer == inner:  # not `is`: each access to a method creates a new object
+            return True
+        layers += filter(callable, _held_by(layer))
+    return False
+
+
+def _held_by(wrapper: object) -> Iterator[object]:
+    yield getattr(wrapper, "__wrapped__", None)
+    yield from getattr(wrapper, "__dict__", {}).values()
+    for cell in getattr(wrapper, "__closure__", None) or ():
+        with contextlib.suppress(ValueError):  # the variable has no value yet
+            yield cell.cell_contents
 
 
 def follow(route: Route) -> Callable[..., Any]:
     """Return a job's callable. Raises TypeError, and whatever the import raises."""
     module = importlib.import_module(route.module)
-    named: Any = DECLARED.get((route.app, route.job))
-    if named is None:
-        with contextlib.suppress(AttributeError):
-            named = attrgetter(route.attribute)(module)
+    named: Any = None
+    with contextlib.suppress(AttributeError):
+        named = attrgetter(route.attribute)(module)
     # A decorator may have replaced the function by its job object.
     candidates: list[Callable[..., Any]] = [named, getattr(named, "function", named)]
+    declared = DECLARED[route.app, route.job]
+    if declared and all(function == declared[0] for function in declared):
+        candidates = declared
     for candidate in candidates:
         if outline_of(candidate) == route.outline:
-            return candidate
+            return named if _wraps_job_of(named, candidate) else candidate
     raise TypeError(
-        f"in a new process, {route.module}:{route.attribute} is not the callable that job"
+        f"in a new process, importing {route.module} doesn't give the one callable that job"
         f" {route.job} was declared with; create it at the top level of a module"
     )
+
+
+def _wraps_job_of(named: object, function: object) -> bool:
+    """Return whether a name gives a plain decorator that stands above ``@app.job``.
+
+    The child of a run calls it, because stored jobs may rely on it as a lock or a guard.
+    """
+    if not inspect.isfunction(named) or hasattr(named, "function"):
+        return False
+    jobs = (held for held in _held_by(named) if callable(held))
+    return any(getattr(job, "function", None) is function for job in jobs)
 
 
 def importing_module() -> str:
