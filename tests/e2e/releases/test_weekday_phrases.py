@@ -104,7 +104,9 @@ def test_each_month_has_its_runs_once(name, databases, tmp_path):
     # The program still has the old phrase in its code.
     with phrase_job.running(path, case.schedule, instant(case.upgrade), case.options) as time:
         time.advance_to(instant("08-10T00"))
-        assert [slot[5:10] for slot in time.ran("pay")] == case.days.split()
+        # Not `time.ran`, which has only the calls of this process.
+        slots = [run.slot for run in time.runs("pay") if run.state == "succeeded"]
+        assert [slot[5:10] for slot in slots] == case.days.split()
         verified = time.perform(verify(time.services, LOCAL, VerifyRequest()))
         assert verified.slots
         assert not verified.findings

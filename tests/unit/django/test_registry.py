@@ -198,7 +198,7 @@ def test_the_decorator_works_without_parentheses(monkeypatch):
 
     monkeypatch.setattr("everbell.django.declared.DECLARED", found := [])
     assert scheduled(definition) is definition
-    assert found == [(definition, None, {})]
+    assert [declared[:3] for declared in found] == [(definition, None, {})]
 
 
 def test_the_check_of_a_function_reads_its_queryset_in_its_own_thread():
