@@ -39,7 +39,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-programs test-setup lint format bench bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-web bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-programs test-setup lint format bench bench-compare bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-web bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -101,6 +101,10 @@ format: setup ## format the source code
 bench: setup ## benchmark against peers (20 minutes; shorter with ARGS=--quick), or against a commit (BASE=main)
 	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
 	$(BIN)/python bench/$(if $(BASE),versions.py single $(BASE) --pairs $(PAIRS),run.py) $(ARGS)
+
+bench-compare: setup ## bursts and callbacks, alternating with commits and peers (ARGS="main --peers")
+	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
+	$(BIN)/python bench/compare.py $(ARGS)
 
 bench-count: setup ## count instructions with Valgrind, against a commit (BASE=main)
 	$(BIN)/python bench/counts.py $(or $(BASE),HEAD) $(ARGS)

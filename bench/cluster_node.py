@@ -20,8 +20,7 @@ from typing import Any
 import uvloop
 
 from everbell import Context, Everbell
-from everbell.bootstrap import SWITCH_S
-from everbell.bootstrap.running import tune_garbage_collector
+from everbell.bootstrap import tune_process
 from everbell.core.attempts.functions import describe
 
 APP = "bench"
@@ -104,7 +103,6 @@ if __name__ == "__main__":
     parser.add_argument("--log", default="")
     parser.add_argument("--queue", type=int, default=20_000)
     parser.add_argument("--settings", default="{}")
-    sys.setswitchinterval(SWITCH_S)
-    tune_garbage_collector()
+    tune_process()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main(parser.parse_args()))

@@ -13,7 +13,6 @@ import asyncio
 import gc
 import json
 import multiprocessing
-import sys
 import tempfile
 import time
 from multiprocessing.connection import Connection
@@ -24,8 +23,7 @@ import aiohttp
 import httptools
 import uvloop
 
-from everbell.bootstrap import SWITCH_S
-from everbell.bootstrap.running import tune_garbage_collector
+from everbell.bootstrap import tune_process
 from everbell.config.schema import Callbacks, Engine, Settings
 from everbell.domain.job import Definition, HttpAction, compile_schedule
 from everbell.domain.records import Project
@@ -212,8 +210,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true")
     given = parser.parse_args()
     count = 2000 if given.quick else 10_000
-    tune_garbage_collector()
-    sys.setswitchinterval(SWITCH_S)
+    tune_process()
     pipe, other = multiprocessing.Pipe()
     context = multiprocessing.get_context("spawn")
     server = context.Process(target=serve, args=(other,), daemon=True)

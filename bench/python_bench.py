@@ -12,7 +12,6 @@ import asyncio
 import gc
 import json
 import os
-import sys
 import tempfile
 import time
 from datetime import UTC, datetime
@@ -22,7 +21,7 @@ from typing import Any
 import uvloop
 
 from everbell import Everbell, at
-from everbell.bootstrap import SWITCH_S
+from everbell.bootstrap import tune_process
 from everbell.config.schema import Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.job import PythonAction
@@ -132,7 +131,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true")
     given = parser.parse_args()
     home = Path.cwd()
-    sys.setswitchinterval(SWITCH_S)
+    tune_process()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         found = {
             "call": [runner.run(call(mode)) for mode in MODES],

@@ -1,7 +1,20 @@
 """Builds nodes, databases and the API. Only this package chooses adapters."""
 
+import gc
+import sys
+
 SWITCH_S = 0.001
 """How long a thread keeps the interpreter, in seconds, for the store's thread beside the loop.
 
 Measured with 10,000 async jobs due at once: 16,700 starts/s instead of 6,800 with Python's 5 ms.
 """
+COLLECT_AFTER_OBJECTS = 50_000
+"""Runs and callbacks need no garbage collector. With Python's default of 700 objects, it took a
+fifth of the time of 1,000 simultaneous callbacks (bench/http_bench.py)."""
+
+
+def tune_process() -> None:
+    """Set up the threads and the garbage collector of a process that only runs a node."""
+    sys.setswitchinterval(SWITCH_S)
+    gc.set_threshold(COLLECT_AFTER_OBJECTS, 10, 10)
+    gc.freeze()  # what exists by now is mostly modules, which no collection has to search again

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import logging
 import os
 import resource
 import socket
-import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
@@ -17,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 import uvloop
 
-from everbell.bootstrap import SWITCH_S
+from everbell.bootstrap import tune_process
 from everbell.bootstrap.assembly import Program, assemble, close_traces
 from everbell.bootstrap.blocked_loop import lease_kept
 from everbell.bootstrap.cluster import cluster_server
@@ -63,15 +61,6 @@ from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 log = logging.getLogger(__name__)
 
 
-def tune_garbage_collector() -> None:
-    """Run the garbage collector less often, in a process that only runs a node.
-
-    Runs and callbacks need no garbage collector. With Python's default of 700 objects it took a
-    fifth of the time of 1,000 simultaneous callbacks (bench/http_bench.py).
-    """
-    gc.set_threshold(10_000, 10, 10)
-
-
 class _Start(NamedTuple):
     """What a process needs to run a node. ``member``: its place among several on one port."""
 
@@ -100,8 +89,7 @@ def run_node(
 
     ``ready`` is called once with the address, when a node accepts requests.
     """
-    tune_garbage_collector()
-    sys.setswitchinterval(SWITCH_S)
+    tune_process()
     settings, member = loaded.settings, None
     is_service = "NOTIFY_SOCKET" in os.environ
     # A service needs a supervisor to step aside, but a fork breaks threads and connections that an

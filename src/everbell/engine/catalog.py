@@ -43,6 +43,8 @@ log = logging.getLogger(__name__)
 BYTES_MAX = 384 * 2**20
 """The size of the cache. It has room for well over 100,000 ordinary jobs, so that a burst of that
 many starts without reading their definitions."""
+SPARE_BELOW = 0.9
+"""Jobs are loaded ahead while the cache is less full than this. The rest is for the last batch."""
 
 
 class Entry(Record, frozen=True):
@@ -121,6 +123,10 @@ class Catalog:
         """Return the entry if it has this version."""
         entry = self._entries.get(job_id)
         return entry if entry is not None and entry.job.version == version else None
+
+    def has_spare_room(self) -> bool:
+        """Return whether jobs may be loaded before they are needed, without evicting others."""
+        return self.size_bytes < BYTES_MAX * SPARE_BELOW
 
     def latest(self, job_id: int) -> Entry | None:
         """Return the entry, whatever its version."""

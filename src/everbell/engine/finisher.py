@@ -1,8 +1,8 @@
 """Writes what happens to this node's runs to the database, many runs in one write.
 
-The run loop and its attempts hand over four kinds of facts: the *start* of a run that must be
-stored before its action, the limit that a late run has *waited* for, *output*, and the *result* of
-an attempt. Whatever arrives while one write is in progress goes into the next one.
+The run loop and its attempts hand over three kinds of facts: the *start* of a run that must be
+stored before its action, *output*, and the *result* of an attempt. Whatever arrives while one write
+is in progress goes into the next one.
 
 The database answers each start and result with ``stored``, ``busy`` or ``stale``. *Busy* means that
 another process has locked the run or its job, so the write is repeated later. *Stale* means that
@@ -68,7 +68,7 @@ class _Flush(Struct, frozen=True, kw_only=True):
 
 
 class Finisher(Service):
-    """Stores starts, waits, output and results, and keeps them until the database confirms them.
+    """Stores starts, output and results, and keeps them until the database confirms them.
 
     Results of locked runs are retried separately, so they don't delay other runs.
     """
@@ -89,7 +89,6 @@ class Finisher(Service):
         self._observer = observer
         # What the next step stores.
         self._begins: list[_Begin] = []
-        self._waited: list[Run] = []
         self._chunks: list[OutputChunk] = []
         self._ends: deque[_End] = deque()
         # Results that the database has answered with "busy".
@@ -119,11 +118,6 @@ class Finisher(Service):
             if marked != "busy":
                 return marked == "stored"
             await self.clock.sleep(LOCKED_S)
-
-    def waited(self, run: Run) -> None:
-        """Store soon which limit a late run has waited for, and do so before its result."""
-        self._waited.append(run)
-        self.wake()
 
     def output(self, chunks: list[OutputChunk]) -> None:
         """Store output soon."""
@@ -190,8 +184,6 @@ class Finisher(Service):
             await self._store_begins(checks_holds=False)
         # A result must not be stored before its output, so later results wait for the next step.
         end_count = len(self._ends)
-        if self._waited:
-            await self._store_waits()
         if self._chunks:
             await self._store_output()
         if end_count:
@@ -203,18 +195,11 @@ class Finisher(Service):
             await self._retry_locked()
         self._complete_flushes()
 
-        if self._begins or self._waited or self._ends or self._chunks:
+        if self._begins or self._ends or self._chunks:
             return 0.0
         if self._locked:
             return max(self._retry_locked_at_s - self.clock.monotonic(), 0.0)
         return IDLE_S
-
-    async def _store_waits(self) -> None:
-        waited = self._waited[:]  # a copy: the queue may grow during the write
-        # One statement writes them all, so it may name each claim only once.
-        latest_of_claim = {(run.key, run.token): run for run in waited}
-        await self._store.set_waited_for(list(latest_of_claim.values()))
-        del self._waited[: len(waited)]
 
     async def _store_output(self) -> None:
         chunks = self._chunks[:]  # a copy: the queue may grow during the write

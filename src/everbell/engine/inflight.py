@@ -19,6 +19,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.admission import Admission, Permit, Steps
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.engine.lanes import LocalRun, Phase, WorkerQueue
+from everbell.engine.lazy_event import LazyEvent
 from everbell.ports.clock import Clock
 from everbell.ports.executor import CaptureSink
 from everbell.ports.observer import Trace
@@ -39,6 +40,7 @@ class Attempt:
     ``has_begun``: its task has started to run. ``started_us``: when its executor was called.
     ``deadline_s`` (monotonic): an executor that runs longer is abandoned, as ``is_overrun``.
     ``stop_reason``: why it was stopped. ``is_marked``: the database knows that it runs.
+    ``has_unstored_wait``: the database doesn't know yet which limit the run has waited for.
     ``permit``: what its current step has taken; None = it has given that back.
     """
 
@@ -46,6 +48,7 @@ class Attempt:
         "cancel",
         "deadline_s",
         "has_begun",
+        "has_unstored_wait",
         "is_marked",
         "is_overrun",
         "kill",
@@ -73,9 +76,10 @@ class Attempt:
         self.has_begun = False
         self.started_us: int | None = None
         self.is_marked = False
+        self.has_unstored_wait = False
         # How it is stopped: ``cancel`` gives its action time to clean up, and ``kill`` doesn't.
-        self.cancel = asyncio.Event()
-        self.kill = asyncio.Event()
+        self.cancel = LazyEvent()
+        self.kill = LazyEvent()
         self.stop_reason = ""
         self.deadline_s = math.inf
         self.is_overrun = False

@@ -208,6 +208,7 @@ class NodeEngine:
             services += (
                 self.finisher,
                 self.run_loop.successors,
+                self.run_loop.preloader,
                 self.clock_correction,
                 self.reporter,
                 self.recovery,

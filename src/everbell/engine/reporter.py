@@ -55,6 +55,7 @@ class Reporter(Service):
         for attempt in running:
             self._attempts.store_output(attempt)
         await self._mark_long_runs(running, now_us)
+        await self._store_waits_of_long_runs(running, now_us)
         await self._claims.return_late()
         await self._blocked_lanes.update(self._run_loop.node_id)
         is_active = running or self._inflight.count("ready") or self._blocked_lanes.has_any()
@@ -68,7 +69,7 @@ class Reporter(Service):
         for attempt in running:
             if attempt.is_marked or attempt.started_us is None:
                 continue
-            if now_us - attempt.started_us >= LONG_RUN_US:
+            if _is_long(attempt, now_us):
                 long_attempts.append(attempt)
                 starts.append((attempt.run, attempt.started_us))
         if not starts:
@@ -84,8 +85,22 @@ class Reporter(Service):
                 log.warning(text, key.id, extra={"run_id": key.id, "job_id": key.job_id})
                 attempt.stop("superseded")
 
+    async def _store_waits_of_long_runs(self, running: Sequence[Attempt], now_us: int) -> None:
+        """Store why long runs have started late, so that nobody has to wait for their results."""
+        late = [attempt for attempt in running if attempt.has_unstored_wait]
+        late = [attempt for attempt in late if _is_long(attempt, now_us)]
+        if not late:
+            return
+        await self._store.set_waited_for([attempt.run for attempt in late])
+        for attempt in late:
+            attempt.has_unstored_wait = False
+
     def on_active(self) -> None:
         """Wake up: runs have started, or have to wait."""
         if self._idle_steps >= IDLE_STEPS:
             self._idle_steps = 0
             self.wake()
+
+
+def _is_long(attempt: Attempt, now_us: int) -> bool:
+    return attempt.started_us is not None and now_us - attempt.started_us >= LONG_RUN_US

@@ -59,6 +59,7 @@ from everbell.engine.missed_slots import report_missed
 from everbell.engine.needs import WaitingRuns
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
+from everbell.engine.preloader import Preloader
 from everbell.engine.quarantine import Quarantine
 from everbell.engine.queued_runs import QueuedRuns
 from everbell.engine.service import Service, until_available
@@ -124,6 +125,7 @@ class RunLoop(Service):
         self._events = events
         self.earlier_jobs = EarlierJobs(store)
         self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
+        self.preloader = Preloader(clock, store, self.catalog)
         self.loads = Loads(clock)
         self.successors = Successors(clock, store)
         self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
@@ -449,9 +451,9 @@ class RunLoop(Service):
         may_be_late = self.blocked_lanes.has_any()
         while admitted := inflight.ready.start_next(inflight.running):
             local = admitted.local
-            if may_be_late:
-                self._note_wait(local)
+            has_new_wait = may_be_late and self._note_wait(local)
             attempt = inflight.begin(local, self._new_sink(local.run.project_id), admitted.permit)
+            attempt.has_unstored_wait = has_new_wait
             if self._nothing_runs.is_set():
                 self._nothing_runs.clear()
                 self._events.on_active()
@@ -462,14 +464,18 @@ class RunLoop(Service):
                 self._pacer.pause_after_group()
                 break
 
-    def _note_wait(self, local: LocalRun) -> None:
-        """Record the limit that a run has waited for, if the run starts late."""
+    def _note_wait(self, local: LocalRun) -> bool:
+        """Give a run that starts late the limit that it has waited for; return whether that is new.
+
+        The limit is stored with the run's result. For a long run, the reporter stores it earlier.
+        """
         if self.clock.now_us() - local.run.due_us <= LATE_US:
-            return
+            return False
         wait = self.blocked_lanes.wait_of(local.lane)
-        if wait is not None and wait.code != local.run.waited_for:
-            local.run = replace(local.run, waited_for=wait.code)
-            self.finisher.waited(local.run)
+        if wait is None or wait.code == local.run.waited_for:
+            return False
+        local.run = replace(local.run, waited_for=wait.code)
+        return True
 
     def _start_soon(self) -> None:
         if self.inflight.count("ready"):
@@ -594,6 +600,8 @@ class RunLoop(Service):
         self._mode = Mode.IDLE if is_idle else Mode.WORKING
         if next_us is None:
             return self._poll_s
+        if self.is_scheduler:
+            self.preloader.expect(next_us, self._decided_share(), self.decided.labels)
         if next_us > self._begun_us:
             self._queued.expected_us = next_us
         seconds = pause_s(

@@ -418,13 +418,13 @@ class Everbell:
 
     def run(self) -> int:
         """Run a node without HTTP until SIGTERM or SIGINT; return the exit code."""
-        from everbell.bootstrap import SWITCH_S
+        from everbell.bootstrap import tune_process
         from everbell.integrations.foreground import run_until_signal
 
         if is_child_of_run():
             hint = 'call app.run() only under `if __name__ == "__main__":`'
             raise ConflictError(f"the child process of a run can't be a node: {hint}", hint=hint)
-        sys.setswitchinterval(SWITCH_S)
+        tune_process()
         self._owns_process = True
         run_in_new_loop(run_until_signal(self))
         return 1 if self.failure else 0

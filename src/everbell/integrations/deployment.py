@@ -227,9 +227,8 @@ class Deployment:
     async def _restore(self, services: Services) -> None:
         stored = self._stored(services)
         drafts = self._app.drafts
-        jobs = await stored.named(drafts)
-        retired_names = [name for name, job in jobs.items() if action_of(job).retired]
-        await stored.store({name: drafts[name] for name in retired_names})
+        retired_names = await stored.retired_names()
+        await stored.store({name: drafts[name] for name in retired_names if name in drafts})
 
     async def _retire(self, services: Services, versions: set[Version]) -> None:
         undeclared = await self._undeclared(services, versions, is_node=True)
@@ -281,12 +280,12 @@ class Deployment:
         whose parent was retired or deleted.
         """
         drafts = self._app.drafts
-        active_names = {job.name async for job in stored.declared() if not action_of(job).retired}
+        schedules = await stored.schedules()
+        undeclared_parents = {action_of(job).of for job in schedules}.difference(drafts)
+        active_names = await stored.active_names(undeclared_parents)
         outdated = []
-        async for job in stored.declared_and_schedules():
+        for job in schedules:
             parent_name = action_of(job).of
-            if not parent_name:
-                continue  # a declared job, not a schedule
             is_retired = bool(action_of(job).retired)
             if parent_name in drafts:
                 # This code declares the parent, so the schedule must be active and match it.

@@ -100,9 +100,25 @@ class StoredJobs:
         """Yield the schedules that were added to a declared job."""
         return self._matching(JobFilter(of=parent))
 
-    def declared_and_schedules(self) -> AsyncIterator[Job]:
-        """Yield all jobs of the program."""
-        return self._matching(JobFilter())
+    async def schedules(self) -> list[Job]:
+        """Return the schedules of all declared jobs."""
+        candidates = self._matching(JobFilter(with_parent=True))
+        return [job async for job in candidates if action_of(job).of]
+
+    async def retired_names(self) -> list[str]:
+        """Return the names of the declared jobs that are retired."""
+        disabled = self._matching(JobFilter(enabled=False))
+        retired = [job async for job in disabled if action_of(job).retired]
+        return [job.name for job in retired if not action_of(job).of]
+
+    async def active_names(self, names: Iterable[str]) -> set[str]:
+        """Return those of the names that declared jobs have which aren't retired."""
+        actions = {name: action_of(job) for name, job in (await self.named(names)).items()}
+        return {
+            name
+            for name, action in actions.items()
+            if action.app == self._app and not action.of and not action.retired
+        }
 
     async def _matching(self, where: JobFilter) -> AsyncIterator[Job]:
         project_id = await self._project_id()

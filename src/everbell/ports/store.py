@@ -291,7 +291,8 @@ class Finish(Record, frozen=True, gc=False):
     the job is parked after ``park_after`` of them (0 = never). If ``started_us`` is None or
     ``reason`` is empty, the stored value is kept. ``then``: runs to queue with the end of this run,
     if it wasn't stored before. ``listing``: see WorkStore.
-    ``run.waited_for`` is stored as the cause of a retry's wait.
+    ``run.waited_for`` is stored as the cause of the run's wait, or of its retry's. A run that ends
+    with None keeps the stored cause.
     """
 
     run: Run

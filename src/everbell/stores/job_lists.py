@@ -69,6 +69,9 @@ def _indexed_terms(where: JobFilter) -> list[str]:
     # Searching the text is several times faster than parsing each definition as JSON.
     chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
     excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
+    with_parent = """
+        SELECT job_id FROM definitions WHERE replace(definition, '"of":""', '') LIKE '%"of":"%'
+    """
     is_failing = "failures > 0"
     if where.also_failing:
         is_failing = (
@@ -83,6 +86,7 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
         "copy_of = 0": where.without_copies,
         f"jobs.id IN ({chained})": where.with_followers,
+        f"jobs.id IN ({with_parent})": where.with_parent,
         f"jobs.id IN ({excluding})": where.with_exclusions,
         f"jobs.id IN ({running})": where.running,
         f"NOT ({conditions.MAY_START})": where.held,

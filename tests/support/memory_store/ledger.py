@@ -151,6 +151,7 @@ def _ended(run: Run, it: Finish) -> Run:
         truncated=it.truncated,
         cpu_ms=it.cpu_ms,
         memory_bytes=it.memory_bytes,
+        waited_for=it.run.waited_for or run.waited_for,
     )
 
 

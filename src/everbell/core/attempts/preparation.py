@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.core.attempts.outcomes import refused
@@ -35,7 +36,7 @@ from everbell.domain.runs.keys import allowed_rights
 from everbell.ports.store import Store
 
 
-class Prepared(NamedTuple):
+class Prepared(Struct, frozen=True):
     """What an attempt runs. ``check`` None = it has none this time.
 
     ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how

@@ -13,8 +13,8 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
@@ -32,7 +32,7 @@ _COLOUR_BYTES = 63
 """The length of the longest code that ``_COLOUR`` matches."""
 
 
-class Worker(NamedTuple):
+class Worker(Struct, frozen=True):
     """How a node or an agent performs one attempt. ``call`` runs an action with its executor.
 
     A node also has two steps after a check. ``may_continue`` waits for its lease; False = the run

@@ -168,7 +168,10 @@ def blocked(decision: Decision, active: int, has_row: Callable[[int], object]) -
     """
     claims = decision.claims
     highest = active + len(claims)
-    if all(claim.max_active is None or highest <= claim.max_active for claim in claims):
+    for claim in claims:  # not `all`: its generator would cost each run more than this loop
+        if claim.max_active is not None and highest > claim.max_active:
+            break
+    else:
         return False
     taken = {mark.slot_us for mark in decision.marks}
     for claim in claims:

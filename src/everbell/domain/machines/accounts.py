@@ -28,5 +28,7 @@ def ends_with_account(definition: Definition) -> bool:
     A timer of the system doesn't: the accounts of services are often expired on purpose.
     """
     owner = definition.owner
+    if not owner:
+        return False
     is_of_user = "XDG_RUNTIME_DIR" in getattr(definition.action, "env", ())
     return owner.startswith("crontab:") or (owner.startswith("systemd:") and is_of_user)

@@ -43,8 +43,9 @@ _END_PARAMETERS = arrays.from_literals(
     park_after="int8",
     cpu_ms="int8",
     memory_bytes="int8",
+    waited_for="text",
 )
-_END = f"SELECT finish_4({_END_PARAMETERS})"
+_END = f"SELECT finish_5({_END_PARAMETERS})"
 _SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_4($1, $2, $3)"
 _RETRY = f"""
     WITH locked AS MATERIALIZED (
@@ -158,17 +159,18 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
             end.park_after,
             run.cpu_ms,
             run.memory_bytes,
+            run.waited_for,
         )
         for end, run in zip(finishes.values(), runs, strict=True)
     )
     try:
-        await session.fetch_one(_END, *arrays.literals(values, 17))
+        await session.fetch_one(_END, *arrays.literals(values, 18))
     except NeedsFullPath:
         return {}
     except StoreUnavailable as error:
         if not isinstance(error.__cause__, asyncpg.LockNotAvailableError):
             raise
-        return {}  # `finish_4` waits only briefly for a locked run or job
+        return {}  # `finish_5` waits only briefly for a locked run or job
     return {
         position: Finished(outcome="stored", run=run)
         for position, run in zip(finishes, runs, strict=True)

@@ -387,6 +387,64 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION finish_5(p_slot bigint[], p_job bigint[], p_trigger text[], p_attempt bigint[], p_token bigint[], p_state text[], p_started bigint[], p_finished bigint[], p_code bigint[], p_error text[], p_reason text[], p_bytes bigint[], p_truncated boolean[], p_failures text[], p_park bigint[], p_cpu bigint[], p_memory bigint[], p_waited_for text[]) RETURNS void
+    LANGUAGE plpgsql
+    SET lock_timeout TO '20ms'
+    AS $$
+DECLARE
+    counted bigint[];
+    ended bigint;
+BEGIN
+    -- First, and by id, like all functions that wait for jobs. Few ends change a number of failures.
+    counted := ARRAY(SELECT a.job FROM unnest(p_job, p_failures) AS a (job, failures)
+        WHERE a.failures = 'count')
+        || ARRAY(SELECT id FROM jobs WHERE failures > 0 AND id = ANY (p_job));
+    IF counted <> '{}' THEN
+        PERFORM 1 FROM jobs WHERE id = ANY (counted) ORDER BY id FOR NO KEY UPDATE;
+    END IF;
+    WITH gone AS (
+        DELETE FROM runs r
+        USING unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_state, p_started, p_finished,
+            p_code, p_error, p_reason, p_bytes, p_truncated, p_cpu, p_memory, p_waited_for)
+            AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, reason,
+            bytes, truncated, cpu, memory, waited_for)
+        WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
+            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
+            AND r.token > 0 AND r.state || '' IN ('claimed', 'running') AND NOT r.cancel_requested
+        RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
+            a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
+            a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
+            r.crashes, r.parent, r.input, a.cpu, a.memory, coalesce(a.waited_for, r.waited_for),
+            r.interruptions
+    )
+    INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
+        output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
+        cpu_ms, memory_bytes, waited_for, interruptions)
+    SELECT * FROM gone;
+    GET DIAGNOSTICS ended = ROW_COUNT;
+    IF ended <> cardinality(p_slot) THEN
+        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
+    END IF;
+    IF counted <> '{}' THEN
+        -- In the order of the ends: a success resets the failures before it.
+        UPDATE jobs j SET failures = n.failures + CASE WHEN n.reset > 0 THEN 0 ELSE j.failures END
+        FROM (SELECT a.job, max(a.reset) AS reset,
+                count(*) FILTER (WHERE a.failures = 'count' AND a.place > a.reset) AS failures
+            FROM (SELECT u.*, coalesce(max(place) FILTER (WHERE failures = 'reset')
+                    OVER (PARTITION BY job), 0) AS reset
+                FROM unnest(p_job, p_failures) WITH ORDINALITY AS u (job, failures, place)
+                WHERE u.failures <> 'keep' AND u.job = ANY (counted)) a
+            GROUP BY a.job) n
+        WHERE j.id = ANY (ARRAY[n.job]);
+        UPDATE jobs j SET parked = j.failures || ' failed runs in a row', updated_us = a.finished
+        FROM unnest(p_job, p_failures, p_park, p_finished) AS a (job, failures, park, finished)
+        WHERE j.id = ANY (ARRAY[a.job]) AND a.failures = 'count' AND a.park > 0
+            AND j.failures >= a.park AND j.parked = '';
+    END IF;
+END
+$$;
+
 CREATE FUNCTION hand_back_3(p_now bigint, p_slot bigint[], p_job bigint[], p_trigger text[], p_attempt bigint[], p_token bigint[], p_reason text[]) RETURNS bigint[]
     LANGUAGE plpgsql
     AS $$
@@ -872,6 +930,7 @@ BEGIN
             run.truncated := f.truncated;
             run.cpu_ms := f.cpu_ms;
             run.memory_bytes := f.memory_bytes;
+            run.waited_for := coalesce(was.waited_for, run.waited_for);
             INSERT INTO ended_runs SELECT run.*;
         ELSE
             INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,

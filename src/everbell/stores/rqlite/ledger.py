@@ -213,6 +213,7 @@ _END_RUNS = update(
         "truncated": "a.truncated",
         "cpu_ms": "a.cpu",
         "memory_bytes": "a.memory",
+        "waited_for": "coalesce(a.cause_of_wait, waited_for)",
     },
 )
 _LIST_FAILED_WORK = listing_statement(":failures", renews=True)

@@ -10,7 +10,8 @@ each node with that label, whatever its shard.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from itertools import starmap
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -25,6 +26,10 @@ from everbell.stores.sqlite.shared import execute
 
 HELD_MAX = 1000
 """How many queued runs of held jobs are skipped to find the next one that can start."""
+_PAGE_SIZES = (50, 50, 50, HELD_MAX)
+"""That search reads pages of these sizes. Each leaves out the held jobs of the pages before it."""
+LEFT_OUT_MAX = 50_000
+"""With more due runs, no job is left out: even reading their index would delay each pass."""
 
 _IS_PLANNABLE = conditions.is_plannable(SQLITE)
 MATCHES_LABELS = (
@@ -75,10 +80,40 @@ _FIRST_CURSOR_IN_SHARE = f"""
     ORDER BY next_slot_us LIMIT 1
 """
 _QUEUED = f"""
-    SELECT due_us, {conditions.TAKEABLE} AND {MATCHES_LABELS}
+    SELECT due_us, job_id, {conditions.TAKEABLE} AND {MATCHES_LABELS}
     FROM runs INDEXED BY runs_queued CROSS JOIN jobs ON id = job_id
-    WHERE state = 'queued' AND due_us <= :until ORDER BY due_us
+    WHERE state = 'queued' AND due_us BETWEEN :since AND :until
+    -- These two conditions only read the index.
+    AND job_id NOT IN (<closed>)
+    AND (job_id NOT IN (<stopped>) OR NOT {conditions.IS_LATER})
+    ORDER BY due_us LIMIT :limit
 """
+_HAS_TOO_MANY_DUE = f"""
+    SELECT 1 FROM runs INDEXED BY runs_queued WHERE state = 'queued' AND due_us <= ?
+    LIMIT 1 OFFSET {LEFT_OUT_MAX}
+"""
+_STANDINGS = f"""
+    SELECT id, CASE
+        WHEN quarantined <> '' OR NOT {MATCHES_LABELS} THEN 'closed'
+        -- A retry may continue under a hold, and after a stop.
+        WHEN EXISTS (SELECT 1 FROM runs WHERE job_id = jobs.id AND {places.IS_QUEUED_RETRY})
+            THEN 'open'
+        WHEN NOT ({conditions.MAY_START}) THEN 'closed'
+        WHEN NOT enabled OR parked <> '' THEN 'stopped'
+        ELSE 'open'
+    END
+    FROM jobs WHERE id IN (SELECT value FROM json_each(:ids))
+"""
+"""What ``conditions.TAKEABLE`` refuses of each job: all its runs if it is *closed*, and at least
+those that were requested for a later time if it is *stopped*."""
+
+
+class _Queued(NamedTuple):
+    """A row of ``_QUEUED``."""
+
+    due_us: int
+    job_id: int
+    may_start: bool
 
 
 def due(
@@ -146,13 +181,34 @@ def _next_slot_us(sql: apsw.Cursor, share: Share | None, labels_json: str | None
 def _next_queued_us(sql: apsw.Cursor, labels_json: str | None, until_us: int) -> int | None:
     """Return when the first queued run that can start is due; None = none up to ``until_us``.
 
-    After ``HELD_MAX`` runs that can't start, return the time of the next run in any case.
+    If the search gives up among runs that can't start, return the time of the last of them.
     """
-    queued = execute(sql, *named(_QUEUED, labels=labels_json, until=until_us))
-    for number, (due_us, may_start) in enumerate(queued):
-        if may_start or number >= HELD_MAX:
-            return int(due_us)
-    return None
+    ids_by_standing: dict[str, list[int]] = {"open": [], "closed": [], "stopped": []}
+    since_us = -rows.MAX_ID
+    for number, size in enumerate(_PAGE_SIZES):
+        query, *values = named(
+            _QUEUED, labels=labels_json, since=since_us, until=until_us, limit=size + 1
+        )
+        # As literals: a list in a parameter would double the steps for each run.
+        for standing in ("closed", "stopped"):
+            query = query.replace(f"<{standing}>", ", ".join(map(str, ids_by_standing[standing])))
+        page: list[_Queued] = []
+        for run in starmap(_Queued, execute(sql, query, *values)):
+            if run.may_start:
+                return run.due_us
+            page.append(run)
+        if len(page) <= size:
+            return None
+        since_us = page[-1].due_us
+        if number == 0 and sql.execute(_HAS_TOO_MANY_DUE, (until_us,)).get:
+            break
+        ids = rows.json_list({run.job_id for run in page})
+        standings: list[Any] = execute(
+            sql, *named(_STANDINGS, ids=ids, labels=labels_json)
+        ).fetchall()
+        for job_id, standing in standings:
+            ids_by_standing[standing].append(job_id)
+    return since_us
 
 
 def optional_json(values: Collection[Any] | None) -> str | None:

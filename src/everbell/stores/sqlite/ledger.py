@@ -37,7 +37,8 @@ _START_IF_JOB_ALLOWS = f"""
 _END_PLAIN = f"""
     UPDATE runs SET
         state = ?, started_us = ?, finished_us = ?, code = ?, error = ?, reason = ?,
-        output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?
+        output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?,
+        waited_for = coalesce(?, waited_for)
     WHERE {HAS_FENCE} AND token > 0
     AND {IS_ACTIVE}
     AND cancel_requested = 0
@@ -49,6 +50,7 @@ _END = f"""
         finished_us = ?, code = ?, error = ?,
         reason = coalesce(nullif(?, ''), reason),
         output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?,
+        waited_for = coalesce(?, waited_for),
         node = ?, claimed_us = ?
     WHERE {HAS_FENCE} AND token > 0
     -- A claim that was returned to the queue but ran anyway keeps its token, so it counts too.
@@ -127,6 +129,7 @@ def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished
                 run.truncated,
                 run.cpu_ms,
                 run.memory_bytes,
+                run.waited_for,
                 run.key.slot_us,
                 run.key.job_id,
                 run.key.trigger_id,
@@ -181,6 +184,7 @@ def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
             end.truncated,
             end.cpu_ms,
             end.memory_bytes,
+            run.waited_for,
             run.node,
             run.claimed_us,
             *key_of(run),

@@ -5,13 +5,14 @@ One mark can stand for a *range* of slots, up to its ``until_us``. No other row 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import apsw
 
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
 from everbell.stores.sql import named
+from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.shared import execute
 
 _MARK = """
@@ -19,9 +20,9 @@ _MARK = """
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
         due_us, finished_us, until_us, slots, waited_for
     )
-    VALUES (?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-    ON CONFLICT DO NOTHING
+    VALUES {} ON CONFLICT DO NOTHING
 """
+_MARK_ROW = "(?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _HAS_ROW_IN_RANGE = """
     SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1
 """
@@ -63,10 +64,11 @@ class JobOfSlot(NamedTuple):
     version: int
 
 
-def store(sql: apsw.Cursor, job: JobOfSlot, mark: SlotDecision, now_us: int) -> None:
-    """Store a mark, unless its first slot has a row."""
-    sql.execute(
-        _MARK,
+def store(
+    sql: apsw.Cursor, marks_of_jobs: Sequence[tuple[JobOfSlot, SlotDecision]], now_us: int
+) -> None:
+    """Store marks, except those whose first slot has a row."""
+    values = [
         (
             mark.slot_us,
             job.id,
@@ -80,10 +82,13 @@ def store(sql: apsw.Cursor, job: JobOfSlot, mark: SlotDecision, now_us: int) -> 
             mark.until_us,
             mark.count,
             mark.waited_for,
-        ),
-    )
-    if mark.until_us is not None:
-        sql.execute(_EXTEND_RANGED, (mark.until_us, job.id))
+        )
+        for job, mark in marks_of_jobs
+    ]
+    insert_rows(sql, _MARK, _MARK_ROW, values)
+    ranges = [(mark.until_us, job.id) for job, mark in marks_of_jobs if mark.until_us is not None]
+    if ranges:
+        sql.executemany(_EXTEND_RANGED, ranges)
 
 
 def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
