@@ -2,7 +2,8 @@
 
 ``make bench-count BASE=main``; ``ARGS="--only 'job list' status"`` counts some of it. With a fixed
 hash seed, Valgrind's counts repeat on a busy machine too. Only "start and stop" includes timers, so
-it varies a little. The work uses public interfaces only, and runs on every release since 1.0.
+it varies a little. ``WORK`` uses public interfaces only, and runs on every release since 1.0.
+``SLOTS_OF_NODE`` needs 1.4, and is counted for each slot.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from versions import Version, copy_base, copy_ours
+from counted_node import JOBS
+from versions import HERE, Version, copy_base, copy_ours
 
 from support.free_ports import free_port
 from support.nodes import until
@@ -53,6 +55,16 @@ WORK = {
     "42,000 next slots": ("-c", SLOTS),
     "1,000 runs, from claim to stored end": ("-c", RUNS),
 }
+
+SLOTS_OF_NODE = {
+    "a run": "run",
+    "a late run": "late",
+    "a callback": "call",
+    "a skipped slot": "skip",
+}
+"""The scenes of ``counted_node.py``."""
+ROUNDS = 4
+"""How many slots of each job are counted. The first two, and the start, are subtracted."""
 
 
 class Place:
@@ -94,10 +106,18 @@ class Place:
         return node
 
     def count(self, name: str) -> int:
-        """Return the instructions of one piece of work."""
+        """Return the instructions of one piece of work, or of one slot."""
+        if name in WORK:
+            return self._count(name, WORK[name])
+        scene = (str(HERE / "counted_node.py"), SLOTS_OF_NODE[name])
+        beginning = self._count(name, (*scene, "2"))
+        whole = self._count(name, (*scene, str(2 + ROUNDS)))
+        return (whole - beginning) // (ROUNDS * JOBS)
+
+    def _count(self, name: str, arguments: tuple[str, ...]) -> int:
         out = self._path / "counts"
         words = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={out}"]
-        words += ["--child-silent-after-fork=yes", self._python, *WORK[name]]
+        words += ["--child-silent-after-fork=yes", self._python, *arguments]
         if name == "start and stop":
             process = self._node(*words)
             process.terminate()
@@ -123,20 +143,23 @@ class Place:
 
 
 def main() -> None:
-    """Print millions of instructions for both versions."""
+    """Print the instructions for both versions."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("base")
-    parser.add_argument("--only", nargs="+", choices=WORK, default=list(WORK))
+    names = [*WORK, *SLOTS_OF_NODE]
+    parser.add_argument("--only", nargs="+", choices=names, default=names)
     given = parser.parse_args()
     if not shutil.which("valgrind"):
         sys.exit("valgrind is missing; on Debian: apt-get install valgrind")
     with tempfile.TemporaryDirectory() as top, ThreadPoolExecutor(2) as pool:
         versions = (copy_base(given.base, Path(top, "base")), copy_ours(Path(top, "ours")))
         places = list(pool.map(Place, versions))
-        print(f"{'million instructions':40}{given.base:>10}{'this':>10}{'ratio':>8}")
-        for name in (it for it in WORK if it in given.only):
+        print(f"{'instructions':40}{given.base:>10}{'this':>10}{'ratio':>8}")
+        for name in (it for it in names if it in given.only):
             base, ours = pool.map(Place.count, places, [name] * 2)
-            print(f"{name:40}{base / 1e6:10,.0f}{ours / 1e6:10,.0f}{ours / base:8.2f}", flush=True)
+            unit, size = ("M", 1e6) if name in WORK else ("k", 1e3)
+            cells = "".join(f"{count / size:9,.0f}{unit}" for count in (base, ours))
+            print(f"{name:40}{cells}{ours / base:8.2f}", flush=True)
 
 
 if __name__ == "__main__":

@@ -28,6 +28,13 @@ def test_on_sqlite(tmp_path):
     assert_at_most_twice(steps("small.db", SMALL), steps("large.db", LARGE))
 
 
+def test_a_poll_reads_only_the_index_of_overdue_held_runs(tmp_path):
+    count, polls = 3000, 60
+    steps = observe(tmp_path / "held.db", Amounts(overdue_held_runs=count))["an idle minute"].steps
+    assert steps.total() < 25 * count * polls, steps.most_common(3)
+    assert not steps["take_queued"]
+
+
 @pytest.mark.server
 def test_on_postgresql(tmp_path, postgres_server):
     def rows(name, amounts):

@@ -231,3 +231,26 @@ def test_a_run_that_leaves_a_silent_agent_says_so():
 def test_every_cause_has_a_test():
     elsewhere = {Wait.RETRY_AFTER}  # in test_same_policies.py
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)
+
+
+@pytest.mark.parametrize("is_long", [False, True], ids=["short", "long"])
+def test_only_a_long_run_stores_its_cause_before_its_result(is_long):
+    async def story(world):
+        written = []
+        store_waits = world.store.set_waited_for
+
+        async def counted(runs):
+            written.extend(runs)
+            await store_waits(runs)
+
+        world.store.set_waited_for = counted
+        await projects.create(world.services, LOCAL, "own")
+        action = HANGS if is_long else OK
+        others = [await world.job(f"job{n}", action, "own", schedule=SLOT) for n in range(6)]
+        await world.clock.sleep(12)
+        runs = [run for other in others for run in await world.ledger(other)]
+        late = [run for run in runs if run.waited_for == Wait.RATE.code]
+        assert {run.state for run in late} == {"running" if is_long else "succeeded"}
+        assert len(written) == (len(late) if is_long else 0)
+
+    play(story, {"callbacks.rate": 2, "callbacks.burst": 1})

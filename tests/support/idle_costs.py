@@ -66,7 +66,7 @@ class Amounts(NamedTuple):
     projects: int = 2
     dead_nodes: int = 10
     overdue_held_runs: int = 0
-    """Each poll still reads these, so tests have none."""
+    """Each poll still reads their index, so they have a test of their own."""
 
 
 class Call(NamedTuple):

@@ -30,6 +30,7 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
+from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
@@ -50,6 +51,8 @@ RETRIES_KEPT = 1000
 """If more retries wait than this, the others wait in the database."""
 _BEFORE_ALL_RUNS_US = 0
 """Seen from this time, every run that was requested for a specific time is a future run."""
+JOBS_PER_READ = 250
+"""The jobs of waiting runs are read in such batches, because reads of due slots wait meanwhile."""
 
 
 class Claims:
@@ -119,7 +122,10 @@ class Claims:
         if not due:
             return
         job_ids = sorted({run.key.job_id for run in due})
-        jobs = {job.id: job for job in await self._store.get_jobs(job_ids)}
+        jobs: dict[int, Job] = {}
+        for first in range(0, len(job_ids), JOBS_PER_READ):
+            batch = await self._store.get_jobs(job_ids[first : first + JOBS_PER_READ])
+            jobs |= {job.id: job for job in batch}
         inflight.drop([run for run in due if run.key.job_id not in jobs])
         with_job = [run for run in due if run.key.job_id in jobs]
         stopped = [run for run in with_job if not may_start(run, jobs[run.key.job_id], holds)]

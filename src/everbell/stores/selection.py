@@ -59,7 +59,7 @@ MAY_FIT = f"{_HAS_ROOM} AND {_IS_NOT_BEHIND_RETRIES}"
 """Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
 
 _FULL_JOBS = f"""
-    SELECT (SELECT project_id FROM jobs WHERE id = job), job FROM (
+    SELECT (SELECT project_id FROM jobs WHERE id = job) AS project, job FROM (
         SELECT job_id AS job FROM runs WHERE state IN {rows.ACTIVE_STATES}
         UNION ALL
         SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
@@ -75,6 +75,11 @@ _FULL_JOBS = f"""
     )
 """
 """The project and id of each full job. It starts from the active runs, not from the queue."""
+# One text for each project: for each row, SQLite's writer would have to wait for the GIL.
+_FULL_JOBS_BY_PROJECT = f"""
+    SELECT project, {{concatenate}}(CAST(job AS text), ',') FROM ({_FULL_JOBS}) full_jobs
+    GROUP BY project
+"""
 
 
 LIST_PARAMETERS = ("left_out", "filled_limits", "left_out_retries", "filled_limits_retries")
@@ -190,8 +195,10 @@ class Selection:
         full = self._already_full
         if full.is_loaded:
             return
-        for project_id, job_id in await sql.rows(_FULL_JOBS):
-            full.job_ids.setdefault(project_id, []).append(job_id)
+        concatenate = "group_concat" if sql.dialect.is_sqlite else "string_agg"
+        query = _FULL_JOBS_BY_PROJECT.format(concatenate=concatenate)
+        for project_id, job_ids in await sql.rows(query):
+            full.job_ids[project_id] = list(map(int, job_ids.split(",")))
         for project_id, name in await sql.rows(places.FULL_LIMITS):
             full.limit_names.setdefault(project_id, []).append(name)
         full.is_loaded = True

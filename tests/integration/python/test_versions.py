@@ -9,6 +9,8 @@ from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
 from everbell.domain.job import US
 from everbell.integrations.job import RunHandle
+from everbell.integrations.sync import StoredJobs
+from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs
 from support.eventually import eventually
 
@@ -94,3 +96,15 @@ async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program
         async with restarted.running():
             assert restarted.report.retired == ()
             assert (await stored(restarted, "added")).enabled
+
+
+async def test_after_its_start_a_program_reads_only_its_schedules_and_disabled_jobs(program):
+    app = program()
+    declared = [app.add(print, "@yearly", name=f"job{number}") for number in range(20)]
+    async with app.running():
+        await declared[0].schedules.set("own", "@yearly")
+        stored = StoredJobs(app.services, app.name, app.project)
+        listed = await app.services.store.list_jobs(JobFilter(with_parent=True), Page(limit=50))
+        assert listed[0] == await stored.schedules()
+        assert [job.definition.action.of for job in listed[0]] == ["job0"]
+        assert await stored.retired_names() == []

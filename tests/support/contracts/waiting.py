@@ -142,6 +142,23 @@ class WaitingContract:
         await store.finish([Finish(run, "succeeded", NOW, NOW)], NOW)
         assert (await store.get_run(run.key)).waited_for == "rate"
 
+    async def test_a_result_stores_what_its_run_waited_for(self, store):
+        # Without a start, a result takes the slower path of each store.
+        for name, started_us in (("ordinary", NOW), ("without a start", None)):
+            run = await claimed(store, await add_job(store, name))
+            late = replace(run, waited_for="workers")
+            await store.finish([Finish(late, "failed", started_us, NOW)], NOW)
+            assert (await store.get_run(run.key)).waited_for == "workers"
+
+    async def test_many_overdue_held_runs_hide_no_other_run_from_a_poll(self, store):
+        held, other = [await add_job(store, name, cursor=None) for name in ("held", "other")]
+        await store.add_hold(hold("job", held.id))
+        for number in range(120):
+            await store.enqueue(new_run(held, f"m{number}", due=NOW + number // 2), NOW)
+        assert await store.next_due_us() is None
+        await store.enqueue(new_run(other, due=NOW + 500), NOW)
+        assert await store.next_due_us() == NOW + 500
+
     async def test_a_run_that_only_waited_is_recovered_with_the_same_attempt(self, store):
         jobs = [await add_job(store, name) for name in ("waits", "starts", "disabled")]
         runs = [await claimed(store, job) for job in jobs]

@@ -6,9 +6,9 @@ An *orphan* is an active run whose node has no valid lease. ``ledger`` defines t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import apsw
+import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.run import FINAL, Run, RunKey
@@ -20,7 +20,7 @@ from everbell.stores.rows import key_of
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.claims import follow
 from everbell.stores.sqlite.failures import list_failures
-from everbell.stores.sqlite.ledger import HAS_FENCE, HAS_KEY, IS_ACTIVE, keep_attempt
+from everbell.stores.sqlite.ledger import HAS_KEY, IS_ACTIVE, keep_attempt
 from everbell.stores.sqlite.shared import run_shared
 
 _CANCEL = f"""
@@ -32,7 +32,16 @@ _QUEUED_AGAIN = """
     -- A queued run is in the current lane of its job.
     (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id)
 """
-_HAND_BACK = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ? WHERE {HAS_FENCE} AND {IS_ACTIVE}"
+# For a JSON list of (slot, job, trigger, attempt, token, reason). An overloaded node returns
+# thousands of runs. They share statements, because the writer waits for the GIL after each one.
+_HAND_BACK = f"""
+    UPDATE runs SET {_QUEUED_AGAIN}, reason = claim ->> 5
+    FROM (SELECT value AS claim FROM json_each(?))
+    WHERE ({rows.KEY}) = (claim ->> 0, claim ->> 1, claim ->> 2)
+    AND attempt = claim ->> 3 AND token = claim ->> 4
+    AND +{IS_ACTIVE}  -- `+`: by key, not by the partial index
+"""
+_SKIP_OF_DISABLED = marks.skip_statement("SELECT value AS job FROM json_each(?2)", now="?1")
 _QUEUE_SAME_ATTEMPT = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = ? WHERE {HAS_KEY}"
 # It clears `waited_for`, because the run now waits for another node.
 _QUEUE_NEXT_ATTEMPT = f"""
@@ -53,8 +62,9 @@ _ACTIVE_BY_KEYS = f"""
     AND {IS_ACTIVE}
 """
 # For a JSON list of (slot, job, trigger, token): the positions of those that are still active.
+# As one JSON text, because for each row this thread would have to wait for the GIL.
 _STILL_CLAIMED = f"""
-    SELECT place FROM (SELECT key AS place, value AS claim FROM json_each(?))
+    SELECT json_group_array(place) FROM (SELECT key AS place, value AS claim FROM json_each(?))
     CROSS JOIN runs ON slot_us = claim ->> 0 AND job_id = claim ->> 1 AND trigger_id = claim ->> 2
         AND token = claim ->> 3
     WHERE {IS_ACTIVE}
@@ -83,10 +93,9 @@ def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
 
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
     """See RunStore.hand_back. SQLite locks no rows, so there is never a run to try again."""
-    for run in runs:
-        sql.execute(_HAND_BACK, (run.reason, *key_of(run), run.attempt, run.token))
-    for job_id in {run.key.job_id for run in runs}:
-        marks.skip_of_disabled(sql, job_id, now_us)
+    claims = rows.json_list((*key_of(run), run.attempt, run.token, run.reason) for run in runs)
+    sql.execute(_HAND_BACK, (claims,))
+    sql.execute(_SKIP_OF_DISABLED, (now_us, rows.json_list({run.key.job_id for run in runs})))
     return []
 
 
@@ -95,9 +104,9 @@ def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> lis
     claims_json = rows.json_list(
         (key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims
     )
-    place_rows: list[Any] = sql.execute(_STILL_CLAIMED, (claims_json,)).fetchall()
+    places = msgspec.json.decode(sql.execute(_STILL_CLAIMED, (claims_json,)).get, type=list[int])
     keys = [key for key, _ in claims]
-    return [keys[place] for (place,) in place_rows]
+    return [keys[place] for place in places]
 
 
 def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:

@@ -22,6 +22,7 @@ from everbell.stores import conditions, rows
 from everbell.stores.history import find_run
 from everbell.stores.rows import ended, key_of
 from everbell.stores.sqlite.claims import Tokens, follow
+from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.failures import list_failures
 from everbell.stores.sqlite.shared import run_shared
 
@@ -56,22 +57,36 @@ _END = f"""
     -- A claim that was returned to the queue but ran anyway keeps its token, so it counts too.
     AND state IN {rows.UNFINISHED_STATES}
 """
+_NEXT_ATTEMPT = """
+    state = 'claimed', attempt = attempt + 1,
+    started_us = NULL, finished_us = NULL, code = NULL, error = '',
+    output_bytes = 0, truncated = 0
+"""
 _CLAIM_RETRY = f"""
-    UPDATE runs SET
-        state = 'claimed', attempt = attempt + 1, token = ?, due_us = ?, claimed_us = ?,
-        interruptions = interruptions + ?, waited_for = ?,
-        started_us = NULL, finished_us = NULL, code = NULL, error = '',
-        output_bytes = 0, truncated = 0
+    UPDATE runs SET {_NEXT_ATTEMPT},
+        token = ?, due_us = ?, claimed_us = ?, interruptions = interruptions + ?, waited_for = ?
     WHERE {HAS_KEY}
     RETURNING {rows.RUN}
 """
-_KEEP_ATTEMPT = """
+# For rows of the fence, followed by the values of `_CLAIM_RETRY`.
+_CLAIM_PLAIN_RETRIES = f"""
+    UPDATE runs SET {_NEXT_ATTEMPT},
+        token = column6, due_us = column7, claimed_us = column8,
+        interruptions = interruptions + column9, waited_for = column10
+    FROM (VALUES {{}})
+    WHERE ({rows.KEY}) = (column1, column2, column3) AND attempt = column4 AND token = column5
+    AND +{IS_ACTIVE}  -- `+`: by key, not by the partial index
+    AND cancel_requested = 0
+"""
+_KEEP_ATTEMPTS = """
     REPLACE INTO attempts (
         slot_us, job_id, trigger_id, attempt, token, node,
         state, started_us, finished_us, code, error
     )
-    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    VALUES {}
 """
+_ATTEMPT_ROW = f"({rows.question_marks(11)})"
+_RETRY_ROW = f"({rows.question_marks(10)})"
 STALE = Finished(outcome="stale")
 
 
@@ -94,7 +109,7 @@ def mark_running(
 
 def finish(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """See RunStore.finish."""
-    return _finish_plain(sql, finishes) or finish_singly(sql, finishes, now_us)
+    return _finish_plain(sql, finishes, now_us) or finish_singly(sql, finishes, now_us)
 
 
 def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
@@ -104,17 +119,68 @@ def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> 
     return answers
 
 
-def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
-    """Store plain ends with one prepared statement.
+def _finish_plain(
+    sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int
+) -> list[Finished] | None:
+    """Store plain ends with few statements, because the writer waits for the GIL after each.
 
-    Return None, and store nothing, if an end is not plain, is stale, or leads to a retry or to
-    other runs. The caller must then store the ends one by one.
+    Return None, and store nothing, if an end is not plain, is stale, or leads to other runs. The
+    caller must then store the ends one by one.
     """
-    if any(end.next_due_us is not None or end.started_us is None or end.then for end in finishes):
+    if any(end.started_us is None or end.then for end in finishes):
         return None
+    last_ends = [end for end in finishes if end.next_due_us is None]
+    retries = [end for end in finishes if end.next_due_us is not None]
+    sql.execute("SAVEPOINT plain")
+    ended_runs = _end_plain(sql, last_ends)
+    retried_runs = _retry_plain(sql, retries, now_us) if retries else []
+    if ended_runs is None or retried_runs is None:
+        sql.execute("ROLLBACK TO plain; RELEASE plain")
+        return None
+    sql.execute("RELEASE plain")
+    # While no job has failures, a success has no count to reset, and needn't read its job.
+    any_job_fails = sql.execute("SELECT 1 FROM jobs WHERE failures > 0 LIMIT 1").get is not None
+    for end in finishes:
+        if end.failures == "count" or (any_job_fails and end.failures == "reset"):
+            any_job_fails = True
+            _count_failures(sql, end, end.run.key.job_id)
+    list_failures(sql, finishes)
+    next_ended, next_retried = iter(ended_runs), iter(retried_runs)
+    runs = (next(next_ended if end.next_due_us is None else next_retried) for end in finishes)
+    return [Finished(outcome="stored", run=run) for run in runs]
+
+
+def _retry_plain(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Run] | None:
+    """Claim runs for their next attempts. None = a row didn't match, so all must be undone."""
+    tokens = Tokens(sql)
+    runs = [rows.next_attempt(end, now_us, tokens.next()) for end in finishes]
+    values = [
+        (
+            *key_of(run),
+            end.run.attempt,
+            end.run.token,
+            run.token,
+            run.due_us,
+            now_us,
+            end.is_interruption,
+            run.waited_for,
+        )
+        for end, run in zip(finishes, runs, strict=True)
+    ]
+    changes_before = sql.connection.total_changes()
+    insert_rows(sql, _CLAIM_PLAIN_RETRIES, _RETRY_ROW, values)
+    if sql.connection.total_changes() - changes_before != len(runs):
+        return None
+    attempts = [_attempt_values(end.run, end) for end in finishes]
+    insert_rows(sql, _KEEP_ATTEMPTS, _ATTEMPT_ROW, attempts)
+    tokens.store()
+    return runs
+
+
+def _end_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Run] | None:
+    """End runs. None = a row didn't match, so all must be undone."""
     runs = [ended(end, end.started_us, end.reason or end.run.reason, end.error) for end in finishes]
     changes_before = sql.connection.total_changes()
-    sql.execute("SAVEPOINT plain")
     sql.executemany(
         _END_PLAIN,
         [
@@ -139,19 +205,7 @@ def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished
             for run in runs
         ],
     )
-    if sql.connection.total_changes() - changes_before != len(runs):
-        sql.execute("ROLLBACK TO plain")
-        sql.execute("RELEASE plain")
-        return None
-    sql.execute("RELEASE plain")
-    # While no job has failures, a success has no count to reset, and needn't read its job.
-    any_job_fails = sql.execute("SELECT 1 FROM jobs WHERE failures > 0 LIMIT 1").get is not None
-    for end in finishes:
-        if end.failures == "count" or (any_job_fails and end.failures == "reset"):
-            any_job_fails = True
-            _count_failures(sql, end, end.run.key.job_id)
-    list_failures(sql, finishes)
-    return [Finished(outcome="stored", run=run) for run in runs]
+    return runs if sql.connection.total_changes() - changes_before == len(runs) else None
 
 
 def _finish(sql: apsw.Cursor, end: Finish, now_us: int) -> Finished:
@@ -261,8 +315,12 @@ def _retry(sql: apsw.Cursor, end: Finish, now_us: int) -> Run | None:
 
 def keep_attempt(sql: apsw.Cursor, run: Run) -> None:
     """Store an attempt that has ended, because the next attempt reuses the row of the run."""
-    result = (run.state, run.started_us, run.finished_us, run.code, run.error)
-    sql.execute(_KEEP_ATTEMPT, (*key_of(run), run.attempt, run.token, run.node, *result))
+    insert_rows(sql, _KEEP_ATTEMPTS, _ATTEMPT_ROW, [_attempt_values(run, run)])
+
+
+def _attempt_values(run: Run, end: Run | Finish) -> tuple[Any, ...]:
+    result = (end.state, end.started_us, end.finished_us, end.code, end.error)
+    return (*key_of(run), run.attempt, run.token, run.node, *result)
 
 
 def _repeated_finish(sql: apsw.Cursor, end: Finish) -> Finished:
