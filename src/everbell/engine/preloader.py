@@ -8,6 +8,7 @@ nothing, so it can't delay a change: a job with a new version is simply read aga
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from typing import NamedTuple
 
 from everbell.domain.job import US
@@ -22,6 +23,9 @@ EVERY_US = US
 """How often to search for them. Jobs that are due even sooner are left to the run loop."""
 JOBS_MAX = 20_000
 """The most jobs that one search finds. The others are read when they are planned."""
+SAMPLE = 25
+"""If the first jobs of a search are cached, the others probably are too: they ran before. Finding
+them all again would add about a tenth to the cost of each run."""
 BATCH = 250
 """Jobs in one read. The event loop does nothing else while it parses them."""
 
@@ -66,9 +70,12 @@ class Preloader(Service):
         after_us = max(self._searched_until_us, now_us + EVERY_US)
         until_us = now_us + AHEAD_US
         self._searched_until_us = until_us
-        due = await self._store.due(
-            until_us, JOBS_MAX, search.share, after_us=after_us, labels=search.labels
-        )
+        read = partial(self._store.due, until_us, after_us=after_us, labels=search.labels)
+        due = await read(SAMPLE, search.share)
+        if all(self._catalog.get(job.id, job.version) for job in due):
+            return IDLE_S
+        if len(due) == SAMPLE:
+            due = await read(JOBS_MAX, search.share)
         for first in range(0, len(due), BATCH):
             if not self._catalog.has_spare_room():
                 break  # later jobs would push out those that are needed sooner

@@ -107,8 +107,8 @@ class StoredJobs:
 
     async def retired_names(self) -> list[str]:
         """Return the names of the declared jobs that are retired."""
-        disabled = self._matching(JobFilter(enabled=False))
-        retired = [job async for job in disabled if action_of(job).retired]
+        candidates = self._matching(JobFilter(retired=True))
+        retired = [job async for job in candidates if action_of(job).retired]
         return [job.name for job in retired if not action_of(job).of]
 
     async def active_names(self, names: Iterable[str]) -> set[str]:

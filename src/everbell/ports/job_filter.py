@@ -45,7 +45,8 @@ class JobFilter(Record, frozen=True):
     with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
     ``with_followers``: with ``then``; jobs whose data has such a key may match too.
     ``with_exclusions``: the same for ``exclude``. ``of``: as in a Python action; "" = without it.
-    ``with_parent``: with any ``of``; jobs whose data has such a key may match too.
+    ``with_parent``, ``retired``: with any ``of``, or ``retired``; jobs whose data has such a key
+    may match too.
     ``on_each``: only jobs that run on each machine, and copies.
     ``finished``: enabled one-time jobs with no slot left, no unfinished run and no undone work.
     A job that counts failures, or whose last run was missed or lost, needs dismissed work. Jobs on
@@ -85,3 +86,4 @@ class JobFilter(Record, frozen=True):
     of: str | None = None
     on_each: bool = False
     with_parent: bool = False
+    retired: bool = False

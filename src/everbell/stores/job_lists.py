@@ -59,6 +59,14 @@ def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
     return terms + _indexed_terms(where)
 
 
+def _has_text(field: str) -> str:
+    """Return the condition that a definition has a field of this name whose text isn't empty."""
+    without_empty = f"""replace(definition, '"{field}":""', '')"""
+    return f"""jobs.id IN (
+        SELECT job_id FROM definitions WHERE {without_empty} LIKE '%"{field}":"%'
+    )"""
+
+
 def _indexed_terms(where: JobFilter) -> list[str]:
     """Return the conditions that have a partial index, which a parameter would make unusable."""
     # The first condition allows the index of active runs, and `|| ''` keeps the second from
@@ -69,9 +77,6 @@ def _indexed_terms(where: JobFilter) -> list[str]:
     # Searching the text is several times faster than parsing each definition as JSON.
     chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
     excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
-    with_parent = """
-        SELECT job_id FROM definitions WHERE replace(definition, '"of":""', '') LIKE '%"of":"%'
-    """
     is_failing = "failures > 0"
     if where.also_failing:
         is_failing = (
@@ -86,7 +91,8 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
         "copy_of = 0": where.without_copies,
         f"jobs.id IN ({chained})": where.with_followers,
-        f"jobs.id IN ({with_parent})": where.with_parent,
+        _has_text("of"): where.with_parent,
+        _has_text("retired"): where.retired,
         f"jobs.id IN ({excluding})": where.with_exclusions,
         f"jobs.id IN ({running})": where.running,
         f"NOT ({conditions.MAY_START})": where.held,

@@ -98,7 +98,7 @@ async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program
             assert (await stored(restarted, "added")).enabled
 
 
-async def test_after_its_start_a_program_reads_only_its_schedules_and_disabled_jobs(program):
+async def test_after_its_start_a_program_reads_only_its_schedules_and_retired_jobs(program):
     app = program()
     declared = [app.add(print, "@yearly", name=f"job{number}") for number in range(20)]
     async with app.running():
@@ -108,3 +108,7 @@ async def test_after_its_start_a_program_reads_only_its_schedules_and_disabled_j
         assert listed[0] == await stored.schedules()
         assert [job.definition.action.of for job in listed[0]] == ["job0"]
         assert await stored.retired_names() == []
+        retired = await declared[1].stored()
+        await stored.retire(retired)
+        await declared[1].enable()  # as an operator may
+        assert await stored.retired_names() == ["job1"]

@@ -471,6 +471,7 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and where.run_on in {None, job.definition.run_on}
         and where.of in {None, getattr(job.definition.action, "of", "")}
         and (not where.with_parent or bool(getattr(job.definition.action, "of", "")))
+        and (not where.retired or bool(getattr(job.definition.action, "retired", "")))
         and (not where.on_each or job.definition.on_each or bool(job.copy_of))
         and where.owner in {None, job.definition.owner}
         and where.limit in {None, *job.definition.limits}

@@ -185,6 +185,7 @@ def _next_queued_us(sql: apsw.Cursor, labels_json: str | None, until_us: int) ->
     """
     ids_by_standing: dict[str, list[int]] = {"open": [], "closed": [], "stopped": []}
     since_us = -rows.MAX_ID
+    has_too_many = False
     for number, size in enumerate(_PAGE_SIZES):
         query, *values = named(
             _QUEUED, labels=labels_json, since=since_us, until=until_us, limit=size + 1
@@ -200,8 +201,10 @@ def _next_queued_us(sql: apsw.Cursor, labels_json: str | None, until_us: int) ->
         if len(page) <= size:
             return None
         since_us = page[-1].due_us
-        if number == 0 and sql.execute(_HAS_TOO_MANY_DUE, (until_us,)).get:
-            break
+        if number == 0:
+            has_too_many = bool(sql.execute(_HAS_TOO_MANY_DUE, (until_us,)).get)
+        if has_too_many:
+            continue
         ids = rows.json_list({run.job_id for run in page})
         standings: list[Any] = execute(
             sql, *named(_STANDINGS, ids=ids, labels=labels_json)
