@@ -110,5 +110,5 @@ async def test_after_its_start_a_program_reads_only_its_schedules_and_retired_jo
         assert await stored.retired_names() == []
         retired = await declared[1].stored()
         await stored.retire(retired)
-        await declared[1].enable()  # as an operator may
+        await jobs.set_enabled(app.services, app.actor, retired.id, enabled=True)
         assert await stored.retired_names() == ["job1"]
