@@ -101,7 +101,9 @@ async def _previews(visit: Visit, works: Sequence[FailedWork]) -> dict[str, str]
 @Route("GET POST", "failed/retry", Needs("retry runs", "run"))
 async def retry_failed(visit: Visit) -> Response:
     """Retry failed work, after saying how much that is, and what is left out."""
-    services, actor, selection = visit.services, visit.actor, await _selection(visit)
+    services = visit.services
+    actor = visit.actor
+    selection = await _selection(visit)
     retry, cursor = partial(failed_work.retry, services, actor, selection), _cursor(visit)
     include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
     run = partial(_continue, visit, partial(retry, include=include), "queued again")
@@ -131,7 +133,9 @@ async def retry_failed(visit: Visit) -> Response:
 @Route("GET POST", "failed/dismiss", Needs("dismiss failed work", "write"))
 async def dismiss_failed(visit: Visit) -> Response:
     """Take failed work off the list, after saying how much that is."""
-    services, actor, selection = visit.services, visit.actor, await _selection(visit)
+    services = visit.services
+    actor = visit.actor
+    selection = await _selection(visit)
     dismiss, cursor = partial(failed_work.dismiss, services, actor, selection), _cursor(visit)
     total = (await failed_work.count(services, actor, selection)).total
     sheet = Sheet(

@@ -193,7 +193,7 @@ def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
 
 
 def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
-    """Raise ConflictError if a job to give back has a line that can't be told from another."""
+    """Raise ConflictError if a job to give back has a line that may be another's."""
     # Without a marked line there is nothing to switch on, so it doesn't matter whose line is left.
     maybe_on = originals.jobs_maybe_on(original)
     names = [

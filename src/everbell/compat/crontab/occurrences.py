@@ -17,7 +17,7 @@ from everbell.compat.crontab.moved import MARK
 from everbell.compat.crontab.parse import variable_of
 
 State = Literal["off", "back", "gone", "unclear"]
-"""A moved line is a comment, runs again, was removed, or can't be told from an identical line."""
+"""A moved line is a comment, runs again, was removed, or is unclear among identical lines."""
 
 
 class Copy(msgspec.Struct, frozen=True, kw_only=True):

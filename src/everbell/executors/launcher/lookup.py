@@ -7,7 +7,10 @@ from __future__ import annotations
 import os
 import stat
 
-MISSING, DENIED, DIRECTORY, NOT_EXECUTABLE = "missing", "denied", "directory", "not executable"
+MISSING = "missing"
+DENIED = "denied"
+DIRECTORY = "directory"
+NOT_EXECUTABLE = "not executable"
 """Why a name leads to no program. ``DENIED``: the user may not search a directory on the way."""
 PROBLEMS = frozenset({MISSING, DENIED, DIRECTORY, NOT_EXECUTABLE})
 

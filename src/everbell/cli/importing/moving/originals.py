@@ -132,7 +132,7 @@ def jobs_on(original: Original) -> list[MovedJob]:
 
 
 def jobs_unclear(original: Original) -> list[MovedJob]:
-    """Return the jobs whose line can't be told from an identical one."""
+    """Return the jobs whose line can't be distinguished from an identical one."""
     if not original.path:
         return []
     return [job for job, place in places_of(original).items() if place.state == "unclear"]

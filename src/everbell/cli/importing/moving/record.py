@@ -23,7 +23,7 @@ ROOT = Path("/")
 _FILE = FileKind("the record of a move", 64 * MIB, ConfigError)
 Change = Literal["back", "blocked", "gone", "differs", "unclear"]
 """An original runs again, is enabled but can't start, was removed, had another meaning, or can't
-be told from an identical line."""
+be distinguished from an identical line."""
 
 
 class MovedJob(Record, frozen=True):
