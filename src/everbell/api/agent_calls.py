@@ -47,11 +47,13 @@ class _Caller(NamedTuple):
 
 async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[Agent]]) -> _Caller:
     """Return the calling agent. Failed logins are limited like those of other callers."""
-    state, now_s = call.request.app.state, call.services.clock.monotonic()
+    state = call.request.app.state
+    now_s = call.services.clock.monotonic()
     key, secret = given_credential(call.request)
     if (desk := call.services.agent_desk) is None:
         raise NotReady("this process runs no node, so it can't serve agents")
-    services, address = agents.own_services(call.services, desk), address_of(call.request)
+    services = agents.own_services(call.services, desk)
+    address = address_of(call.request)
     async with state.refusals.turn(address, now_s):
         try:
             agent = await check(services, key, secret)

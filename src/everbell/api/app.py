@@ -154,7 +154,8 @@ class _Resource:
             await response(scope, receive, send)
 
     async def _respond(self, request: Request, held: AsyncExitStack) -> Response:
-        context, services = self._context, self._context.services
+        context = self._context
+        services = self._context.services
         request_id = _request_id(services, request)
         LOG_SUBJECT.set(request_id)
         method = "GET" if request.method == "HEAD" else request.method

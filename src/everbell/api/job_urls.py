@@ -21,7 +21,8 @@ class JobEndpoint(Endpoint):
 async def find_job(call: Call, purpose: job_urls.Purpose) -> Job:
     """Return the job of the token. Wrong tokens are limited like failed logins."""
     refusals = call.request.app.state.refusals
-    address, now_s = address_of(call.request), call.services.clock.monotonic()
+    address = address_of(call.request)
+    now_s = call.services.clock.monotonic()
     async with refusals.turn(address, now_s):
         try:
             return await job_urls.find_job(call.services, call.key, purpose)

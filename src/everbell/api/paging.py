@@ -62,7 +62,8 @@ class Paging:
         self, shown: list[Any], count: int, keys: Sequence[SortKey], **extra: Any
     ) -> Response:
         """Return a page. ``count`` is the store's, and the next page follows the last key."""
-        total, end = self.passed - self.page.offset + count, self.passed + len(shown)
+        total = self.passed - self.page.offset + count
+        end = self.passed + len(shown)
         page = PageOut(limit=self.page.limit, offset=self.passed, total=total, next=None)
         if end < total:
             text = msgspec.json.encode((end, keys[-1] if keys else self.page.after))

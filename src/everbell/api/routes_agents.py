@@ -13,7 +13,8 @@ from everbell.usecases import agents
 
 
 def _shown(it: agents.AgentStatus, token: str | None = None) -> AgentOut:
-    credential, session = it.credential, it.session
+    credential = it.credential
+    session = it.session
     is_online = session is not None and it.state in {"up", "draining"}
     return AgentOut(
         name=credential.name,

@@ -94,7 +94,8 @@ def _read_job(body: Any, index: int, zone: str) -> tuple[Draft, Sequence[str]]:
     if isinstance(body, dict) and "renamed_from" in body:
         body = dict(body)
         if not isinstance(earlier := body.pop("renamed_from"), str):
-            at, hint = f"/jobs/{index}/renamed_from", "the job's earlier name, in quotes"
+            at = f"/jobs/{index}/renamed_from"
+            hint = "the job's earlier name, in quotes"
             raise ValidationError.of(FieldProblem(at, "must be text", hint=hint))
     draft, notes = to_draft(body, f"/jobs/{index}", zone)
     if draft.definition.owner:

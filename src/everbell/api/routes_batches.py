@@ -66,7 +66,8 @@ async def delete_finished(call: Call) -> Response:
 
     `GET /jobs?finished=true` lists them. Repeat the request while the response has `next`.
     """
-    search, after = call.typed("search") or "", call.integer("cursor", 0, 0, 1 << 53)
+    search = call.typed("search") or ""
+    after = call.integer("cursor", 0, 0, 1 << 53)
     where = replace(await job_filter(call), search=search, after=after)
     return answer(await finished.delete(call.services, call.actor, where))
 

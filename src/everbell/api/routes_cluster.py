@@ -94,7 +94,8 @@ async def list_holds(call: Call) -> Response:
 @Endpoint("GET /holds/{id}", "holds_get", "read", answer=HoldEffectOut, errors=(413,))
 async def get_hold(call: Call) -> Response:
     """Show a hold, and the slots that have passed under it."""
-    services, key = call.services, as_key(call.key)
+    services = call.services
+    key = as_key(call.key)
     found = [one for one in await holds.list_all(services, call.actor) if one.id == key]
     if not found:
         raise missing("hold", call.key)
@@ -204,7 +205,8 @@ async def _nearby(call: Call, at_us: int) -> NearbyOut | None:
     it = await outlook.herd(call.services, call.actor, at_us)
     if it is None:
         return None
-    first, quietest = iso(it.first_us), iso(it.quietest_us)
+    first = iso(it.first_us)
+    quietest = iso(it.quietest_us)
     return NearbyOut(others=it.others, first=first, starts=it.starts, quietest=quietest)
 
 

@@ -44,7 +44,8 @@ _CURSOR = Param(
 )
 async def list_failed(call: Call) -> Response:
     """List the work that has failed and isn't done, oldest first."""
-    services, limit = call.services, call.limit()
+    services = call.services
+    limit = call.limit()
     cursor = Cursor.parse(call.typed("cursor"), services.clock.now_us())
     page, following = await failed_work.list_all(services, call.actor, _asked(call), cursor, limit)
     runs = await views.runs(services, [work.run for work in page])
@@ -126,7 +127,8 @@ async def scan_failed(call: Call) -> Response:
 
 
 def _asked(call: Call) -> Selection:
-    from_us, to_us = call.instant("from", past=True), call.instant("to", past=True)
+    from_us = call.instant("from", past=True)
+    to_us = call.instant("to", past=True)
     return Selection(call.typed("project"), call.typed("job"), from_us, to_us)
 
 
@@ -137,7 +139,8 @@ def _sent(call: Call, body: FailedScanIn, ids: tuple[str, ...] | None) -> tuple[
         except ValueError as error:
             raise ValidationError.of(FieldProblem(pointer, str(error), hint=TIME_HINT)) from None
 
-    from_us, to_us = instant("/from", body.from_), instant("/to", body.to)
+    from_us = instant("/from", body.from_)
+    to_us = instant("/to", body.to)
     cursor = Cursor.parse(body.cursor, call.services.clock.now_us())
     return Selection(body.project, body.job, from_us, to_us, ids), cursor
 

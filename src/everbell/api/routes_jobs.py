@@ -173,7 +173,8 @@ def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
     """Return drafts and notes, and whether the body is an array."""
     headers = call.request.headers
     body: Any = earlier_routes.form_fields(raw, headers) or decode(raw, headers.get("content-type"))
-    many, zone = isinstance(body, list), call.services.settings.server.timezone
+    many = isinstance(body, list)
+    zone = call.services.settings.server.timezone
     drafts, notes = read_jobs(
         body if many else [body],
         call.services.settings.api.max_batch,
@@ -210,7 +211,8 @@ async def _planned(call: Call, plan: idempotency.Plan) -> list[Job] | None:
 @Endpoint("GET /jobs", "jobs_list", "read", query=_LIST, answer=JobOut, many=True, large=True)
 async def list_jobs(call: Call) -> Response:
     """List jobs."""
-    where, key = await job_filter(call), call.typed("refers_to")
+    where = await job_filter(call)
+    key = call.typed("refers_to")
     if key is not None:
         return await _list_referrers(call, key)
     if text := call.typed("text"):
@@ -225,7 +227,8 @@ async def list_jobs(call: Call) -> Response:
 
 
 async def _list_referrers(call: Call, key: str) -> Response:
-    paging, owner = Paging(call, int), call.typed("project") or call.typed("projectId")
+    paging = Paging(call, int)
+    owner = call.typed("project") or call.typed("projectId")
     target = await jobs.get(call.services, call.actor, key, owner)
     named = await referrers.of_job(call.services, call.actor, target)
     part, count = paging.part(named, lambda job: (job.id,))
@@ -234,7 +237,8 @@ async def _list_referrers(call: Call, key: str) -> Response:
 
 
 async def _list_with_text(call: Call, where: JobFilter, text: str) -> Response:
-    where, limit = replace(where, after=call.integer("cursor", 0, 0, 1 << 53)), call.page().limit
+    where = replace(where, after=call.integer("cursor", 0, 0, 1 << 53))
+    limit = call.page().limit
     with_lines, rest = await text_search.jobs_with(call.services, call.actor, where, text, limit)
     part = stored.fitting([job for job, _ in with_lines], _stored_bytes, PAGE_BYTES)
     rest = part[-1].id if len(part) < len(with_lines) else rest

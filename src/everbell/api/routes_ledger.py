@@ -62,7 +62,9 @@ async def verify_ledger(call: Call) -> Response:
 
     Large ledgers take several requests; ``next`` of the response is the next cursor.
     """
-    owner, wanted, cursor = call.typed("project"), call.typed("job"), call.typed("cursor")
+    owner = call.typed("project")
+    wanted = call.typed("job")
+    cursor = call.typed("cursor")
     project = await projects.get(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:
@@ -134,7 +136,8 @@ async def why_job(call: Call) -> Response:
 )
 async def simulate_outage(call: Call) -> Response:
     """Simulate what an outage would do to jobs."""
-    owner, wanted = call.typed("project"), call.typed("job")
+    owner = call.typed("project")
+    wanted = call.typed("job")
     project = await projects.get(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:

@@ -67,7 +67,8 @@ async def list_limits(call: Call) -> Response:
 
     This includes limits that are only used by jobs; they allow one run.
     """
-    paging, key = Paging(call, int, str), attrgetter("project_id", "name")
+    paging = Paging(call, int, str)
+    key = attrgetter("project_id", "name")
     whole, _ = await limits.list_all(call.services, call.actor, WHOLE, call.typed("project"))
     part, count = paging.part(whole, key)
     return await paging.answer(await _shown(call.services, part), count, [*map(key, part)])

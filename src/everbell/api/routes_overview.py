@@ -49,7 +49,9 @@ from everbell.usecases.rights.credentials import check_still_valid
 from everbell.usecases.schedule import next_runs, outlook
 
 DAY_US = 86_400 * US
-MAX_STEPS, DEFAULT_STEPS, MAX_ROWS = 500, 100, 50
+MAX_STEPS = 500
+DEFAULT_STEPS = 100
+MAX_ROWS = 50
 MAX_STEP_S = MAX_EVENTS = 1_000_000_000
 _TIME = {"type": "string", "format": "date-time"}
 _STEP = Param(
@@ -77,10 +79,8 @@ async def diagnose(call: Call) -> Response:
 @Endpoint("GET /job-counts", "jobs_count", "read", query=(PROJECT, *FILTERS), answer=JobCountsOut)
 async def count_jobs(call: Call) -> Response:
     """Count all, failing, running, held, parked and disabled jobs."""
-    where, groups = (
-        await job_filter(call),
-        [group for group in overview.GROUPS if group != "finished"],
-    )
+    where = await job_filter(call)
+    groups = [group for group in overview.GROUPS if group != "finished"]
     sizes = await overview.group_sizes(call.services, call.actor, where, groups)
     return answer(JobCountsOut(groups=None if sizes is None else dict(sizes.items())))
 
@@ -96,7 +96,8 @@ async def get_totals(call: Call) -> Response:
     """Sum up what happened to the slots of the last hour, day, week or month."""
     period: totals.Period = call.word("period", get_args(totals.Period)) or "day"
     found = await totals.totals(call.services, call.actor, period)
-    check, marks = found.check, found.marks
+    check = found.check
+    marks = found.marks
     checked = None
     if check is not None:
         checked = CheckedOut(
@@ -164,7 +165,9 @@ async def get_report(call: Call) -> Response:
 )
 async def get_ledger(call: Call) -> Response:
     """Show what happened to the slots of many jobs, merged by steps of time."""
-    services, actor, now_us = call.services, call.actor, call.services.clock.now_us()
+    services = call.services
+    actor = call.actor
+    now_us = call.services.clock.now_us()
     to_us = _or(call.instant("to"), now_us)
     from_us = _or(call.instant("from"), to_us - DAY_US)
     step_us = _step(call, from_us, to_us)
@@ -174,11 +177,13 @@ async def get_ledger(call: Call) -> Response:
     )
     if (named := await _named(call)) is not None:
         page = paging.by_position()
-        found, total = named[page.offset :][: page.limit], len(named)
+        found = named[page.offset :][: page.limit]
+        total = len(named)
     else:
         where = JobFilter(project_ids=(await job_filter(call)).project_ids, without_alerts=True)
         found, total = await jobs.list_all(services, actor, where, page)
-    held, rows = await holds.list_all(services, actor), []
+    held = await holds.list_all(services, actor)
+    rows = []
     for job in found:
         slots = await timeline.recorded(services, actor, job, (from_us, to_us), step_us)
         times = (from_us, now_us, to_us)

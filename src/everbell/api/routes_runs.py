@@ -30,7 +30,8 @@ from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import future_runs, output_lines, runs
 
 MAX_OFFSET = 1 << 60
-MAX_LINES, LINES_BYTES = 1000, 500_000
+MAX_LINES = 1000
+LINES_BYTES = 500_000
 _INCLUDED = ("node_name", "work")
 _EVENT_ID = re.compile(r"(?:([0-9]{1,7})-)?([0-9]{1,18})\Z")
 
@@ -210,7 +211,8 @@ async def get_output(call: Call) -> Response:
         # Follow only the given attempt, or else all attempts from the current one on.
         only = attempt if call.query("attempt") else None
         if resumed is not None:
-            attempt, offset = resumed[0] or attempt, resumed[1]
+            attempt = resumed[0] or attempt
+            offset = resumed[1]
         job = await _job(call, run)
         call.held.enter_context(call.share.following())
         return StreamingResponse(
@@ -257,7 +259,8 @@ async def cancel_run(call: Call) -> Response:
 )
 async def retry_run(call: Call) -> Response:
     """Start a new run with the slot and the parameters of one that has ended."""
-    services, behind = call.services, None
+    services = call.services
+    behind = None
     if (await call.body(RunRetryIn, optional=True)).downstream:
         run, started, has_more = await runs.retry_downstream(services, call.actor, call.key)
         behind = await views.downstream(services, started, more=has_more)

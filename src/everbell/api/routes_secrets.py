@@ -109,7 +109,8 @@ _NAME = Param("id", "The secret's name.", {"type": "string", "pattern": "^[A-Za-
 )
 async def list_secrets(call: Call) -> Response:
     """List secrets without their values."""
-    paging, key = Paging(call, int, str), attrgetter("project_id", "name")
+    paging = Paging(call, int, str)
+    key = attrgetter("project_id", "name")
     whole, _ = await secrets.list_all(call.services, call.actor, WHOLE, call.typed("project"))
     part, count = paging.part(whole, key)
     return await paging.answer(await _detailed(call, part), count, [*map(key, part)])

@@ -55,7 +55,8 @@ async def list_alerts(call: Call) -> Response:
 
     For an alert, the list has only that alert.
     """
-    services, actor = call.services, call.actor
+    services = call.services
+    actor = call.actor
     job = await jobs.get(services, actor, call.key, call.typed("project"))
     is_alert = kind_of(job.definition.action).sends_messages
     shown = []

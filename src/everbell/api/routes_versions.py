@@ -34,7 +34,8 @@ async def list_versions(call: Call) -> Response:
     """List the latest versions of a job, newest first."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     actions = bool(call.flag("actions"))
-    limit, before = call.limit(), call.integer("cursor", 0, 1, 1 << 53)
+    limit = call.limit()
+    before = call.integer("cursor", 0, 1, 1 << 53)
     found = await versions.entries(
         call.services, call.actor, job, limit + 1, actions=actions, before=before
     )
@@ -66,9 +67,11 @@ async def list_versions(call: Call) -> Response:
 )
 async def restore_version(call: Call) -> Response:
     """Give a job the name, schedule and policies of an earlier version, or its action too."""
-    services, actor = call.services, call.actor
+    services = call.services
+    actor = call.actor
     job = await jobs.find(services, actor, call.key, call.typed("project"))
-    body, expected = await call.body(RestoreIn), if_match(call.request)
+    body = await call.body(RestoreIn)
+    expected = if_match(call.request)
     restored = await versions.restore(
         services, actor, job, body.version, expected, with_action=body.with_action
     )

@@ -71,7 +71,8 @@ async def _respond(route: requests.Route, call: Call) -> Response:
     if person := requests.person(body):
         name = f"{call.actor.name} ({person})"
         call.actor = msgspec.structs.replace(call.actor, name=name)
-    account, settings = call.request.headers[_HEADER], call.services.settings
+    account = call.request.headers[_HEADER]
+    settings = call.services.settings
     is_post = call.request.method == "POST"
     key = call.keyed_request(f"Scheduler0 {route.name}") if is_post else KeyedRequest("", None)
     plan = await idempotency.plan(call.services, call.actor, key, raw)

@@ -41,14 +41,16 @@ async def _start(call: Call) -> Response:
     try:
         return await _deliver(call, job)
     except EverbellError as error:
-        limits, now_s = call.request.app.state.limits, call.services.clock.monotonic()
+        limits = call.request.app.state.limits
+        now_s = call.services.clock.monotonic()
         if limits.may_note_refusal(job.id, now_s):
             await note_refusal(call.services, job, error.message)
         raise
 
 
 async def _deliver(call: Call, job: Job) -> Response:
-    services, header = call.services, call.request.headers.get
+    services = call.services
+    header = call.request.headers.get
     call.request.app.state.limits.take_start(job.id, services.clock.monotonic())
     if header("x-github-event") == "ping":  # GitHub's test of a new webhook
         return answer(None)

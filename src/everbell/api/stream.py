@@ -49,7 +49,8 @@ async def follow(
     services = call.services
     attempt, at = start
     decoders = _Decoders()
-    silent_s, unchecked_s = 0.0, 0.0
+    silent_s = 0.0
+    unchecked_s = 0.0
     # Servers send the headers with the first bytes, so send some before there is output.
     yield b": following\n\n"
     try:
@@ -58,10 +59,13 @@ async def follow(
             run = await runs.get(services, call.actor, run.id)
             wrote = False
             async for text, end in _events(services, run, attempt, at, decoders):
-                wrote, at = True, end
+                wrote = True
+                at = end
                 yield text
             if run.attempt > attempt and only is None and not wrote:
-                attempt, at, decoders = attempt + 1, 0, _Decoders()
+                attempt = attempt + 1
+                at = 0
+                decoders = _Decoders()
                 continue
             if not wrote and (run.state in FINAL or run.attempt > attempt):
                 yield event("end", views.run(run, job))

@@ -71,7 +71,8 @@ def credential(directory: Path, token: str, url: str | None, *, allow_http: bool
     ``url`` replaces the address in the token or the file. Raises UserError, StoreUnavailable.
     """
     path = directory / FILE_NAME
-    saved, given = read_agent_file(path), Token.parse(token) if token else None
+    saved = read_agent_file(path)
+    given = Token.parse(token) if token else None
     if given is not None and (saved is None or saved.key != given.key):
         check_url(url or given.url, allow_http=allow_http)
         # Saved before it is sent, in case the reply is lost; and beside a credential that works.
@@ -104,7 +105,8 @@ class _Machine:
     def __init__(
         self, directory: Path, file: AgentFile, settings: Settings, on_ready: Callable[[], None]
     ) -> None:
-        self._path, self._file = directory / FILE_NAME, file
+        self._path = directory / FILE_NAME
+        self._file = file
         self._on_ready = on_ready
         self.has_synced = asyncio.Event()
         self._boot_id = _text("/proc/sys/kernel/random/boot_id")
@@ -174,7 +176,9 @@ def run_agent(
 
 
 async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
-    stop, clock, supervisor = asyncio.Event(), SystemClock(), Supervisor(os.environ)
+    stop = asyncio.Event()
+    clock = SystemClock()
+    supervisor = Supervisor(os.environ)
     catch_signals(stop)
     commands = CommandExecutor(settings.execution)
     executors: dict[str, Executor] = {

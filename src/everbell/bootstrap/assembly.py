@@ -114,7 +114,8 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
-    store, requests = instruments.over(store, clock), instruments.over(requests, clock)
+    store = instruments.over(store, clock)
+    requests = instruments.over(requests, clock)
     _, entropy, load, executors, offload = machine or _real(settings, clock, store, redis, program)
     external = executors["external"]
     assert isinstance(external, ExternalExecutor)

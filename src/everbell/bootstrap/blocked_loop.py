@@ -83,13 +83,16 @@ class _Keeper:
 
     async def _keep(self) -> None:
         """Extend the lease until the loop answers, or ``python.max_blocked`` has passed."""
-        settings, culprit = self._loaded.settings, self._culprit()
+        settings = self._loaded.settings
+        culprit = self._culprit()
         end_s = self._clock.monotonic() + settings.python.max_blocked
         hint = 'declare a function that blocks with `def`, or use mode="subprocess"'
         if asyncio.current_task(self._loop) is None:  # under gevent, any code can block it
             hint = 'move long computations to a job with mode="subprocess"'
         log.warning("%s blocks the event loop; %s", culprit, hint)
-        store, has_returned, problem = None, False, ""
+        store = None
+        has_returned = False
+        problem = ""
         async with contextlib.AsyncExitStack() as opened:
             while self._is_blocked() and settings.database.url != "memory:":
                 if self._clock.monotonic() >= end_s:
@@ -119,7 +122,8 @@ class _Keeper:
 
     async def _return_unstarted(self, store: Store) -> bool:
         """Give other nodes the runs that haven't started; return whether that is done."""
-        heartbeat, inflight = self._engine.heartbeat, self._engine.run_loop.inflight
+        heartbeat = self._engine.heartbeat
+        inflight = self._engine.run_loop.inflight
         if not heartbeat.needs_new_heartbeat() or (sent := heartbeat.last_sent) is None:
             return False
         runs = [*inflight.select("waiting", "ready"), *inflight.preparing()]
@@ -132,7 +136,8 @@ class _Keeper:
 
     def _culprit(self) -> str:
         """Return the job that is running on the loop, and the line of its last async function."""
-        who, task = "code outside of async jobs", asyncio.current_task(self._loop)
+        who = "code outside of async jobs"
+        task = asyncio.current_task(self._loop)
         for key, attempt in self._engine.run_loop.inflight.running.copy().items():
             entry = self._engine.catalog.latest(key.job_id)
             if task is not None and attempt.task is task:

@@ -32,7 +32,8 @@ async def cluster_server(
 
     Yields True when the cluster has a leader, or False if ``stop`` was set before.
     """
-    settings, home = loaded.settings, Path(loaded.directory)
+    settings = loaded.settings
+    home = Path(loaded.directory)
     if not settings.cluster.members:
         yield True
         return

@@ -31,7 +31,8 @@ def why_not_finishing(settings: Settings) -> str:
 def marked(directory: str) -> Iterator[None]:
     """Mark this process as a finishing node. If that fails, it is only logged."""
     folder = Path(directory, FOLDER)
-    path, draft = folder / str(os.getpid()), folder / f"{os.getpid()}.new"
+    path = folder / str(os.getpid())
+    draft = folder / f"{os.getpid()}.new"
     with contextlib.ExitStack() as stack:
         try:
             folder.mkdir(exist_ok=True)

@@ -61,7 +61,8 @@ def _private_loop() -> Iterator[None]:
 
     The running loop belongs to the thread, so Django would take every view for async code.
     """
-    greenlet, hub = sys.modules["greenlet"], sys.modules["gevent"].get_hub()
+    greenlet = sys.modules["greenlet"]
+    hub = sys.modules["gevent"].get_hub()
     if hub not in _traced_hubs:  # each real thread has a hub, and a tracer
         _traced_hubs.add(hub)
         earlier = greenlet.gettrace()

@@ -48,7 +48,8 @@ async def open_sides(
 @contextlib.contextmanager
 def _scratch(home: Path) -> Iterator[Path]:
     """Yield an empty directory for copies. Its name is fixed, so a killed move leaves only one."""
-    path, lock = home / ".everbell-migrate", os.open(home, os.O_RDONLY)
+    path = home / ".everbell-migrate"
+    lock = os.open(home, os.O_RDONLY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -75,10 +76,8 @@ async def _source(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
         return RqliteMigrationSource(*_cluster(loaded, url), directory)
     with requires_driver():
         from everbell.stores.postgres.migration_source import PostgresMigrationSource
-    snapshot, tls = (
-        SqliteSnapshot.open(directory / "source.db"),
-        postgres_tls(loaded.settings, home),
-    )
+    snapshot = SqliteSnapshot.open(directory / "source.db")
+    tls = postgres_tls(loaded.settings, home)
     return await PostgresMigrationSource.open(url, snapshot, tls=tls)
 
 
@@ -98,7 +97,8 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
 
 def _cluster(loaded: Loaded, url: str) -> tuple[Client, str]:
     """Return connections to this node's cluster or another rqlite, and its name in messages."""
-    settings, hint = loaded.settings, ""
+    settings = loaded.settings
+    hint = ""
     if settings.cluster.members and url == settings.database.url:
         where = f"the cluster of {', '.join(settings.cluster.members)}"
         hint = "run `everbell start --database-only` on each of its machines"

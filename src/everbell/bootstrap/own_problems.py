@@ -40,15 +40,19 @@ RESERVE_S = 5.0
 """How often the reserve is checked, and so for how long a full disk can delay runs."""
 OUTAGE_S = 60.0
 """A shorter outage, such as a restart of the database, isn't reported."""
-READ_S, RETRY_S, TIMEOUT_S = 60.0, 60.0, 30.0
-ADDRESSES_MAX, SENDING_MAX = 1000, 8
+READ_S = 60.0
+RETRY_S = 60.0
+TIMEOUT_S = 30.0
+ADDRESSES_MAX = 1000
+SENDING_MAX = 8
 
 
 def own_problems(
     engine: NodeEngine, name: str, disk: DatabaseDisk, python: OwnPython | None = None
 ) -> list[ServerProblem]:
     """Return what is wrong with a node now, the worst problem first."""
-    lasted_s, detail = engine.heartbeat.lease_age_s(), "the database doesn't answer"
+    lasted_s = engine.heartbeat.lease_age_s()
+    detail = "the database doesn't answer"
     # A heartbeat needs no new space, so it may succeed while runs can't be stored.
     for writer in (engine.finisher, engine.run_loop, engine.heartbeat):
         if writer.outage is not None:

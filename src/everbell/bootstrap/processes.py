@@ -72,7 +72,9 @@ class _Group:
         self._graces_s = (settings.execution.shutdown_grace, settings.execution.kill_grace)
         self._directory = directory
         self._children = [_Child(number) for number in range(1, count + 1)]
-        self._clock, self._systemd, self._pid = SystemClock(), Supervisor(os.environ), os.getpid()
+        self._clock = SystemClock()
+        self._systemd = Supervisor(os.environ)
+        self._pid = os.getpid()
         self._pairs = [socket.socketpair(type=socket.SOCK_DGRAM) for _ in self._children]
         self._lifeline = os.pipe()
         self._signalled = socket.socketpair()
@@ -182,7 +184,8 @@ class _Group:
                 os.kill(child.pid, signal.SIGKILL)
             return
         code = os.waitstatus_to_exitcode(status)
-        child.pid, child.start_s = 0, now_s + RESTART_S
+        child.pid = 0
+        child.start_s = now_s + RESTART_S
         if self._is_stopping or self._is_proxy or not child.was_ready:
             self._code = self._code or (code if code >= 0 else 128 - code)
             if not self._is_stopping:
@@ -198,7 +201,8 @@ class _Group:
         self._stop(number)
 
     def _stop(self, number: int) -> None:
-        self._is_stopping, self._silent_s = True, SILENT_S
+        self._is_stopping = True
+        self._silent_s = SILENT_S
         self._systemd.stopping(*self._graces_s)
         self._forward(number)
 

@@ -71,7 +71,8 @@ async def settle_postgres(loaded: Loaded, secrets: Secrets) -> None:
 
 async def _refuse_nodes(store: Store) -> None:
     """Wait until all leases have ended, as those in a fresh backup do, unless one is renewed."""
-    clock, first = SystemClock(), dict[str, int]()
+    clock = SystemClock()
+    first = dict[str, int]()
     while nodes := [
         node
         for node in await store.list_nodes()

@@ -90,7 +90,8 @@ def run_node(
     ``ready`` is called once with the address, when a node accepts requests.
     """
     tune_process()
-    settings, member = loaded.settings, None
+    settings = loaded.settings
+    member = None
     is_service = "NOTIFY_SOCKET" in os.environ
     # A service needs a supervisor to step aside, but a fork breaks threads and connections that an
     # --app has opened on import.
@@ -279,7 +280,8 @@ async def _watched(
     *,
     is_first: bool,
 ) -> AsyncIterator[None]:
-    clock, loop = SystemClock(), asyncio.get_running_loop()
+    clock = SystemClock()
+    loop = asyncio.get_running_loop()
     watches = start_watches(engine, services, program, is_first=is_first, reserve=reserve)
     if isinstance(metrics := engine.dependencies.observer, Metrics):
         watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))

@@ -95,7 +95,8 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
         settings = loaded.settings
         if program is None:
             return build_executors(settings, clock, __version__)[kind]
-        functions, mail = program.functions, program.mail
+        functions = program.functions
+        mail = program.mail
         return build_executors(settings, clock, __version__, functions, mail=mail)[kind]
 
     def check(kind: str, action: Action) -> None:

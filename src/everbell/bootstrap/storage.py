@@ -104,7 +104,8 @@ async def _open_rqlite(
 ) -> Store:
     from everbell.stores.rqlite import RqliteStore
 
-    client, has_members = rqlite_client(settings, directory), bool(settings.cluster.members)
+    client = rqlite_client(settings, directory)
+    has_members = bool(settings.cluster.members)
     try:
         return await RqliteStore.open(
             client, create=create, has_members=has_members, upgrade=upgrade
@@ -143,7 +144,8 @@ def rqlite_client(settings: Settings, directory: Path, hint: str = _START) -> rq
     """
     from everbell.stores.rqlite import Client
 
-    database, context = settings.database, None
+    database = settings.database
+    context = None
     tls = database.tls
     if tls.ca or tls.cert:
         try:
@@ -204,12 +206,14 @@ async def check_server(loaded: Loaded) -> Checkup:
             await client.close()
     with requires_driver():
         from everbell.stores.postgres.checkup import check_up
-    settings, directory = loaded.settings, Path(loaded.directory)
+    settings = loaded.settings
+    directory = Path(loaded.directory)
     return await check_up(settings.database.url, postgres_tls(settings, directory), SystemClock())
 
 
 redis_parts = queues.opened
-database_copies, database_checkup = sqlite_backup, sqlite_checkup
+database_copies = sqlite_backup
+database_checkup = sqlite_checkup
 """Backup, restore and checks of SQLite files, for the command line."""
 compact_database = sqlite_compact.compact
 

@@ -67,12 +67,14 @@ class _Command(NamedTuple):
 def _read(message: dict[str, Any]) -> _Command:
     """Return the command in a message, without its credential. Raises UserError."""
     known = sorted({*keiji.COMMANDS, *ROUTES, "release", "subscribe"})
-    name, job = message.pop("cmd", None), str(message.pop("job", ""))
+    name = message.pop("cmd", None)
+    job = str(message.pop("job", ""))
     if name not in known:
         raise UserError(f"unknown command {name!r:.80}", hint=f"`cmd` is {', '.join(known)}")
     if (not job and name != "subscribe") or "/" in job:
         raise UserError("`job` doesn't name a job", hint="send its id, uuid or name without /")
-    project, key = message.pop("project", None), str(message.pop("idempotency_key", ""))
+    project = message.pop("project", None)
+    key = str(message.pop("idempotency_key", ""))
     if message and name not in WITH_BODY:
         raise UserError(f"`{name}` has no field {next(iter(message))!r:.80}")
     return _Command(name, job, None if project is None else str(project), key, message)
@@ -196,7 +198,8 @@ class Commands:
         The uuid replaces a credential, because it can't be guessed. Raises ProblemAnswer and
         UserError.
         """
-        command, uuid = message.get("cmd", ""), message.get("taskID", "").lower()
+        command = message.get("cmd", "")
+        uuid = message.get("taskID", "").lower()
         if command not in keiji.COMMANDS or not self._is_local:
             raise AuthenticationError("this command needs a credential")
         now_s = self._services.clock.monotonic()

@@ -57,7 +57,8 @@ async def call_api(
         "server": ("localhost", 0),
         LOCAL_FLAG: caller.local,
     }
-    status, parts = 0, []
+    status = 0
+    parts = []
 
     async def receive() -> Message:
         return {"type": "http.request", "body": sent}

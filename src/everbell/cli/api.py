@@ -257,7 +257,8 @@ def in_process(opened: AbstractAsyncContextManager[App], timeout: float | None =
 async def _keeping_traces(opened: AbstractAsyncContextManager[App]) -> AsyncIterator[App]:
     """Keep traces only while the API is open: a node that starts later logs those of jobs, too."""
     logger = logging.getLogger("everbell")
-    earlier, logger.handlers = logger.handlers, [TraceHandler()]
+    earlier = logger.handlers
+    logger.handlers = [TraceHandler()]
     try:
         async with opened as app:
             yield app

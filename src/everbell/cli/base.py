@@ -470,7 +470,8 @@ def _show_help(ctx: click.Context, group: LazyGroup, words: Iterable[str]) -> No
         child = command.get_command(ctx, word) if isinstance(command, LazyGroup) else None
         if child is None:
             raise group.unknown(ctx, word)
-        ctx, command = click.Context(child, parent=ctx, info_name=word), child
+        ctx = click.Context(child, parent=ctx, info_name=word)
+        command = child
     ctx.meta[_IS_SHORT] = False
     click.echo(command.get_help(ctx))
     raise click.exceptions.Exit(EXIT_OK)

@@ -130,7 +130,8 @@ def join(members: tuple[str, ...], address: str, port: int | None) -> int:
     from everbell.config.template import write_cluster
 
     before = state().load_here("node join", own=True)
-    home, path = Path(before.directory), Path(before.path) if before.path else None
+    home = Path(before.directory)
+    path = Path(before.path) if before.path else None
     everyone = tuple(dict.fromkeys((*",".join(members).split(","), address)))
     if everyone == (address,):
         raise UsageError("MEMBERS has only this machine", hint="name the other machines")
@@ -191,8 +192,10 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data | {"outbox": backlogs} if outbox else data})
         return
-    lingering, problems = data.pop("lingering"), data.pop("server_problems")
-    totals, has_uncounted = data.pop("totals"), data.pop("has_uncounted")
+    lingering = data.pop("lingering")
+    problems = data.pop("server_problems")
+    totals = data.pop("totals")
+    has_uncounted = data.pop("has_uncounted")
 
     def show(
         name: str, lines: list[str], number: int, command: str, most: int | None = None
@@ -200,7 +203,8 @@ def status() -> None:
         """Print a section; if it lacks some items, with their total and where to find them."""
         total = totals.get(name, len(data[name]))
         if total > len(data[name][:most]):
-            lines, number = [*lines, f"and more; `everbell {command}` lists them"], total
+            lines = [*lines, f"and more; `everbell {command}` lists them"]
+            number = total
         _show_section(name, lines, number, always=name == "running")
 
     nodes, holds, running, waiting, long, stalled, failing, parked, attention, future, undone = (
@@ -232,7 +236,8 @@ def status() -> None:
     _show_section("long", lines, len(long))
     lines = [line for one in stalled for line in (stall_text(one), f"  try: {one['hint']}")]
     show("stalled", lines, len(stalled), "job list --failing")
-    lines, causes = [], {one["job_id"]: one for one in attention}
+    lines = []
+    causes = {one["job_id"]: one for one in attention}
     for one in parked:
         said = _last_line(causes.get(one.get("id")))
         lines.append(f"{one['name']}  {one['parked'] or one['quarantined']}{said}")

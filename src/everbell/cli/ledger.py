@@ -172,7 +172,8 @@ def verify(
     total: Counter[str] = Counter()
     states: Counter[str] = Counter()
     findings: list[dict[str, Any]] = []
-    first, cursor = None, None
+    first = None
+    cursor = None
     with progress("verifying") as report:
         while True:
             part = api.call("verify", query={**query, "cursor": cursor})["data"]
@@ -181,7 +182,8 @@ def verify(
                 {name: part[name] for name in ("jobs", "slots", "unexplained", "explained")}
             )
             findings += part["findings"][: FINDINGS_MAX - len(findings)]
-            first, cursor = first or part["from"], part["next"]
+            first = first or part["from"]
+            cursor = part["next"]
             report(f"{total['slots']:,} slots of {total['jobs']:,} jobs")
             if cursor is None:
                 break

@@ -49,7 +49,8 @@ def version() -> None:
 
     import apsw
 
-    python, sqlite = platform.python_version(), apsw.sqlite_lib_version()
+    python = platform.python_version()
+    sqlite = apsw.sqlite_lib_version()
     if state().form == "json":
         versions = {"version": __version__, "python": python, "sqlite": sqlite}
         click.echo(json.dumps({"data": versions}))

@@ -16,8 +16,15 @@ from everbell.domain.hidden import HIDDEN
 if TYPE_CHECKING:
     from everbell.client import ApiError, FieldError
 
-EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_RUN_FAILED, EXIT_AUTH = 0, 1, 2, 3, 4
-EXIT_NOT_FOUND, EXIT_CONFLICT, EXIT_UNREACHABLE, EXIT_PENDING = 5, 6, 7, 8
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_USAGE = 2
+EXIT_RUN_FAILED = 3
+EXIT_AUTH = 4
+EXIT_NOT_FOUND = 5
+EXIT_CONFLICT = 6
+EXIT_UNREACHABLE = 7
+EXIT_PENDING = 8
 EXIT_INTERRUPTED = 130
 _BY_STATUS = {
     400: EXIT_USAGE,
@@ -42,7 +49,8 @@ _BY_STATUS = {
 UNSET = "is it an unset shell variable?"
 """The hint for an empty name: an unset variable is the usual cause."""
 
-CARET_BEFORE, CARET_WIDTH = 40, 100
+CARET_BEFORE = 40
+CARET_WIDTH = 100
 
 
 class UsageError(UserError):
@@ -132,7 +140,9 @@ def confirm(question: str, *, yes: bool) -> None:
 
 def show_error(error: EverbellError | ApiError) -> int:
     """Print an error: what happened, where, why, and what to do next. Return the exit code."""
-    message, details, advice = error.message, list[str](), error.hint
+    message = error.message
+    details = list[str]()
+    advice = error.hint
     suggestions: tuple[str, ...] = ()
     if isinstance(error, ScheduleError):
         details = caret_lines(error.text, error.position)
@@ -169,7 +179,8 @@ _SENTENCE = re.compile(r"(?:a|an|[Ee]xpected|invalid|no|one|the|there|two|unknow
 
 def _from_api(error: ApiError) -> tuple[str, list[str], str]:
     """Return message, details and hint, with names of fields in place of JSON pointers."""
-    message, problem = error.message, error.problem
+    message = error.message
+    problem = error.problem
     details = []
     if problem.text is not None and problem.position is not None:
         details = caret_lines(problem.text, problem.position)
@@ -209,7 +220,8 @@ def caret_lines(text: str, position: int) -> list[str]:
     stop = start + CARET_WIDTH
     # A tab or a line break would move the caret away from its target.
     shown = "".join(one if one.isprintable() else " " for one in text[start:stop])
-    head, tail = "..." if start else "", "..." if stop < len(text) else ""
+    head = "..." if start else ""
+    tail = "..." if stop < len(text) else ""
     return [head + shown + tail, " " * (len(head) + position - start) + "^"]
 
 

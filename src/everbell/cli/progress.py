@@ -22,7 +22,8 @@ def progress(activity: str) -> Iterator[Callable[[str], None]]:
 
     Yields a function that sets the part after the colon. The block must print nothing.
     """
-    shown, ended = activity, threading.Event()
+    shown = activity
+    ended = threading.Event()
 
     def report(done: str) -> None:
         nonlocal shown

@@ -102,7 +102,8 @@ def secret(key: str) -> None:
 @click.option("--grace", type=DURATION, help="How long the old secret signs too (default: 1d).")
 def rotate_secret(key: str, grace: float | None) -> None:
     """Replace the secret that signs a project's HTTP callbacks, and print the new one."""
-    api, body = connect(state(), changes=True), {} if grace is None else {"grace": grace}
+    api = connect(state(), changes=True)
+    body = {} if grace is None else {"grace": grace}
     _print_secret(api.call("projects_rotate_secret", get_project(api, key)["id"], body=body))
 
 

@@ -157,7 +157,8 @@ def explain(text: str, count: int, after: str | None, **given: Any) -> None:
     """Explain a schedule: in words, with its next times and the effect of clock changes."""
     since = _after(after, given["tz"])
     found, said = _explained(text, given, count, since)
-    next_rows, excluded = rows(said.slots, found.tz, since), rows(said.excluded, found.tz, since)
+    next_rows = rows(said.slots, found.tz, since)
+    excluded = rows(said.excluded, found.tz, since)
     changes = _changes(said, found.tz)
     if state().form == "json":
         data: dict[str, Any] = {"schedule": text, "timezone": found.tz, "words": said.words}

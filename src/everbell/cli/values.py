@@ -121,7 +121,8 @@ def _read(text: str, zone: str, *, past: bool, usual: str = "", after: str | Non
 
     ``usual``: a zone that the user may have expected, besides that of this machine.
     """
-    now_us, here = SystemClock().now_us(), local_zone()
+    now_us = SystemClock().now_us()
+    here = local_zone()
     if after is not None and is_recurring(text):
         now_us = parse_time(after, None)
 

@@ -65,7 +65,8 @@ def options(
     headers = {"user-agent": USER_AGENT}
     # Key and secret from the environment are only used together, never with another key.
     if key is None and secret is None:
-        key, secret = os.environ.get("EVERBELL_API_KEY"), os.environ.get("EVERBELL_API_SECRET")
+        key = os.environ.get("EVERBELL_API_KEY")
+        secret = os.environ.get("EVERBELL_API_SECRET")
     if bool(key) != bool(secret):
         raise ValueError("a key and its secret belong together: give both, or neither")
     if key and secret:
@@ -284,7 +285,8 @@ def retry_after(headers: Mapping[str, str]) -> float | None:
     if text.isascii() and text.isdigit():
         return float(text[:9])
     try:
-        at, now = parsedate_to_datetime(text), parsedate_to_datetime(headers.get("date", ""))
+        at = parsedate_to_datetime(text)
+        now = parsedate_to_datetime(headers.get("date", ""))
         return max(0.0, (at - now).total_seconds())
     except (ValueError, TypeError):
         return None
@@ -322,7 +324,8 @@ class Events:
 
     def __init__(self) -> None:
         self._rest = b""
-        self._name, self._id = "message", ""
+        self._name = "message"
+        self._id = ""
         self._data: list[str] = []
 
     def feed(self, chunk: bytes) -> Iterator[Event]:
@@ -335,7 +338,8 @@ class Events:
             else:
                 if self._data:
                     yield Event(self._name, "\n".join(self._data), self._id)
-                self._name, self._data = "message", []
+                self._name = "message"
+                self._data = []
 
     def _field(self, name: str, value: str) -> None:
         value = value.removeprefix(" ")

@@ -101,7 +101,8 @@ def _arguments(state: Mapping[str, Any]) -> list[Any]:
 
 def differences(state: Mapping[str, Any], now: datetime) -> Iterator[str]:
     """Yield what the imported job does differently."""
-    trigger, next_run = state["trigger"], state["next_run_time"]
+    trigger = state["trigger"]
+    next_run = state["next_run_time"]
     if any(isinstance(value, tuple) for value in _arguments(state)):
         yield "a tuple in its arguments arrives as a list"
     if state["executor"] != "default":
@@ -121,7 +122,8 @@ def differences(state: Mapping[str, Any], now: datetime) -> Iterator[str]:
 
 def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job for a stored one, without its action. Raises NotImported."""
-    trigger, grace_s = state["trigger"], state["misfire_grace_time"]
+    trigger = state["trigger"]
+    grace_s = state["misfire_grace_time"]
     kind = type(trigger).__name__
     if kind not in _SCHEDULES:
         raise NotImported(f"{kind} has no equivalent")
@@ -145,12 +147,14 @@ def _cron(trigger: Any, _next_run: datetime | None) -> dict[str, Any]:
     fields = {one.name: str(one) for one in trigger.fields}
     if fields["week"] != "*":
         raise NotImported("a cron expression can't name weeks of the year")
-    day, weekdays = fields["day"], _weekdays(trigger)
+    day = fields["day"]
+    weekdays = _weekdays(trigger)
     if positions := _POSITION.findall(day):
         if len(weekdays) < 7 or len(positions) <= day.count(","):
             raise NotImported(f"it restricts both the day ({day}) and the weekday")
         names = (f"{name}#{number}" if number else f"{name}L" for number, name in positions)
-        day, days = "*", Days(",".join(names), [])
+        day = "*"
+        days = Days(",".join(names), [])
     else:
         day = day.replace("last", "L")
         days = weekday_field(day, weekdays)

@@ -177,10 +177,12 @@ def _coming(first: date, last: date, today: date) -> list[date]:
 
 def _exclusion(event: Any) -> tuple[str, date, date] | None:
     """Return the entry for one occurrence, and its first and last day; None without a duration."""
-    start, end = event["DTSTART"].dt, event["DTEND"].dt
+    start = event["DTSTART"].dt
+    end = event["DTEND"].dt
     is_all_day = str(event.get("X-MICROSOFT-CDO-ALLDAYEVENT", "")).upper() == "TRUE"
     if isinstance(start, datetime) and not is_all_day:
-        entry, last = f"{start.isoformat()}..{end.isoformat()}", (end - timedelta(seconds=1)).date()
+        entry = f"{start.isoformat()}..{end.isoformat()}"
+        last = (end - timedelta(seconds=1)).date()
         return (entry, start.date(), last) if start < end else None
     # The end is the day after the last one.
     first = _day(start)

@@ -93,7 +93,8 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
 def call(task: Mapping[str, Any]) -> list[Any]:
     """Return name, arguments and keyword arguments of the Celery task. Raises NotImported."""
     try:
-        args, kwargs = json.loads(task["args"] or "[]"), json.loads(task["kwargs"] or "{}")
+        args = json.loads(task["args"] or "[]")
+        kwargs = json.loads(task["kwargs"] or "{}")
     except json.JSONDecodeError as error:
         raise NotImported(f"its arguments are not valid JSON: {error}") from None
     if not isinstance(args, list | None) or not isinstance(kwargs, dict | None):

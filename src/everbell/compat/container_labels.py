@@ -63,7 +63,8 @@ class Refused(NamedTuple):
 
 def read_labels(listed: ContainerList) -> list[Labeled | Refused]:
     """Return what the labels of a machine's containers have become. Names may repeat."""
-    version, users = listed.ofelia, defaultdict[tuple[str, str], list[str]](list)
+    version = listed.ofelia
+    users = defaultdict[tuple[str, str], list[str]](list)
     for it in filter(ofelia.is_enabled, listed.containers):
         for group in _groups(it, version)[0]:
             users[_ofelia_key(it, group, version)].append(it.target)
@@ -95,7 +96,8 @@ def _ofelia_key(container: Container, group: str, version: OfeliaVersion) -> tup
 
 def _groups(container: Container, version: OfeliaVersion) -> tuple[_Groups, list[str]]:
     """Return a container's labels by job, and those that belong to none."""
-    groups, strays = defaultdict[str, dict[str, str]](dict), []
+    groups = defaultdict[str, dict[str, str]](dict)
+    strays = []
     for label, value in sorted(container.labels.items()):
         group, _, key = label.rpartition(".")
         if label.startswith(PREFIX) and group.count(".") == 1:

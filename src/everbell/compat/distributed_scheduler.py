@@ -40,7 +40,8 @@ def settings_from_flags(given: Mapping[str, str]) -> dict[str, str]:
     for host_flag, port_flag, default_port in _ADDRESSES:
         if host_flag not in given and port_flag not in given:
             continue
-        host, port = given.get(host_flag, "127.0.0.1"), given.get(port_flag, default_port)
+        host = given.get(host_flag, "127.0.0.1")
+        port = given.get(port_flag, default_port)
         if not (port.isascii() and port.isdigit() and 0 < int(port[:9]) <= MAX_PORT):
             raise _refused(
                 f"--{port_flag} is not a port: `{port[:80]}`", f"a number up to {MAX_PORT}"

@@ -39,7 +39,8 @@ class _Parser:
         self.lines: dict[tuple[str, ...], int] = {}
         self.tokens: list[_Token] = []
         self.position = 0
-        end, line = 0, 1
+        end = 0
+        line = 1
         while end < len(text):
             found = _TOKEN.match(text, end)
             if found is None:

@@ -53,7 +53,8 @@ def job_bodies(
 
     ``names`` are those of existing jobs, by uuid: a job renamed after an import keeps its name.
     """
-    bodies, uuids = [], {}
+    bodies = []
+    uuids = {}
     for task in tasks:
         name = names.get(task["task_id"], task["name"])
         uuids[name] = task["task_id"]
@@ -82,7 +83,8 @@ def job_body(task: Mapping[str, Any], timezone: str) -> dict[str, Any]:
 def _schedule(text: str) -> str:
     """Convert ``units:minutes,interval:5`` or ``day:Monday,time:10:00PM``, in any order."""
     given = dict(part.partition(":")[::2] for part in text.split(","))
-    units, interval = given.get("units"), given.get("interval", "")
+    units = given.get("units")
+    interval = given.get("interval", "")
     if units in {"seconds", "minutes", "hours"} and interval.isdigit():
         return f"@every {interval}{units[0]}"
     time = _TIME.fullmatch(given.get("time", ""))

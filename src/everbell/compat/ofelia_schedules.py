@@ -50,7 +50,8 @@ def translate(text: str, version: OfeliaVersion) -> dict[str, str]:
         raise ValueError(f"`schedule` has more than {MAX_SCHEDULE} characters")
     zone = {}
     if version != "0.3" and (match := _ZONE.fullmatch(text)):
-        zone, text = {"timezone": match[1]}, match[2].strip()
+        zone = {"timezone": match[1]}
+        text = match[2].strip()
     if text.startswith("@every "):
         return {"schedule": _every(text, version), **zone}
     return {"schedule": text if text in DESCRIPTORS else _cron(text, version), **zone}
@@ -72,7 +73,8 @@ def _every(text: str, version: OfeliaVersion) -> str:
 
 
 def _cron(text: str, version: OfeliaVersion) -> str:
-    words, years = text.split(), []
+    words = text.split()
+    years = []
     if version == "netresearch" and len(words) > 5 and _YEARS.fullmatch(words[-1]):
         years = [words.pop()]
     if len(words) == 5:
@@ -106,7 +108,9 @@ def _days(day: _Field, weekday: _Field, *, needs_both: bool) -> tuple[str, str]:
 
 
 def _field(kind: Kind, word: str, version: OfeliaVersion) -> _Field:
-    values, by_month, is_star = set[int](), [], False
+    values = set[int]()
+    by_month = []
+    is_star = False
     special = _BY_MONTH.get(kind.name) if version == "netresearch" else None
     for part in word.lower().split(","):
         if special and special.fullmatch(part):
@@ -137,7 +141,8 @@ def _values(kind: Kind, match: re.Match[str], version: OfeliaVersion) -> set[int
     )
     if match[1] and not match[2] and not match[3]:
         last = first
-    step, every = int(match[3] or 1), range(kind.low, high + 1)
+    step = int(match[3] or 1)
+    every = range(kind.low, high + 1)
     if first not in every or last not in every or not step:
         return set()
     span = list(range(first, last + 1))

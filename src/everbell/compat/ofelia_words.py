@@ -25,7 +25,8 @@ def split(command: str) -> list[str]:
     """Return the words of a command. Raises ValueError."""
     if "\ufffd" in command:
         raise ValueError("`command` is not valid UTF-8")
-    words, at = [], 0
+    words = []
+    at = 0
     while match := _WORD.search(command, at):
         at = match.end()
         if match["bracket"]:
@@ -40,11 +41,15 @@ def split(command: str) -> list[str]:
 
 def _bracketed(command: str, at: int) -> tuple[str, int]:
     """Return a word in brackets, which keeps its spaces and quotes, and where it ends."""
-    word, awaited, quote = [], [], ""
+    word = []
+    awaited = []
+    quote = ""
     while at < len(command):
-        character, at = command[at], at + 1
+        character = command[at]
+        at = at + 1
         if character == "\\" and quote != "`":
-            character, at = command[at : at + 1], at + 1
+            character = command[at : at + 1]
+            at = at + 1
         elif quote:
             quote = "" if character == quote else quote
         elif character in "\"'`":

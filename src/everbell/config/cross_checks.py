@@ -175,7 +175,8 @@ def _check_database(into: Collector, database: Database) -> None:
 
 
 def _check_database_tls(into: Collector, database: Database) -> None:
-    url, tls = database.url, database.tls
+    url = database.url
+    tls = database.tls
     where = into.origins.get("database.url", "default")
     given = {"ca": tls.ca, "cert": tls.cert, "key": tls.key}
     needed = ["cert", "key"] if url.startswith("rqlites:") else list(given)

@@ -68,7 +68,8 @@ def all_fields() -> dict[str, Field]:
 def _fields_of(section: str, kind: Any, inside: str = "") -> Iterator[Field]:
     hints = get_type_hints(kind, include_extras=True)
     for info in msgspec.structs.fields(kind):
-        hint, key = hints[info.name], inside + info.name
+        hint = hints[info.name]
+        key = inside + info.name
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
             yield from _fields_of(section, hint, f"{key}.")
             continue

@@ -15,7 +15,8 @@ from typing import Any, Literal, NamedTuple
 
 from everbell.domain.errors import ConfigError, EverbellError
 
-KIB, MIB = 1024, 1024 * 1024
+KIB = 1024
+MIB = 1024 * 1024
 MAX_DEPTH = 100
 """Levels of lists and tables inside each other."""
 MAX_VALUES = 500_000
@@ -94,19 +95,23 @@ def _bracket_problem(text: str, max_values: int, *, is_toml: bool) -> str:
     """Return which limit JSON or TOML is past, or "". In TOML, each dot of a key is a level too."""
     outer: list[int] = []
     values = depth = dots = 0
-    last, is_header = "", False
+    last = ""
+    is_header = False
     for found in (_TOML if is_toml else _JSON).finditer(text):
         first = text[found.start()]
         if first in "[{":
             if is_toml and not outer and (is_header := last != "="):
                 depth = 0
             outer.append(depth)
-            values, depth, dots = values + 1, depth + 1 + dots * (last == "="), 0
+            values = values + 1
+            depth = depth + 1 + dots * (last == "=")
+            dots = 0
         elif first in "]}":
             if not outer:
                 return ""
             before = outer.pop()
-            depth, dots = depth + dots if is_header else before, 0
+            depth = depth + dots if is_header else before
+            dots = 0
         elif first not in "=#" or last == first or not is_toml:
             dots = len(_PARTS.findall(found[0])) - 1 if found.lastgroup else 0
             values += 1 + dots
@@ -139,18 +144,22 @@ def _events_problem(events: Iterable[Any], max_bytes: int, max_values: int) -> s
     for event in events:
         if isinstance(event, yaml.ScalarEvent):
             anchors[event.anchor] = (1, len(event.value), 0)
-            values, size = values + 1, size + len(event.value)
+            values = values + 1
+            size = size + len(event.value)
         elif isinstance(event, yaml.CollectionStartEvent):
             anchors[event.anchor] = (0, 0, MAX_DEPTH)  # an alias inside it would never end
             outer.append((event.anchor, values, size, deepest))
-            values, deepest = values + 1, len(outer)
+            values = values + 1
+            deepest = len(outer)
         elif isinstance(event, yaml.CollectionEndEvent):
             anchor, values_before, size_before, deepest_before = outer.pop()
             anchors[anchor] = (values - values_before, size - size_before, deepest - len(outer))
             deepest = max(deepest, deepest_before)
         elif isinstance(event, yaml.AliasEvent):
             more, longer, levels = anchors.get(event.anchor, (1, 0, 0))
-            values, size, deepest = values + more, size + longer, max(deepest, len(outer) + levels)
+            values = values + more
+            size = size + longer
+            deepest = max(deepest, len(outer) + levels)
         if deepest > MAX_DEPTH:
             return _TOO_DEEP
         if values > max_values:

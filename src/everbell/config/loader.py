@@ -83,7 +83,8 @@ class Loaded(Record, frozen=True):
     @property
     def socket(self) -> Path | None:
         """The socket on which a node answers commands of the same user; None = it has none."""
-        home, url = Path(self.directory), self.settings.database.url
+        home = Path(self.directory)
+        url = self.settings.database.url
         if self.settings.cluster.members:
             return api_socket(home / self.settings.cluster.directory / "node")
         scheme, _, file = url.partition(":///")
@@ -160,7 +161,8 @@ def _load(
     is_chosen: bool,
     old_values: Iterable[tuple[str, str, Any]] = (),
 ) -> Loaded:
-    into, replicas_at = LenientCollector(), ""
+    into = LenientCollector()
+    replicas_at = ""
     if file is not None:
         document = read_document(file, env)
         for one in (document, *document.included):
@@ -206,7 +208,8 @@ def _take_file(into: Collector, document: Document) -> None:
     """Take the settings of a file: in sections, or under the names of other schedulers."""
 
     def take(path: tuple[str, ...], value: Any) -> None:
-        name, where = ".".join(path), document.where(*path)
+        name = ".".join(path)
+        where = document.where(*path)
         if name in all_fields():
             into.put_from_file(name, value, name, where)
         elif not _is_section(name):

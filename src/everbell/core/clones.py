@@ -13,7 +13,8 @@ from everbell.ports.store import Store
 
 async def record_refusal(store: Store, agent_id: int, refusal: Refusal) -> None:
     """Store an agent's latest refusal. Raises StoreError."""
-    key, now_us = str(agent_id), refusal.last_us
+    key = str(agent_id)
+    now_us = refusal.last_us
     stored = await store.remember(REFUSED_INSTANCES, key, msgspec.json.encode(refusal), now_us)
     if stored is None:
         return

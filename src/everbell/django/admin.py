@@ -132,7 +132,9 @@ class JobAdmin(JobPages):
         record = job.record
         if record.last_run is None:
             return "-"
-        state, kind, icon = state_words(record.last_status or ""), "", ""
+        state = state_words(record.last_status or "")
+        kind = ""
+        icon = ""
         if is_failing(job):
             state = f"{state} {record.failures} times" if record.failures > 1 else state
             state = "Stopped after failures" if record.parked else state
@@ -272,7 +274,8 @@ class JobAdmin(JobPages):
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
         """Add what the page shows besides the form."""
-        client, job = request.everbell, context["original"]
+        client = request.everbell
+        job = context["original"]
         record = job.record
         job.explained = context["adminform"].form.explain()
         # The page stops updating when no run is active, so nothing on it may be older than these.

@@ -225,8 +225,10 @@ def run_with_context(path: str, args: list[Any], kwargs: dict[str, Any], /, **mo
     """Call the task ``module:function``, which takes a context, as a scheduled job."""
     if not apps.ready:
         django.setup()
-    task, kwargs = import_string(path.replace(":", ".")), kwargs | more
-    run, now = context(), timezone.now()
+    task = import_string(path.replace(":", "."))
+    kwargs = kwargs | more
+    run = context()
+    now = timezone.now()
     result = _result(_without_arguments(task.module_path, task.backend), run.run_id)
     _set(
         result,
@@ -367,7 +369,8 @@ async def _read(result_id: str) -> Recorded | None:
 
 def _recorded(found: Recorded, result_id: str) -> TaskResult:
     """Return the result of a run."""
-    run, result = found.run, _result(found.call, result_id)
+    run = found.run
+    result = _result(found.call, result_id)
     started = [one for one in found.attempts if one.started_us is not None]
     if started:
         _set(

@@ -94,7 +94,8 @@ def run_function(
     """
     if not apps.ready:
         django.setup()
-    function, kwargs = function_at(path), kwargs | more
+    function = function_at(path)
+    kwargs = kwargs | more
     if context_name:
         kwargs = {context_name: context(), **kwargs}
     with fresh_connections():

@@ -91,7 +91,8 @@ def list_jobs(client: Client, include: Collection[str] | None = None) -> list[Jo
 
 def runners(client: Client) -> list[Node]:
     """Return the running ``scheduled_jobs_runner`` processes; without one, no job starts."""
-    gone, label = {"dead", "left"}, conf.named().label
+    gone = {"dead", "left"}
+    label = conf.named().label
     return [one for one in client.nodes.list() if one.state not in gone and label in one.labels]
 
 

@@ -54,8 +54,10 @@ def import_celery_beat(
     now = conf.local_now()
 
     def convert(task: Row) -> Converted:
-        called, routing = celery_beat.call(task), celery_beat.routing(task)
-        body, lost = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now), []
+        called = celery_beat.call(task)
+        routing = celery_beat.routing(task)
+        body = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now)
+        lost = []
         if keep_workers:
             called.append(routing | celery_beat.expiry(task))
         else:
@@ -80,7 +82,8 @@ def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Impor
 
     def convert(row: Row) -> Converted:
         state = apscheduler.read_state(bytes(row["job_state"]))
-        called, body = apscheduler.call(state), apscheduler.job_body(state)
+        called = apscheduler.call(state)
+        body = apscheduler.job_body(state)
         differences = list(apscheduler.differences(state, conf.local_now()))
         if not calls.has_function(state["func"]):
             differences.append(f"its runs wait for a runner that has the function {state['func']}")
@@ -92,7 +95,9 @@ def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Impor
 def import_pgeu(client: Client, database: str, *, dry_run: bool) -> Imported:
     """Import what people have changed in pgeu-system; its jobs are declared in the code."""
     stored = {job.name: job for job in list_jobs(client)}
-    notes, changed, unchanged = [], [], 0
+    notes = []
+    changed = []
+    unchanged = 0
     for row in _rows(database, pgeu.TABLE, pgeu.JOBS):
         name = row["command"]
         if name not in stored:
@@ -149,7 +154,8 @@ def _import(
     client: Client, owner: str, rows: Rows, convert: Callable[[Row], Converted], *, dry_run: bool
 ) -> Imported:
     """Store a job for each row that has one. The notes say what differs, and why others don't."""
-    names, owners = conf.named(), {job.name: job.owner for job in list_jobs(client)}
+    names = conf.named()
+    owners = {job.name: job.owner for job in list_jobs(client)}
     bodies: dict[str, Row] = {}
     notes: dict[str, list[str]] = {}
 

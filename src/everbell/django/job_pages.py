@@ -62,7 +62,8 @@ def with_client(view: View) -> View:
         if not self.has_view_permission(request):
             raise PermissionDenied
         try:
-            user, changes = request.user.get_username(), request.method == "POST"
+            user = request.user.get_username()
+            changes = request.method == "POST"
             with connect(user, changes=changes) as request.everbell:
                 return view(self, request, *args, **kwargs)
         except (ClientError, EverbellError) as error:
@@ -99,7 +100,8 @@ class Situation(NamedTuple):
 
 def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = None) -> Situation:
     """Return whether ``jobs`` start, or one ``job``."""
-    connected, holds = len(runners(client)), held_by(client, job)
+    connected = len(runners(client))
+    holds = held_by(client, job)
     return Situation(
         runners=connected,
         holds=holds,
@@ -304,7 +306,8 @@ class JobPages(admin.ModelAdmin):
     def hold_view(self, request: HttpRequest) -> HttpResponse:
         """Hold the jobs in the query, or all."""
         self._require(self.has_hold_permission(request))
-        client, jobs = request.everbell, self._chosen(request)
+        client = request.everbell
+        jobs = self._chosen(request)
         if request.method != "POST":
             context = {"jobs": jobs, "back": self._back(jobs)}
             return self._page(request, "hold", f"Hold {_names(jobs)}", **context)
@@ -320,7 +323,8 @@ class JobPages(admin.ModelAdmin):
     def release_view(self, request: HttpRequest) -> HttpResponse:
         """Release the jobs in the query, or all; the user decides on missed runs."""
         self._require(self.has_hold_permission(request))
-        client, jobs = request.everbell, self._chosen(request)
+        client = request.everbell
+        jobs = self._chosen(request)
         missed = request.POST.get("missed")
         if missed not in CHOICES:
             found = [one.record for one in jobs] or list_jobs(client)
@@ -342,7 +346,8 @@ class JobPages(admin.ModelAdmin):
     @with_client
     def runs_view(self, request: HttpRequest) -> HttpResponse:
         """List the runs of a job, or of all."""
-        client, query = request.everbell, request.GET
+        client = request.everbell
+        query = request.GET
         job = self._job(request, query["job"]) if query.get("job") else None
         kind = query.get("state", "")
         states = {"": NOT_SKIPPED, "failed": FAILED, "skipped": "skipped"}.get(kind, NOT_SKIPPED)
@@ -384,11 +389,14 @@ class JobPages(admin.ModelAdmin):
         self, request: HttpRequest, error: ClientError | EverbellError
     ) -> HttpResponse:
         """Show an error of Everbell, such as a missing database."""
-        hint, title, status = error.hint, "The jobs are unavailable", 503
+        hint = error.hint
+        title = "The jobs are unavailable"
+        status = 503
         if isinstance(error, DatabaseMissing):
             hint = "Create it with `manage.py migrate`."
         if isinstance(error, ApiError) and error.status < 500:
-            title, status = "This is not possible", error.status
+            title = "This is not possible"
+            status = error.status
         if isinstance(error, NotFoundError):
             title = "This is not possible"
             status = 404

@@ -24,7 +24,8 @@ async def keep_alerts(services: Services) -> None:
 
     People can change them like other alerts, such as their quiet hours.
     """
-    names, to = conf.named(), conf.mail_to()
+    names = conf.named()
+    to = conf.mail_to()
     about = "Created from the setting SCHEDULED_JOBS_EMAIL."
     actions = {
         # Each restart of the runner can miss runs of frequent jobs.

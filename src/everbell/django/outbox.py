@@ -70,10 +70,13 @@ class Forwarder:
 
     def run(self) -> None:
         """Forward until ``stop`` is called."""
-        problem, next_s, clock = "", 0.0, self._app.services.clock
+        problem = ""
+        next_s = 0.0
+        clock = self._app.services.clock
         while not self._stop.is_set():
             try:
-                free, count = self._app.call(self._free_workers()), 0
+                free = self._app.call(self._free_workers())
+                count = 0
                 if free or clock.monotonic() >= next_s:
                     count = self._forward(free)
                     next_s = clock.monotonic() + IDLE_S
@@ -98,7 +101,8 @@ class Forwarder:
     def _forward(self, free: int) -> int:
         """Pass on what is due, and return the number of requests."""
         using = router.db_for_write(RequestedRun)
-        table, features = RequestedRun.objects.using(using), connections[using].features
+        table = RequestedRun.objects.using(using)
+        features = connections[using].features
         now_us = round(timezone.now().timestamp() * US)
         due = table.filter(due_us__lte=now_us)
         if not free:
@@ -151,7 +155,8 @@ class Forwarder:
         return _Passed(request=request, stays=True)
 
     async def _queue_job(self, request: RequestedRun) -> _Passed:
-        services, actor = self._app.services, self._app.actor
+        services = self._app.services
+        actor = self._app.actor
         job = await jobs.find(services, actor, request.job, self._app.project)
         if not job.enabled:
             log.info("%s was requested, but it is disabled", job.name)

@@ -149,9 +149,11 @@ class ProjectJobs(Everbell):
         try:
             source.declare(self)
         except EverbellError as error:
-            message, hint = error.message, error.hint
+            message = error.message
+            hint = error.hint
         except (Exception, SystemExit) as error:  # noqa: BLE001  (the project's own code)
-            message, hint = f"{type(error).__name__}: {error}", ""
+            message = f"{type(error).__name__}: {error}"
+            hint = ""
         else:
             return True
         self.problems.append(Problem(source=source.place, message=message, hint=hint))
@@ -231,7 +233,8 @@ class ProjectJobs(Everbell):
             if self.node is None:  # in the test kit, or in the child process of a run
                 yield self
                 return
-            loop, has_ended = asyncio.get_running_loop(), asyncio.Event()
+            loop = asyncio.get_running_loop()
+            has_ended = asyncio.Event()
             forwarder = Forwarder(self)
 
             def forward() -> None:
@@ -466,7 +469,8 @@ def _add_setting(name: str, options: Any, to: ProjectJobs) -> None:
         hint = 'such as {"command": "clearsessions", "schedule": "@daily"}'
         raise ValidationError(f"it must be a dict, not {options!r}", hint=hint)
     options = {"name": name, **options}
-    schedule, command = options.pop("schedule", None), options.pop("command", None)
+    schedule = options.pop("schedule", None)
+    command = options.pop("command", None)
     function = options.pop("function", None)
     if (command is None) == (function is None):
         message = "it needs a command or a function"

@@ -16,7 +16,8 @@ def span(seconds: float, units: int = 2) -> str:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 10:
         return f"{round(seconds, 1):g} s"
-    left, parts = round(seconds), list[str]()
+    left = round(seconds)
+    parts = list[str]()
     for size, name in _UNITS:
         number, left = divmod(left, size)
         if number or parts:

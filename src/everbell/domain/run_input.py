@@ -95,7 +95,8 @@ def with_input(definition: Definition, given: RunInput) -> Definition:
         return definition
     action = definition.action
     for name, field in kind_of(action).parameters.items():
-        own, more = getattr(action, field), getattr(given, name)
+        own = getattr(action, field)
+        more = getattr(given, name)
         if field == "argv":
             merged = shell_arguments.deliver(own, more).argv
         else:

@@ -53,7 +53,8 @@ def parse_duration(value: str | float) -> float:
         if not math.isfinite(value):
             raise wrong
         return float(value)
-    seconds, end = 0.0, 0
+    seconds = 0.0
+    end = 0
     while end < len(text):
         found = _PART.match(text, end)
         if found is None or found[2] not in _UNITS_S:
@@ -74,7 +75,8 @@ def duration_text(seconds: float, *, days: bool = True) -> str:
     if seconds < 1 or seconds != int(seconds):
         # No parser of durations reads an exponent, which `str` writes for small numbers.
         return f"{Decimal(str(seconds)).normalize():f}s"
-    left, parts = int(seconds), ""
+    left = int(seconds)
+    parts = ""
     for unit, size in _SHORT if days else _SHORT[1:]:
         if left >= size:
             parts += f"{left // size}{unit}"
@@ -148,7 +150,8 @@ def is_recurring(text: str) -> bool:
 
 def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int | None:
     """Return a relative time; None if the text isn't one."""
-    day, clock = _DAY.fullmatch(text), _CLOCK.fullmatch(text)
+    day = _DAY.fullmatch(text)
+    clock = _CLOCK.fullmatch(text)
     span = _span_us(text)
     if day is None and clock is None and span is None and text != "now":
         return None
@@ -161,12 +164,16 @@ def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool)
         raise ValueError(_NO_ZONE)
     today = (_EPOCH + timedelta(microseconds=now_us)).astimezone(zone).date()
     if day is None:
-        first, step, at = today, 1, text
+        first = today
+        step = 1
+        at = text
     elif day[1] in _DAYS:
         return _at_clock(today + timedelta(days=_DAYS[day[1]]), day[2] or "00:00", zone)
     else:
         ahead = (_WEEKDAY[day[1]] - today.weekday()) % 7
-        first, step, at = today + timedelta(days=ahead), 7, day[2] or "00:00"
+        first = today + timedelta(days=ahead)
+        step = 7
+        at = day[2] or "00:00"
     found = _at_clock(first, at, zone)
     if past and found > now_us:
         return _at_clock(first - timedelta(days=step), at, zone)
@@ -180,7 +187,8 @@ def _span_us(text: str) -> int | None:
     sign = -1 if text.endswith(" ago") else 1
     span = text.removesuffix(" ago").removeprefix("in ").strip()
     if signed := _FROM_NOW.fullmatch(text):
-        sign, span = -1 if signed[1] == "-" else 1, signed[2]
+        sign = -1 if signed[1] == "-" else 1
+        span = signed[2]
     if not span or span[-1].isdigit():
         return None  # a number alone could be anything
     try:
@@ -195,5 +203,6 @@ def _at_clock(day: date, clock: str, zone: tzinfo) -> int:
         raise ValueError(f"has no time of day that can be read: `{clock[:20]}`")
     hour, minute, second = (int(part or 0) for part in found.groups()[:3])
     if half := found[6]:
-        hour, minute = int(found[4]) % 12 + 12 * (half == "p"), int(found[5] or 0)
+        hour = int(found[4]) % 12 + 12 * (half == "p")
+        minute = int(found[5] or 0)
     return (datetime.combine(day, time(hour, minute, second), zone) - _EPOCH) // _US

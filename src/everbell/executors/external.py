@@ -62,7 +62,8 @@ class ExternalExecutor:
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Wait for the end of the job, for as long as the action allows."""
         assert isinstance(work.action, ExternalAction)
-        scope, inbox = scope_of(work.run.key), _Inbox()
+        scope = scope_of(work.run.key)
+        inbox = _Inbox()
         self._inboxes[scope] = inbox
         if self._poller is None or self._poller.done():
             self._poller = asyncio.get_running_loop().create_task(self._poll())
@@ -75,7 +76,8 @@ class ExternalExecutor:
         try:
             while not cancel.is_set():
                 inbox.changed.clear()
-                new, count = inbox.pings[count:], len(inbox.pings)
+                new = inbox.pings[count:]
+                count = len(inbox.pings)
                 for ping in new:
                     if ping.text:
                         sink.write("out", ping.text)

@@ -103,11 +103,13 @@ class QueueExecutor:
 
     async def close(self) -> None:
         """Stop sending; waiting runs fail. May be called twice."""
-        sender, self._sender = self._sender, None
+        sender = self._sender
+        self._sender = None
         if sender is not None:
             sender.cancel()
             await asyncio.wait({sender})
-        waiting, self._waiting = list(self._waiting), {}
+        waiting = list(self._waiting)
+        self._waiting = {}
         for pending in waiting:
             _end(pending, "the node is shutting down; the message was not sent")
         if self._queues is not None:

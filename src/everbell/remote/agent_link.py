@@ -58,9 +58,11 @@ def check_url(url: str, *, allow_http: bool) -> None:
     """Raise ConfigError unless secrets may be fetched from this address."""
     try:
         parts = urlsplit(url)
-        host, _ = parts.hostname or "", parts.port
+        host = parts.hostname or ""
+        _ = parts.port
     except ValueError:
-        parts, host = urlsplit(""), ""
+        parts = urlsplit("")
+        host = ""
     if parts.scheme not in {"http", "https"} or not host or parts.username or parts.query:
         hint = "write it like https://cron.example.com"
         raise ConfigError(f"{url[:200]!r} is not a valid address of a server", hint=hint)
@@ -139,7 +141,8 @@ class HttpLink:
             if known.sock is not None and not _has_data(known.sock):
                 return known
             known.close()
-        host, timeout = self._parts.hostname or "", MAX_WAIT_S + TIMEOUT_S
+        host = self._parts.hostname or ""
+        timeout = MAX_WAIT_S + TIMEOUT_S
         if self._tls is None:
             return HTTPConnection(host, self._parts.port or 80, timeout=timeout)
         port = self._parts.port or 443
@@ -157,7 +160,8 @@ class HttpLink:
 
     async def _exchange(self, route: str, body: bytes | None, limit_s: float) -> tuple[int, bytes]:
         """Return the status and the body of the response. Raises OSError, HTTPException."""
-        connection, result = self._connection(), Future[tuple[int, bytes]]()
+        connection = self._connection()
+        result = Future[tuple[int, bytes]]()
         path = f"{self._parts.path}/api/v1/agent/{route}"
         headers = {**self._headers, "content-type": "application/json"}
 

@@ -26,10 +26,12 @@ from everbell.ports.clock import Clock
 from everbell.ports.identity import Flow, ProviderUnavailable
 
 T = TypeVar("T")
-TIMEOUT_S, MAX_BYTES = 10.0, 1024 * 1024
+TIMEOUT_S = 10.0
+MAX_BYTES = 1024 * 1024
 DISCOVERY_S = 10.0
 """The document is read this often, so that people aren't sent to a provider that is down."""
-KEYS_MIN_S, KEYS_MAX_S = 60.0, 3600.0
+KEYS_MIN_S = 60.0
+KEYS_MAX_S = 3600.0
 """Keys are read again after the first time if a token's key is unknown, else after the second."""
 LEEWAY_S = 60
 ALGORITHMS = [f"{kind}{bits}" for kind in ("RS", "PS", "ES") for bits in (256, 384, 512)]
@@ -64,7 +66,9 @@ class OidcProvider:
     """Implements ``ports.identity.IdentityProvider``. It keeps no tokens."""
 
     def __init__(self, settings: Oidc, redirect_url: str, clock: Clock) -> None:
-        self._settings, self._redirect_url, self._clock = settings, redirect_url, clock
+        self._settings = settings
+        self._redirect_url = redirect_url
+        self._clock = clock
         self._reading = asyncio.Lock()
         self._discovery: _Discovery | ProviderUnavailable | None = None
         self._keys: KeySet | None = None
@@ -103,7 +107,8 @@ class OidcProvider:
 
     async def identify(self, flow: Flow, code: str) -> Identity:
         """Return the person of a code. Raises AuthenticationError, ProviderUnavailable."""
-        known, settings = await self._discover(), self._settings
+        known = await self._discover()
+        settings = self._settings
         tokens = await self._exchange(known, flow, code)
         claims = await self._verified(known, tokens.id_token, flow.nonce)
         is_lacking = not (settings.groups_claim in claims and "email" in claims)
@@ -120,10 +125,12 @@ class OidcProvider:
         )
 
     async def _exchange(self, known: _Discovery, flow: Flow, code: str) -> _Tokens:
-        client, secret = self._settings.client_id, self._settings.client_secret
+        client = self._settings.client_id
+        secret = self._settings.client_secret
         form = {"grant_type": "authorization_code", "code": code, "code_verifier": flow.verifier}
         form["redirect_uri"] = self._redirect_url
-        methods, tokens = known.token_endpoint_auth_methods_supported, None
+        methods = known.token_endpoint_auth_methods_supported
+        tokens = None
         if secret and "client_secret_basic" in methods:
             pair = f"{quote_plus(client)}:{quote_plus(secret)}"
             headers = {"authorization": f"Basic {base64.b64encode(pair.encode()).decode()}"}
@@ -207,7 +214,8 @@ class OidcProvider:
         form: dict[str, str] | None = None,
     ) -> T:
         """Return the JSON of a GET, or of a POST of ``form``. Raises ProviderUnavailable."""
-        method, body = "POST" if form else "GET", b""
+        method = "POST" if form else "GET"
+        body = b""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         try:
             async with (

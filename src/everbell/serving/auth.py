@@ -36,7 +36,8 @@ async def identify(services: Services, request: Request) -> Actor:
         return replace(LOCAL, name=user) if user else LOCAL
     key, secret = given_credential(request)
     refusals: Refusals = request.app.state.refusals
-    address, now_s = address_of(request), services.clock.monotonic()
+    address = address_of(request)
+    now_s = services.clock.monotonic()
     async with refusals.turn(address, now_s):
         try:
             return await authenticate(services, key, secret)

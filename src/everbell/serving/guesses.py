@@ -18,7 +18,8 @@ from everbell.serving.limits import MAX_BUCKETS, RateLimited
 P = ParamSpec("P")
 T = TypeVar("T")
 
-FREE_PER_PLACE, FREE_PER_NAME = 5, 30
+FREE_PER_PLACE = 5
+FREE_PER_NAME = 30
 """Attempts for a name without a pause: from one address or known browser, and from all others."""
 LONGEST_PAUSE_S = 60.0
 FORGET_S = 3600.0
@@ -56,7 +57,8 @@ class Guesses:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._attempts: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
-        self._known, self._unknown = Queue(clock), Queue(clock)
+        self._known = Queue(clock)
+        self._unknown = Queue(clock)
 
     @asynccontextmanager
     async def attempt(self, name: str, address: str, browser: str = "") -> AsyncIterator[Queue]:
@@ -65,7 +67,8 @@ class Guesses:
         ``browser`` identifies one that is known for the name. The attempt counts before it is
         checked, so that many at once gain nothing, and is forgiven if the block succeeds.
         """
-        place, queue = (name, browser or address or "?"), self._known if browser else self._unknown
+        place = (name, browser or address or "?")
+        queue = self._known if browser else self._unknown
         free = {place: FREE_PER_PLACE} | ({} if browser else {(name, ""): FREE_PER_NAME})
         wait_s = max(self._wait_s(key, most) for key, most in free.items())
         if wait_s > 0 or queue.waiting >= WAITING:

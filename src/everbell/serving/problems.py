@@ -139,9 +139,11 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
     position: int | msgspec.UnsetType = msgspec.UNSET
     text: str | msgspec.UnsetType = msgspec.UNSET
     if isinstance(error, ScheduleError):
-        position, text = error.position, error.text
+        position = error.position
+        text = error.text
     problems = getattr(error, "problems", ())
-    detail, hint = error.message, error.hint
+    detail = error.message
+    hint = error.hint
     if problems:
         # Include the first problem, so that the detail alone is enough for a log line or a
         # terminal.

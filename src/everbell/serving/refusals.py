@@ -47,7 +47,8 @@ class Refusals:
             )
         count, since_s = self._failures.get(address, (0, now_s))
         if now_s - since_s >= MINUTE_S:
-            count, since_s = 0, now_s
+            count = 0
+            since_s = now_s
         self._failures[address] = (count + 1, since_s)
         self._failures.move_to_end(address)
         if len(self._failures) > MAX_BUCKETS:
@@ -69,4 +70,5 @@ class Refusals:
             return
         more = f" ({self._not_logged} more since the last such line)" if self._not_logged else ""
         _log.warning("refused %s from %s: %s%s", request, address or "?", error.message, more)
-        self._logged_s, self._not_logged = now_s, 0
+        self._logged_s = now_s
+        self._not_logged = 0

@@ -28,7 +28,8 @@ class Certificate:
 
     def __init__(self, cert: Path, key: Path) -> None:
         """Read the files. Raises ConfigError with the setting and the file."""
-        self._cert, self._key = cert, key
+        self._cert = cert
+        self._key = key
         self._stamp = self._file_stamp()
         self._context = _read(cert, key)
 

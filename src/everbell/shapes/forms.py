@@ -145,7 +145,8 @@ def _fields(
             kind = kind | None if type(None) in get_args(hint) else kind
         default = {} if answer else _default(field)
         if answer and field.name in _omitted(record):
-            kind, default = kind | msgspec.UnsetType, {"default": msgspec.UNSET}
+            kind = kind | msgspec.UnsetType
+            default = {"default": msgspec.UNSET}
         found.append((field.name, kind, msgspec.field(name=public_name(field.name), **default)))
     return found
 

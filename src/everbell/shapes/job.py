@@ -270,7 +270,9 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
 
     found = dict(body)
     for name in _DURATIONS.keys() & body.keys():
-        at, value, names = f"{pointer}/{name}", body[name], _DURATIONS[name]
+        at = f"{pointer}/{name}"
+        value = body[name]
+        names = _DURATIONS[name]
         found[name] = inside(at, value, names) if names else seconds(at, value)
     if problems:
         first = problems[0]

@@ -145,7 +145,8 @@ def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
     pointer += "".join(f"/{escape(step)}" for step in steps)
     unknown = _UNKNOWN.match(message)
     if unknown:
-        name, known = unknown.group(1), _names_below(kind)
+        name = unknown.group(1)
+        known = _names_below(kind)
         if name in known:
             hint = _KINDS if pointer.startswith(("/action", "/check")) else ""
             return FieldProblem(f"{pointer}/{escape(name)}", "belongs to another kind", hint=hint)

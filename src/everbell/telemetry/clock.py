@@ -9,7 +9,8 @@ from functools import partial
 
 _TIME_ERROR = 5
 """Answer of ``adjtimex(2)``: the clock is not synchronized."""
-_TIMEX, _TIMEX_BYTES = struct.Struct("I4li3ll"), 512
+_TIMEX = struct.Struct("I4li3ll")
+_TIMEX_BYTES = 512
 """Linux' ``struct timex`` as far as its time in seconds, and room for all of it."""
 
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from everbell.domain.health.server import ServerProblem
 
-LOW_BYTES, LOW_SHARE = 1e9, 0.1
+LOW_BYTES = 1e9
+LOW_SHARE = 0.1
 """Space is low when it is below both."""
 RECOVERY_FACTOR = 1.5
 """The problem ends well above the limit, so that a disk near the limit is reported only once."""

@@ -64,7 +64,8 @@ class _Metered:
         return timed
 
     def _timed(self, name: str, verb: Callable[..., Any]) -> Callable[..., Any]:
-        monotonic, record = self._clock.monotonic, self._metrics.on_store_call
+        monotonic = self._clock.monotonic
+        record = self._metrics.on_store_call
 
         async def call(*args: Any, **kwargs: Any) -> Any:
             begun = monotonic()

@@ -141,7 +141,9 @@ class Metrics:
 
     def ended(self, finishes: Sequence[Finish], answers: Sequence[Finished]) -> None:
         """See RunObserver."""
-        runs, lateness, duration = self.runs, self.lateness, self.duration
+        runs = self.runs
+        lateness = self.lateness
+        duration = self.duration
         for finish, answer in zip(finishes, answers, strict=True):
             if answer.outcome != "stored":
                 self.refused += 1
@@ -260,7 +262,8 @@ class Exposition:
         yield from self._interfaces()
 
     def _health(self) -> Iterable[Metric]:
-        jobs, head = self._jobs, ("project", "job")
+        jobs = self._jobs
+        head = ("project", "job")
 
         def by_name(values: Mapping[int, float]) -> dict[tuple[str, str], float]:
             return {jobs.names[job]: value for job, value in values.items() if job in jobs.names}

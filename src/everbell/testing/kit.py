@@ -284,7 +284,8 @@ class Time:
 
     def _declared(self, job: JobLike) -> AppJob[..., Any]:
         """Return a declared job, or a schedule from run time. Raises UserError."""
-        app, name = self._app, _name(job)
+        app = self._app
+        name = _name(job)
         if name in app.jobs:
             return app.jobs[name]
         named = self._drive(StoredJobs(self._services, app.name, app.project).named([name]))
@@ -355,7 +356,8 @@ class Time:
 
     async def _runs_of(self, wanted: AppJob[..., Any]) -> list[Run]:
         job = await wanted.stored()
-        where, found = RunFilter(job_id=job.id, future=False, now_us=self._at_us), list[Run]()
+        where = RunFilter(job_id=job.id, future=False, now_us=self._at_us)
+        found = list[Run]()
         while page := await runs.list_all(
             self._services, LOCAL, where, PAGE, found[-1].key if found else None
         ):
@@ -498,7 +500,8 @@ def _services(dependencies: NodeDependencies, hints: Hints) -> Services:
 
 
 async def _settle() -> None:
-    loop, ended = asyncio.get_running_loop(), -1
+    loop = asyncio.get_running_loop()
+    ended = -1
     assert isinstance(loop, KitLoop)
     # A function that calls the node uses up passes, so count again after it.
     for _ in range(SETTLE_ROUNDS):

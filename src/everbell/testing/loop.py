@@ -64,7 +64,8 @@ class KitLoop(VirtualLoop):
                 self.run_forever()
                 if task.done() and self.depth:
                     break
-                calls, self._calls = self._calls, deque()
+                calls = self._calls
+                self._calls = deque()
             for function, future in calls:
                 self._call(function, future)
         return task.result()

@@ -78,10 +78,12 @@ async def add(
     if container_jobs is not None:
         for_labels = (await projects.find(services, actor, container_jobs)).id
         if project_id not in {None, for_labels}:
-            message, hint = "is not the project of the agent", "give the same one"
+            message = "is not the project of the agent"
+            hint = "give the same one"
             raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
         labels = (*labels, f"{CONTAINER_JOBS_LABEL}={for_labels}")
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     existing = await _credentials(store)
     if len(existing) >= MAX_AGENTS:
         raise LimitError(f"there are {MAX_AGENTS} agents", hint="remove some")
@@ -125,7 +127,8 @@ async def list_all(services: Services, actor: Actor) -> list[AgentStatus]:
     """Return all agents sorted by name. Raises ForbiddenError."""
     actor.require("read")
     actor.require_all_projects("list agents")
-    sessions, now_us = latest_sessions(await services.store.list_nodes()), services.clock.now_us()
+    sessions = latest_sessions(await services.store.list_nodes())
+    now_us = services.clock.now_us()
     found = sorted(await _credentials(services.store), key=lambda it: it.name)
     return [_status(it, sessions.get(it.name), now_us) for it in found]
 
@@ -169,7 +172,8 @@ async def _revoke(services: Services, actor: Actor, credential: Credential) -> N
 
 async def _forget_sessions(services: Services, name: str, nodes: Iterable[Node]) -> bool:
     """End and delete the sessions of an agent; return whether there were any."""
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     sessions = [it for it in nodes if it.is_agent and it.name == name]
     for session in sessions:
         await store.leave(session.id, now_us)

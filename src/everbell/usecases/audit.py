@@ -108,7 +108,8 @@ async def names(
     Jobs that still exist are left out. Raises ForbiddenError.
     """
     actor.require("admin")
-    store, targets = services.store, {subject_of(it) for it in entries}
+    store = services.store
+    targets = {subject_of(it) for it in entries}
     topics: dict[str, tuple[str, str]] = {topic("name", *it): it for it in targets}
     kept = await store.recall([topic("name", *it) for it in targets]) if targets else []
     found = {topics[scope]: name.decode() for scope, _, name in kept}

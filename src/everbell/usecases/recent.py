@@ -29,7 +29,8 @@ EXPIRED_WAIT_S = 2.0
 """The same, if the last result is too old to be returned."""
 FULL_SPEED_S = 0.5
 """A computation pauses only after it has worked for this long."""
-FIRST_PAUSES, LATER_PAUSES = 3, 30
+FIRST_PAUSES = 3
+LATER_PAUSES = 30
 """The length of a pause, in multiples of the step before it: without a result, and with one.
 
 Computations that run at the same time share that, so together they take the same part of a core.
@@ -99,7 +100,8 @@ class Recent:
     async def _refresh(
         self, entry: _Entry, clock: Clock, compute: Callable[[Pause], Awaitable[Any]]
     ) -> None:
-        worked_s, began_s = 0.0, clock.monotonic()
+        worked_s = 0.0
+        began_s = clock.monotonic()
 
         async def pause() -> None:
             nonlocal worked_s, began_s

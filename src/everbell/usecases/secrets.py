@@ -79,7 +79,8 @@ async def put(
     hosts = None if hosts is None else tuple(dict.fromkeys(host.lower() for host in hosts))
     _check(name, value, hosts or ())
     known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
-    found, given = (owner, known.get(name)), (name, value, hosts)
+    found = (owner, known.get(name))
+    given = (name, value, hosts)
     return await _store(services, actor, found, given, "secret.set")
 
 

@@ -96,7 +96,8 @@ async def jobs(services: Services, actor: Actor, stored: Sequence[Job]) -> list[
     The values of headers and variables are only shown to users who can change the job.
     """
     owners = await by_ids(services, {one.project_id for one in stored})
-    ids, now_us = [one.id for one in stored], services.clock.now_us()
+    ids = [one.id for one in stored]
+    now_us = services.clock.now_us()
     last = await services.store.last_runs(ids, now_us) if stored else {}
     shown = [
         _job(one, owners.get(one.project_id), *last.get(one.id, (None, None))) for one in stored
@@ -226,7 +227,8 @@ def slot(it: Slot, zone: str) -> SlotOut:
 
 def explained(schedule: str, seen: Preview) -> PreviewOut:
     """Show a schedule's explanation."""
-    it, zone = seen.explained, seen.timezone
+    it = seen.explained
+    zone = seen.timezone
     return PreviewOut(
         schedule=schedule,
         timezone=zone,
@@ -320,7 +322,8 @@ def simulated(it: Simulated, takes_s: float) -> SimulateOut:
 
 
 def _simulated_job(it: JobResult) -> JobFateOut:
-    job, zone = it.job.definition, it.job.definition.timezone
+    job = it.job.definition
+    zone = it.job.definition.timezone
     fates = tuple(
         show(
             FateOut,

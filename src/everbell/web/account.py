@@ -14,7 +14,8 @@ from everbell.web.visit import Route, Visit
 @Route("GET", "account")
 async def show_account(visit: Visit) -> Response:
     """Show the check of a period, or of the range ``from`` to ``to``."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     period = visit.choice("period", PERIODS, "day")
     request = VerifyRequest(from_us=visit.instant("from", past=True), to_us=visit.instant("to"))
     if request == VerifyRequest():

@@ -101,11 +101,13 @@ async def show_alert(visit: Visit) -> Response:
 
 async def _subjects(visit: Visit, messages: list[Run]) -> dict[str, str]:
     """Return the names of the jobs that each message is about, by its id."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     events = await deliveries.reported(services, actor, messages)
     causes = {run.key: RunKey.parse(run.parent).job_id for run in messages}
     known = await jobs.by_ids(services, actor, sorted(set(causes.values())))
-    by_id, found = {it.id: it.name for it in known}, {}
+    by_id = {it.id: it.name for it in known}
+    found = {}
     for run in messages:
         names = sorted({it.job for it in events[run.key]})
         more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""

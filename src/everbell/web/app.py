@@ -105,7 +105,8 @@ class _Resource:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request. What it holds is released after the response was sent."""
-        request, services = Request(scope, receive, send), self.services
+        request = Request(scope, receive, send)
+        services = self.services
         request_id = f"req_{services.entropy.token_bytes(8).hex()}"
         LOG_SUBJECT.set(request_id)
         params = {name: quote(value) for name, value in request.path_params.items()}
@@ -132,7 +133,8 @@ class _Resource:
             await response(scope, receive, send)
 
     async def _respond(self, visit: Visit) -> Response:
-        request, services = visit.request, self.services
+        request = visit.request
+        services = self.services
         route = self.methods.get("GET" if request.method == "HEAD" else request.method)
         if route is None or route.handler is None:
             allowed = tuple(self.methods)

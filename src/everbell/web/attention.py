@@ -41,7 +41,8 @@ async def listed(
     visit: Visit, problems: Sequence[Problem], lost: Mapping[int, int], most: int
 ) -> list[Needy]:
     """Return at most ``most`` jobs; first those with planned runs that are ``lost``, by id."""
-    found, account = dict[int, Needy](), visit.url("account")
+    found = dict[int, Needy]()
+    account = visit.url("account")
     for job in await jobs.by_ids(visit.services, visit.actor, list(lost)[:most]):
         cause = f"{count(lost[job.id], 'planned run')} without a record"
         found[job.id] = Needy(job, cause, account, Button("Show the check", account))
@@ -53,7 +54,8 @@ async def listed(
 
 async def described(visit: Visit, problem: Problem) -> Needy:
     """Return a problem in words."""
-    job, run = problem.job, problem.run
+    job = problem.job
+    run = problem.run
     has_failed = run is not None and not problem.is_stall
     reason = f": {reason_text(run)[:TEXT_LENGTH]}" if run is not None and has_failed else ""
     if job.quarantined:
@@ -79,7 +81,9 @@ async def described(visit: Visit, problem: Problem) -> Needy:
 
 def _button(visit: Visit, problem: Problem, link: str) -> Button:
     """Return what helps most among the things that the reader may do."""
-    job, run, may_run = problem.job, problem.run, visit.actor.has("run")
+    job = problem.job
+    run = problem.run
+    may_run = visit.actor.has("run")
     if problem.code == "parked" and visit.actor.has("write"):
         return Button("Resume", visit.url("jobs", job.id, "resolve"), "post")
     if problem.code == "container_gone" and visit.actor.has("write"):

@@ -34,7 +34,9 @@ _PLURALS = {"person": "People", "credential": "API keys", "link": "Sign-in links
 @Route("GET", "audit")
 async def list_changes(visit: Visit) -> Response:
     """List changes, newest first. The ``target`` may be the name of a job, also a deleted one."""
-    services, actor, before = visit.services, visit.actor, visit.number("cursor")
+    services = visit.services
+    actor = visit.actor
+    before = visit.number("cursor")
     who, kind, target = (visit.text(name)[:200] or None for name in ("who", "kind", "target"))
     filters = [AuditFilter(who=who, kind=kind, target=target)]
     if target and kind in {"job", None} and not target.isdigit():

@@ -11,7 +11,9 @@ from starlette.responses import Response
 
 from everbell.domain.secrets.secrets import derive_cluster_secret
 
-ZONE, THEME, SAID = "everbell_zone", "everbell_theme", "everbell_said"
+ZONE = "everbell_zone"
+THEME = "everbell_theme"
+SAID = "everbell_said"
 VISITOR = "everbell_visitor"
 """A random value for the forms of a person who hasn't signed in yet."""
 YEAR_S = 365 * 86_400

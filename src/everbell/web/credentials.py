@@ -42,7 +42,8 @@ async def list_credentials(visit: Visit) -> Response:
 @Route("GET", "sessions")
 async def list_sessions(visit: Visit) -> Response:
     """List sessions and unused links."""
-    valid, first = await sessions.list_all(visit.services, visit.actor), wanted(visit).offset
+    valid = await sessions.list_all(visit.services, visit.actor)
+    first = wanted(visit).offset
     found = [(it, sessions.method_of(it)) for it in valid[first : first + SHOWN]]
     owners = (it.project_id for it, _ in found)
     return await show_list(visit, "sessions.html", len(valid), owners, found=found)

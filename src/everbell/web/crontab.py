@@ -30,7 +30,8 @@ _TAKE_OVER = {"yes": True, "no": False}
 @Route("GET POST", "jobs/crontab", Needs("import crontabs", "write", "exec"), long_fields=("text",))
 async def paste_crontab(visit: Visit) -> Response:
     """Show the jobs of a crontab; with ``do=create``, store exactly those that were shown."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     shown: dict[str, Any] = {"read": None}
     if visit.is_post:
         try:
@@ -78,7 +79,8 @@ def _new(it: Imported) -> int:
 
 def _done(visit: Visit, plan: Imported, done: Imported) -> Response:
     """Go to the jobs. Say what was stored, and the warnings that the preview didn't have."""
-    steps, new = done.planned.steps, _new(done)
+    steps = done.planned.steps
+    new = _new(done)
     said = [f"Created {count(new, 'job')}"] if new else []
     said += [f"Changed {count(len(steps) - new, 'job')}"] if len(steps) > new else []
     said += ["Remove the lines from the crontab"] if new else []

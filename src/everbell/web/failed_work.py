@@ -33,7 +33,8 @@ _Step = Callable[[Cursor], Awaitable[Handled]]
 
 
 async def _selection(visit: Visit) -> Selection:
-    from_us, to_us = visit.instant("from", past=True), visit.instant("to", past=True)
+    from_us = visit.instant("from", past=True)
+    to_us = visit.instant("to", past=True)
     run_ids = [visit.text("id")] if visit.text("id") else None
     project = project_of(visit)
     job_key = visit.text("job") or None
@@ -54,8 +55,11 @@ def _cursor(visit: Visit) -> Cursor:
 @Route("GET", "failed")
 async def list_failed(visit: Visit) -> Response:
     """List the work that has failed and isn't done, oldest first."""
-    services, actor = visit.services, visit.actor
-    listed, following, summary = list[FailedWork](), None, FailedCountOut()
+    services = visit.services
+    actor = visit.actor
+    listed = list[FailedWork]()
+    following = None
+    summary = FailedCountOut()
     try:
         selection = await _selection(visit)
         listed, following = await failed_work.list_all(
@@ -65,7 +69,8 @@ async def list_failed(visit: Visit) -> Response:
     except UserError as error:
         visit.refuse(error)
     owners = await jobs.by_ids(services, actor, [work.key.job_id for work in listed])
-    by_id, days = {job.id: job for job in owners}, services.settings.engine.history_days
+    by_id = {job.id: job for job in owners}
+    days = services.settings.engine.history_days
     return await page(
         visit,
         "failed.html",
@@ -104,7 +109,8 @@ async def retry_failed(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     selection = await _selection(visit)
-    retry, cursor = partial(failed_work.retry, services, actor, selection), _cursor(visit)
+    retry = partial(failed_work.retry, services, actor, selection)
+    cursor = _cursor(visit)
     include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
     run = partial(_continue, visit, partial(retry, include=include), "queued again")
     if visit.is_post:
@@ -136,7 +142,8 @@ async def dismiss_failed(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     selection = await _selection(visit)
-    dismiss, cursor = partial(failed_work.dismiss, services, actor, selection), _cursor(visit)
+    dismiss = partial(failed_work.dismiss, services, actor, selection)
+    cursor = _cursor(visit)
     total = (await failed_work.count(services, actor, selection)).total
     sheet = Sheet(
         f"Dismiss {count(total, 'failed run')}?",
@@ -160,9 +167,11 @@ async def _some_pages(step: _Step, cursor: Cursor) -> Handled:
 
 async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
     """Handle the next pages. If there are more, show the progress with a form that continues."""
-    amount, left_out = visit.number("amount") or 0, visit.number("left_out") or 0
+    amount = visit.number("amount") or 0
+    left_out = visit.number("left_out") or 0
     handled = await _some_pages(step, _cursor(visit))
-    amount, left_out = amount + handled.amount, left_out + handled.left_out.total()
+    amount = amount + handled.amount
+    left_out = left_out + handled.left_out.total()
     said = f"{count(amount, 'failed run')} {verb}" + (
         f", {left_out:,} left out" if left_out else ""
     )

@@ -108,7 +108,8 @@ def _depths(steps: Mapping[StepKey, Step]) -> dict[StepKey, int]:
 
 
 def _cell(step: Step, *, is_own: bool) -> Cell:
-    need, names = step.need, tuple(name for name, _ in step.needs)
+    need = step.need
+    names = tuple(name for name, _ in step.needs)
     if not is_own:
         return Cell(mark="ran" if need.state == "succeeded" else "planned")
     if need.run is None:

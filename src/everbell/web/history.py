@@ -19,7 +19,8 @@ from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
 from everbell.web.visit import CHANGE_JOB, Route, Visit
 
-SHOWN, MOST = 25, 1000
+SHOWN = 25
+MOST = 1000
 """How many versions the page has at first, and at most."""
 _NAMES = {"action.text": "script", "action.argv": "command", "action.url": "URL"}
 
@@ -49,7 +50,9 @@ def changed_names(it: versions.Entry) -> list[str]:
 @Route("GET", "jobs/{id}/history")
 async def show_history(visit: Visit) -> Response:
     """Show the differences between the versions of a job."""
-    services, actor, job = visit.services, visit.actor, await visit.job()
+    services = visit.services
+    actor = visit.actor
+    job = await visit.job()
     limit = MOST if visit.text("all") else SHOWN
     found = await versions.entries(services, actor, job, limit)
     return await page(
@@ -69,11 +72,14 @@ async def show_history(visit: Visit) -> Response:
 @Route("GET POST", "jobs/{id}/restore", CHANGE_JOB)
 async def restore_version(visit: Visit) -> Response:
     """Show what restoring a version changes, and restore it with or without its action."""
-    services, actor = visit.services, visit.actor
-    job, version = await visit.job(), visit.number("version") or 0
+    services = visit.services
+    actor = visit.actor
+    job = await visit.job()
+    version = visit.number("version") or 0
 
     async def restore() -> Response:
-        expected, with_action = visit.number("seen"), bool(visit.text("with_action"))
+        expected = visit.number("seen")
+        with_action = bool(visit.text("with_action"))
         await versions.restore(services, actor, job, version, expected, with_action=with_action)
         return visit.done(f"Restored version {version}", "jobs", job.id)
 
@@ -111,8 +117,10 @@ async def restore_version(visit: Visit) -> Response:
 @Route("GET POST", "jobs/{id}/undo", CHANGE_JOB)
 async def undo_version(visit: Visit) -> Response:
     """Show what taking back one change does, and do it. Later changes of other fields stay."""
-    services, actor = visit.services, visit.actor
-    job, version = await visit.job(), visit.number("version") or 0
+    services = visit.services
+    actor = visit.actor
+    job = await visit.job()
+    version = visit.number("version") or 0
 
     async def undo() -> Response:
         stored = await versions.undo(services, actor, job, version, visit.number("seen"))

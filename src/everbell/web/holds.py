@@ -24,21 +24,25 @@ from everbell.web.words import count
 
 CHOICES: tuple[ReleaseChoice, ...] = get_args(ReleaseChoice)
 SCOPES: tuple[holds.HoldScope, ...] = get_args(holds.HoldScope)
-SHOWN, MAX_JOBS = 12, 100
+SHOWN = 12
+MAX_JOBS = 100
 _RELEASED = {"once": "the latest one starts", "each": "each one starts", "skip": "they are skipped"}
 
 
 @Route("GET POST", "holds/new", Needs("hold jobs", "write"))
 async def hold_jobs(visit: Visit) -> Response:
     """Hold the jobs ``job`` (ids with commas), their project, or everything."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     keys = visit.text("job").split(",")[:MAX_JOBS]
     found = [await jobs.get(services, actor, key) for key in keys if key]
     owner = found[0].project_id if found else visit.text("project") or actor.project_id
     project = await projects.get(services, actor, owner) if owner else None
 
     async def hold() -> Response:
-        scope, why, end = visit.choice("scope", SCOPES), reason(visit), None
+        scope = visit.choice("scope", SCOPES)
+        why = reason(visit)
+        end = None
         waits = bool(visit.text("pause_retries"))
         if visit.text("ends") == "until":
             if (until_us := visit.instant("until")) is None:
@@ -69,7 +73,8 @@ async def hold_jobs(visit: Visit) -> Response:
 @Route("GET POST", "holds/{id}/release", Needs("release holds", "write"))
 async def release_hold(visit: Visit) -> Response:
     """Show the slots that passed under a hold, and release it with a choice about them."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     held = await holds.list_all(services, actor)
     hold = next((it for it in held if str(it.id) == visit.key), None)
     if hold is None:

@@ -41,8 +41,11 @@ from everbell.web.rows import RunRow, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit
 from everbell.web.words import span
 
-PAST, AHEAD = 60, 12
-HISTORY, VERSIONS, FUTURE = 25, 6, 5
+PAST = 60
+AHEAD = 12
+HISTORY = 25
+VERSIONS = 6
+FUTURE = 5
 OUTPUT_LINES = 8
 RUNNING = 5
 """How many running runs get a button to cancel them."""
@@ -63,7 +66,8 @@ SEARCHED = 1000
 @Route("GET", "jobs/{id}")
 async def show_job(visit: Visit) -> Response:
     """Show a job; ``at`` is the time to explain, by default that of its last slot."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     try:
         job = await visit.job()
     except NotFoundError as error:
@@ -148,7 +152,8 @@ async def _history(
     visit: Visit, job: Job, past: Sequence[Stretch]
 ) -> list[tuple[str, RunRow, bool]]:
     """Return the runs, newest first: their slots in words, and whether several are one line."""
-    times, found = visit.times, list[tuple[str, RunRow, bool]]()
+    times = visit.times
+    found = list[tuple[str, RunRow, bool]]()
     past_runs = [stretch.run for stretch in reversed(past) if stretch.run is not None]
     causes = await causes_of_waits(visit.services, past_runs)
     rows = [run_row(run, job, cause=causes.get(run.key, "")) for run in past_runs]
@@ -173,6 +178,7 @@ async def _not_found(visit: Visit) -> Response:
     """Show jobs with a similar name."""
     where = JobFilter(without_alerts=True)
     found, _ = await jobs.list_all(visit.services, visit.actor, where, Page(limit=SEARCHED))
-    by_name, name = {job.name: job for job in found}, visit.key[:200]
+    by_name = {job.name: job for job in found}
+    name = visit.key[:200]
     close = await visit.services.offload.run(difflib.get_close_matches, name, list(by_name))
     return await page(visit, "no-job.html", 404, name=name, close=[by_name[it] for it in close])

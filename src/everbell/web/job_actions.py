@@ -138,7 +138,8 @@ async def fill_slots(visit: Visit) -> Response:
     job = await visit.job()
 
     async def fill() -> Response:
-        from_us, to_us = visit.instant("from", past=True), visit.instant("to", past=True)
+        from_us = visit.instant("from", past=True)
+        to_us = visit.instant("to", past=True)
         if from_us is None or to_us is None:
             raise invalid("from" if from_us is None else "to", "is missing")
         request = backfill.BackfillRequest(from_us=from_us, to_us=to_us, reason=reason(visit))

@@ -182,9 +182,12 @@ async def create_job(visit: Visit) -> Response:
 
 async def _create(visit: Visit, draft: Draft) -> Job:
     """Store a job, and an alert for the addresses in ``mail``; both or neither."""
-    services, actor, drafts = visit.services, visit.actor, [draft]
+    services = visit.services
+    actor = visit.actor
+    drafts = [draft]
     if to := visit.text("mail").replace(",", " ").split():
-        name, on = draft.definition.name, (await alerts.new_alert(services, actor)).on
+        name = draft.definition.name
+        on = (await alerts.new_alert(services, actor)).on
         action = {"kind": "notify", "to": to, "on": list(on), "jobs": [name]}
         body = {"name": f"{name[:150]}-alert", "timezone": draft.definition.timezone}
         alert = replace(to_draft(body | {"action": action})[0], project=draft.project)
@@ -267,7 +270,8 @@ def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
 
 
 async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Response:
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     definition = _NEW if job is None else job.definition
     if not visit.is_post:
         visit.form = await services.offload.run(_first_form, visit, job, is_new=is_new)
@@ -276,7 +280,8 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
     offered = {it: kinds[it] for it in kinds if it in allowed}
     if job is not None:
         offered.setdefault(kind := settings_words.kind_of(definition.action), kinds.get(kind, kind))
-    settings, defaults = services.settings, job_defaults(services.settings)
+    settings = services.settings
+    defaults = job_defaults(services.settings)
     set_up = {
         "container": settings.containers.socket,
         "python": settings.python.allow,
@@ -354,10 +359,8 @@ async def _preview(visit: Visit) -> dict[str, Any]:
         seen = await services.offload.run(preview.preview, services, request)
     except UserError as error:
         return found | {"problem": error.problems[0] if error.problems else error}
-    slots, zoned = (
-        seen.explained.slots,
-        Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us),
-    )
+    slots = seen.explained.slots
+    zoned = Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us)
     is_rare = len(slots) == 1 or (slots and slots[1].at_us - slots[0].at_us >= 60 * MINUTE_US)
     herd = await outlook.herd(services, visit.actor, slots[0].at_us) if is_rare else None
     return found | {"seen": seen, "herd": herd, "zoned": zoned}

@@ -74,8 +74,10 @@ class Zones(NamedTuple):
 @Route("GET", "jobs")
 async def list_jobs(visit: Visit) -> Response:
     """List jobs. The copies of a job that runs on each machine are listed with ``copies=ID``."""
-    services, actor = visit.services, visit.actor
-    group, offset = visit.choice("show", GROUPS, "all"), visit.number("offset") or 0
+    services = visit.services
+    actor = visit.actor
+    group = visit.choice("show", GROUPS, "all")
+    offset = visit.number("offset") or 0
     where = await job_filter(visit, group)
     size = int(visit.choice("size", SIZES, SIZES[0]))
     part = counted(overview.in_group(where, group), Page(size, offset, PAGE_BYTES))
@@ -122,8 +124,10 @@ def _zones(visit: Visit, listed: Sequence[Job]) -> Zones:
 
 async def job_filter(visit: Visit, group: Group) -> JobFilter:
     """Return the filter that the address names, without its group. Raises UserError."""
-    services, actor = visit.services, visit.actor
-    search, copy_of = visit.text("search")[:200], visit.number("copies") or 0
+    services = visit.services
+    actor = visit.actor
+    search = visit.text("search")[:200]
+    copy_of = visit.number("copies") or 0
     return JobFilter(
         project_ids=await projects.visible_project_ids(
             services, actor, visit.text("project") or None

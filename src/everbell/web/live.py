@@ -45,7 +45,8 @@ class Feed:
 
         It has no account menu and no CSRF tokens, which differ by session. The tab keeps its own.
         """
-        clock, actor = visit.services.clock, visit.actor
+        clock = visit.services.clock
+        actor = visit.actor
         visit.csrf = ""
         if visit.request.headers["x-everbell-refresh"] != "shared":
             return await handler(visit)
@@ -57,7 +58,8 @@ class Feed:
             return made
 
         if (now := (self._changes.number, clock.monotonic() // EVERY_S)) != self._round:
-            self._round, self._pages = now, {}
+            self._round = now
+            self._pages = {}
         key = (visit.here, visit.zone, actor.project_id, actor.scopes)
         if key not in self._pages:
             self._pages[key] = asyncio.ensure_future(render())
@@ -106,25 +108,31 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
     An event's id is the attempt and the offset of the first line that hasn't ended. That line is
     sent again each time it grows, so a stream resumes at an id without a gap.
     """
-    services, splitter = visit.services, Splitter()
+    services = visit.services
+    splitter = Splitter()
     given = _POSITION.fullmatch(visit.request.headers.get("last-event-id") or visit.text("at"))
     attempt, offset = (int(given[1]), int(given[2])) if given else (run.attempt, 0)
-    shown, checked_s = None, services.clock.monotonic()
+    shown = None
+    checked_s = services.clock.monotonic()
     while True:
         # Read the state before the output, so that the output of an ended run is complete.
         run = await runs.get(services, visit.actor, run.id)
         async for chunk in chunks(services, run, attempt, offset):
-            offset, lines = chunk.offset + len(chunk.data), splitter.feed(chunk)
+            offset = chunk.offset + len(chunk.data)
+            lines = splitter.feed(chunk)
             rest = splitter.open
             for at in range(0, len(lines) or 1, log.LINES):
-                some, later = lines[at : at + log.LINES], lines[at + log.LINES : at + log.LINES + 1]
+                some = lines[at : at + log.LINES]
+                later = lines[at + log.LINES : at + log.LINES + 1]
                 last = None if later else rest
                 html = part(visit, "lines.html", lines=log.shown(some, last))
                 resume = next((it.offset for it in (*later, rest) if it), offset)
                 yield event("lines", html, f"{attempt}-{resume}")
         # The next attempt begins with a pause, in which the output of this one is still of use.
         if run.attempt > attempt and (run.started_us is not None or run.state in FINAL):
-            attempt, offset, splitter = run.attempt, 0, Splitter()
+            attempt = run.attempt
+            offset = 0
+            splitter = Splitter()
             yield event("attempt", attempt, f"{attempt}-0")
             continue
         checked_s = await _recheck(visit, checked_s)

@@ -9,7 +9,8 @@ from typing import NamedTuple
 from everbell.domain.attempts.terminal import last_drawn
 from everbell.usecases.runs.output_lines import Line
 
-LINES, BYTES = 300, 12_000
+LINES = 300
+BYTES = 12_000
 """The most that a page shows at once. Escapes can make a byte six times as long."""
 
 _ESCAPE = re.compile(r"\x1b(?:\[([0-9;:]*)m|\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\))")
@@ -33,7 +34,8 @@ class Shown(NamedTuple):
 
 def shown(lines: Sequence[Line], last: Line | None = None) -> list[Shown]:
     """Return lines for a page; ``last`` is one that hasn't ended."""
-    found, style = [], ("", "")
+    found = []
+    style = ("", "")
     for line in (*lines, *([last] if last else [])):
         first, *rest = _ESCAPE.split(_text(line.data))
         pieces = [(" ".join(style).strip(), first)]
@@ -53,7 +55,8 @@ def _text(data: bytes) -> str:
     text = data[last_drawn(data) :].decode(errors="replace").replace("\r", "")
     if "\b" not in text:
         return text
-    cells, at = list[str](), 0
+    cells = list[str]()
+    at = 0
     for one in text:
         if one == "\b":
             at = max(0, at - 1)

@@ -86,8 +86,10 @@ async def add_agent(visit: Visit) -> Response:
     """Add an agent, and show the command that starts it once."""
 
     async def add() -> Response:
-        name, labels = visit.text("name").strip(), visit.text("labels").replace(",", " ").split()
-        project, for_labels = project_of(visit), visit.text("container_jobs").strip() or None
+        name = visit.text("name").strip()
+        labels = visit.text("labels").replace(",", " ").split()
+        project = project_of(visit)
+        for_labels = visit.text("container_jobs").strip() or None
         _, token = await agents.add(
             visit.services, visit.actor, name, labels, project, container_jobs=for_labels
         )

@@ -35,7 +35,8 @@ def _signature(visit: Visit, text: str) -> str:
 @Route("GET", "sign-in/oidc", is_public=True)
 async def begin(visit: Visit) -> Response:
     """Send the person to the provider."""
-    services, back = visit.services, visit.text("back")
+    services = visit.services
+    back = visit.text("back")
     flow = Flow(*(services.entropy.token_bytes(32).hex() for _ in Flow._fields))
     try:
         response = visit.go(await _provider(visit).authorization_url(flow))
@@ -64,7 +65,8 @@ def _begun(visit: Visit) -> tuple[Flow, str]:
 @Route("GET", "sign-in/callback", is_public=True)
 async def finish(visit: Visit) -> Response:
     """Start a session for the person whom the provider has sent back."""
-    services, provider = visit.services, _provider(visit)
+    services = visit.services
+    provider = _provider(visit)
     try:
         with sign_in.counting_failures(visit):
             flow, back = _begun(visit)

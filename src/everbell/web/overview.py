@@ -37,7 +37,10 @@ PERIODS: dict[Period, str] = {
     "week": "last 7 days",
     "month": "last 30 days",
 }
-ATTENTION, NEXT, PROJECTS, LINES = 10, 14, 14, 4
+ATTENTION = 10
+NEXT = 14
+PROJECTS = 14
+LINES = 4
 """Maximum rows of each part. Each job that needs attention takes one from ``NEXT``."""
 BY_PROJECT = 500
 """With more jobs than this, the rows are projects."""
@@ -58,7 +61,8 @@ class Row(NamedTuple):
 @Route("GET", "")
 async def show_overview(visit: Visit) -> Response:
     """Show what happened to every slot of a period, and what comes next."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     period = visit.choice("period", PERIODS, "day")
     axis = Axis(visit.times, PERIODS_S[period] * US)
     everything = JobFilter(without_alerts=True, order="next")
@@ -136,7 +140,9 @@ async def job_row(
     visit: Visit, axis: Axis, job: Job, held: Sequence[Hold], future_us: int | None = None
 ) -> Row:
     """Return the slots of a job on a time axis."""
-    services, actor, now_us = visit.services, visit.actor, axis.times.now_us
+    services = visit.services
+    actor = visit.actor
+    now_us = axis.times.now_us
     times = (axis.from_us, axis.to_us)
     recorded = await services.recent.get(
         services.clock,
@@ -148,7 +154,8 @@ async def job_row(
     slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
     placed = [(axis.place(it), it) for it in slots]
     strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
-    link, says = visit.url("jobs", job.id), next_start(job, held, future_us)
+    link = visit.url("jobs", job.id)
+    says = next_start(job, held, future_us)
     return Row(f"job-{job.id}", job.name, link, strips.summary(slots), strip, says, slots=slots)
 
 
@@ -157,10 +164,8 @@ async def _rest(
 ) -> list[Row]:
     """Return rows for the jobs without their own, so that the rows add up to everything."""
     if total <= BY_PROJECT:
-        name, without = (
-            count(total - len(shown), "more job"),
-            (it for row in shown for it in row.slots),
-        )
+        name = count(total - len(shown), "more job")
+        without = (it for row in shown for it in row.slots)
         columns = _columns(axis, sums, without=without)
         return [_many("rest", name, visit.url("jobs"), columns)] if total > len(shown) else []
     by_project = sums.counted.projects if sums.counted else {}
@@ -183,7 +188,8 @@ async def _rest(
 
 
 def _many(key: str, name: str, link: str, columns: Sequence[Column]) -> Row:
-    slots, wrong = sum(it.slots for it in columns), sum(it.wrong for it in columns)
+    slots = sum(it.slots for it in columns)
+    wrong = sum(it.wrong for it in columns)
     says = Next(text=f"{wrong:,} failed or missed" if wrong else "No failures")
     return Row(key, name, link, count(slots, "planned run"), strips.columns(columns, 30), says)
 
@@ -195,8 +201,12 @@ def _columns(
     without: Iterable[Stretch] = (),
 ) -> list[Column]:
     """Return the slots of projects (None = all) in each step, less the slots ``without``."""
-    step_us, now_us = sums.step_us, axis.times.now_us
-    past, shown, planned, shown_planned = Steps(), Steps(), Counter[int](), Steps()
+    step_us = sums.step_us
+    now_us = axis.times.now_us
+    past = Steps()
+    shown = Steps()
+    planned = Counter[int]()
+    shown_planned = Steps()
     for project_id, steps in sums.counted.projects.items() if sums.counted else ():
         if project_ids is None or project_id in project_ids:
             past.slots.update(steps.slots)
@@ -207,7 +217,8 @@ def _columns(
     for it in without:
         if it.run is not None or it.mark == "planned":
             (shown_planned if it.run is None else shown).add(it, step_us)
-    slots, wrong = past.slots - shown.slots, past.wrong - shown.wrong
+    slots = past.slots - shown.slots
+    wrong = past.wrong - shown.wrong
     planned -= shown_planned.slots
     return [
         Column(

@@ -54,7 +54,8 @@ async def change_password(visit: Visit) -> Response:
         raise NotFoundError("you didn't sign in with a password")
 
     async def change() -> Response:
-        name, password = visit.actor.name, _chosen(visit, visit.actor.name)
+        name = visit.actor.name
+        password = _chosen(visit, visit.actor.name)
         try:
             async with sign_in.attempt(visit, name) as services:
                 person = await people.authenticate(services, name, visit.form.get("current", ""))

@@ -35,7 +35,8 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
 
 
 def _show(visit: Visit, invitation: people.Invitation) -> Response:
-    server, url = visit.services.settings.server, visit.request.url
+    server = visit.services.settings.server
+    url = visit.request.url
     address = server.url if server.public_url else f"{url.scheme}://{url.netloc}"
     return bare(visit, "invitation.html", it=invitation.person, link=address + invitation.path)
 
@@ -43,7 +44,8 @@ def _show(visit: Visit, invitation: people.Invitation) -> Response:
 @Route("GET", "people")
 async def list_people(visit: Visit) -> Response:
     """List people."""
-    everyone, first = await people.list_all(visit.services, visit.actor), wanted(visit).offset
+    everyone = await people.list_all(visit.services, visit.actor)
+    first = wanted(visit).offset
     part = everyone[first : first + SHOWN]
     found = [(it, people.role_of(it), people.invited_until_us(it)) for it in part]
     owners = (it.project_id for it in part)
@@ -55,7 +57,9 @@ async def invite_person(visit: Visit) -> Response:
     """Invite a person, and show their link once."""
 
     async def invite() -> Response:
-        name, role, project = visit.text("name"), visit.text("role"), project_of(visit)
+        name = visit.text("name")
+        role = visit.text("role")
+        project = project_of(visit)
         return _show(visit, await people.invite(visit.services, visit.actor, name, role, project))
 
     fields = (

@@ -18,7 +18,8 @@ def person_of(visit: Visit) -> Person | None:
 
     Only the secret counts as proof: an HTTP job can send any header from this machine.
     """
-    settings, state = visit.services.settings.sign_in.proxy, visit.request.app.state
+    settings = visit.services.settings.sign_in.proxy
+    state = visit.request.app.state
     if not settings.user_header:
         return None
     names = (settings.user_header, settings.groups_header, SECRET_HEADER)

@@ -100,7 +100,8 @@ def part(visit: Visit, template: str, **values: Any) -> Markup:
 
 async def page(visit: Visit, template: str, status: int = 200, **values: Any) -> Response:
     """Return a page with the navigation, and with banners for holds. Raises StoreError."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     sizes, members, banners = await asyncio.gather(
         overview.group_sizes(services, actor, JobFilter(without_copies=True), ["all"]),
         nodes.list_nodes(services),

@@ -23,8 +23,10 @@ SHOWN = 200
 @Route("GET", "report")
 async def show_report(visit: Visit) -> Response:
     """Show the jobs with the highest figures."""
-    order, period = visit.choice("order", ORDERS, "cpu"), visit.choice("period", PERIODS_S, "week")
-    compared, times = None, []
+    order = visit.choice("order", ORDERS, "cpu")
+    period = visit.choice("period", PERIODS_S, "week")
+    compared = None
+    times = []
     try:
         to_us = visit.instant("to", past=True) or visit.times.now_us
         from_us = visit.instant("from", past=True) or to_us - PERIODS_S[period] * US

@@ -101,7 +101,8 @@ def run_row(
     elif run.state == "claimed" and run.started_us is None:
         words = ["waiting" if mark == "waiting" else "about to start"]
     if why.startswith(words[0]):  # "waiting for the jobs that it needs"
-        words, why = [why[:length]], ""
+        words = [why[:length]]
+        why = ""
     if run.count > 1:
         words.insert(0, count(run.count, "planned run"))
     if run.trigger == "manual" and mark == "ran":

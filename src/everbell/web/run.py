@@ -35,7 +35,8 @@ from everbell.web.sheets import Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
 from everbell.web.words import count, sentence, span
 
-ATTEMPTS, FOLLOWERS = 10, 16
+ATTEMPTS = 10
+FOLLOWERS = 16
 PARAMETER_LINES = 20
 PARAMETER_LENGTH = 500
 """A run's parameters can have 256 KiB. `everbell run get` shows all of them."""
@@ -65,7 +66,8 @@ class Bar(NamedTuple):
 @Route("GET", "runs/{id}")
 async def show_run(visit: Visit) -> Response:
     """Show a run; ``attempt`` and ``before`` (a byte offset) choose a part of its output."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     run = await runs.get(services, actor, visit.key)
     job = await jobs.get(services, actor, run.key.job_id)
     earlier, durations, held, why, received = await asyncio.gather(
@@ -77,7 +79,8 @@ async def show_run(visit: Visit) -> Response:
     )
     is_between = bool(earlier) and run.started_us is None  # the next attempt hasn't begun
     attempt = min(visit.number("attempt") or run.attempt - is_between, run.attempt)
-    before, excerpt = visit.number("before"), None
+    before = visit.number("before")
+    excerpt = None
     if not (visit.is_refresh and run.state not in FINAL):  # the stream updates the output
         excerpt = await output_lines.excerpt(services, run, attempt, before, (log.LINES, log.BYTES))
     lines = excerpt.lines if excerpt else []
@@ -140,7 +143,8 @@ def _note(run: Run) -> str:
 
 async def _followers(visit: Visit, run: Run, job: Job) -> list[tuple[Run, Job]]:
     """Return the runs that a run has started, with their jobs."""
-    services, found = visit.services, list[tuple[Run, Job]]()
+    services = visit.services
+    found = list[tuple[Run, Job]]()
     if job.definition.then and run.finished_us is not None:
         # Their slots are at the end of the run, or after their delay.
         delay_us = int(max(it.delay_s for it in job.definition.then) * US)
@@ -163,7 +167,8 @@ def _bars(
     started = [(it, it.started_us) for it in (*earlier, last) if it.started_us is not None]
     if not started:
         return [], []
-    now_us, from_us = visit.times.now_us, started[0][1]
+    now_us = visit.times.now_us
+    from_us = started[0][1]
     ends = [it.finished_us or now_us for it, _ in started]
     expected_us = (
         started[-1][1] + int((usual or 0) * US) if started[-1][0].finished_us is None else 0
@@ -177,9 +182,11 @@ def _bars(
     for (it, start_us), end_us, wait_us in zip(started, ends, (from_us, *ends), strict=False):
         took = span(max(0, end_us - start_us) / US)
         result = it.error.partition(": ")[0][:80] or it.state.replace("_", " ")
-        says, kind = f"{sentence(result)}, after {took}", "bad"
+        says = f"{sentence(result)}, after {took}"
+        kind = "bad"
         if it.finished_us is None or it.state == "succeeded":
-            says, kind = f"{'Ran' if it.finished_us else 'Running'} for {took}", "live"
+            says = f"{'Ran' if it.finished_us else 'Running'} for {took}"
+            kind = "live"
         rest = max(0, x(expected_us) - x(end_us)) if it.finished_us is None else 0
         width = max(x(end_us) - x(start_us), 0.4)
         bars.append(Bar(it, says, kind, x(wait_us), x(start_us), width, rest))
@@ -211,7 +218,8 @@ async def retry_run(visit: Visit) -> Response:
 @Route("GET POST", "runs/{id}/repair", Needs("retry runs", "run"))
 async def repair_run(visit: Visit) -> Response:
     """Retry a run and those that gave up waiting for it, after listing them."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     run = await runs.get(services, actor, visit.key)
     job = await jobs.get(services, actor, run.key.job_id)
 

@@ -41,8 +41,10 @@ GROUPS: dict[str, tuple[str, str, RunFilter]] = {
 @Route("GET", "runs")
 async def list_runs(visit: Visit) -> Response:
     """List runs, newest slot first. Messages of alerts are listed only with their alert."""
-    services, actor = visit.services, visit.actor
-    group, found = visit.choice("show", GROUPS, "all"), text_search.FoundRuns([], {}, None)
+    services = visit.services
+    actor = visit.actor
+    group = visit.choice("show", GROUPS, "all")
+    found = text_search.FoundRuns([], {}, None)
     try:
         found = await _search(visit, GROUPS[group][2])
     except UserError as error:
@@ -69,7 +71,8 @@ async def list_runs(visit: Visit) -> Response:
 
 
 async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     node = visit.text("node")
     cursor = visit.text("cursor")
     job_ids = await _chosen_job_ids(visit)

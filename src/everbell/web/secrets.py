@@ -20,7 +20,8 @@ _HOSTS = "Optional. Only web requests to these hosts get the value, such as `api
 @Route("GET", "secrets")
 async def list_secrets(visit: Visit) -> Response:
     """List secrets with the jobs that use them; ``name`` shows all jobs of one."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
 
     async def users(owner: int) -> dict[str, dict[int, str]] | None:
         return await services.recent.get(
@@ -30,7 +31,8 @@ async def list_secrets(visit: Visit) -> Response:
         )
 
     if name := visit.text("name"):
-        found, total = [await secrets.get(services, actor, name, project_of(visit))], 1
+        found = [await secrets.get(services, actor, name, project_of(visit))]
+        total = 1
     else:
         found, total = await secrets.list_all(services, actor, wanted(visit))
     ids = list({it.project_id for it in found})
@@ -39,7 +41,8 @@ async def list_secrets(visit: Visit) -> Response:
 
 
 async def _put(visit: Visit, said: str) -> Response:
-    name, hosts = visit.text("name"), visit.text("hosts").replace(",", " ").split()
+    name = visit.text("name")
+    hosts = visit.text("hosts").replace(",", " ").split()
     value = visit.form.get("value", "").removesuffix("\n")
     await secrets.put(visit.services, visit.actor, name, value, hosts, project=project_of(visit))
     return visit.done(f"{said} {name}", "secrets")
@@ -81,7 +84,8 @@ async def rotate_secret(visit: Visit) -> Response:
 @Route("GET POST", "secrets/delete", Needs("delete secrets", "write"))
 async def delete_secret(visit: Visit) -> Response:
     """Delete the secret ``name``, after a confirmation."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     it = await secrets.get(services, actor, visit.text("name"), project_of(visit))
 
     async def delete() -> Response:

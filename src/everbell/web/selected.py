@@ -33,7 +33,8 @@ _MISSED: dict[ReleaseChoice, str] = {
 
 async def _selected(visit: Visit) -> list[Job]:
     """Return the jobs ``job`` (ids with commas) that still exist. Raises UserError."""
-    keys, found = dict.fromkeys(filter(None, visit.text("job").split(","))), list[Job]()
+    keys = dict.fromkeys(filter(None, visit.text("job").split(",")))
+    found = list[Job]()
     if len(keys) > MAX_JOBS:
         raise LimitError(f"{len(keys)} jobs are selected", hint=f"select at most {MAX_JOBS}")
     for key in keys:
@@ -69,7 +70,9 @@ def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
 @Route("GET POST", "selected/delete", Needs("delete jobs", "write"))
 async def delete_jobs(visit: Visit) -> Response:
     """Delete jobs and their runs, after naming them."""
-    services, actor, found = visit.services, visit.actor, await _selected(visit)
+    services = visit.services
+    actor = visit.actor
+    found = await _selected(visit)
 
     async def delete() -> Response:
         return _done(visit, "deleted", await batches.delete(services, actor, found))
@@ -89,7 +92,8 @@ async def delete_jobs(visit: Visit) -> Response:
 @Route("GET POST", "finished/delete", Needs("delete jobs", "write"))
 async def delete_finished(visit: Visit) -> Response:
     """Delete all finished one-time jobs of a list; the browser continues after each page."""
-    services, actor = visit.services, visit.actor
+    services = visit.services
+    actor = visit.actor
     before_us = visit.number("before", FOREVER_US) or services.clock.now_us()
     where = replace(
         await job_filter(visit, "finished"), finished=True, finished_before_us=before_us
@@ -121,7 +125,8 @@ async def tag_jobs(visit: Visit) -> Response:
 
     async def tag() -> Response:
         typed = (it.strip().removeprefix("#") for it in visit.text("tags").split(","))
-        added, removed = [it for it in typed if it], visit.texts("remove")
+        added = [it for it in typed if it]
+        removed = visit.texts("remove")
         if not (added or removed):
             raise invalid("tags", "is missing")
         results = await batches.tag(visit.services, visit.actor, found, added, removed)
@@ -137,7 +142,9 @@ async def tag_jobs(visit: Visit) -> Response:
 @Route("GET POST", "selected/release", Needs("release holds", "write"))
 async def release_jobs(visit: Visit) -> Response:
     """Release the holds of jobs, with one choice about the runs that were planned meanwhile."""
-    services, actor, found = visit.services, visit.actor, await _selected(visit)
+    services = visit.services
+    actor = visit.actor
+    found = await _selected(visit)
     held = await holds.list_all(services, actor)
     found = [job for job in found if holds.held_by(job, held)]
     if not found:

@@ -72,14 +72,16 @@ def target(action: Action) -> str:
 
 def what_it_runs(action: Action) -> tuple[str, str]:
     """Return the name of an action's kind, and the beginning of what it runs or calls."""
-    kind, text = kind_of(action), target(action)
+    kind = kind_of(action)
+    text = target(action)
     return KINDS.get(kind, kind), text if len(text) <= SHOWN else f"{text[:SHOWN]}…"
 
 
 def policies(it: Definition, defaults: Defaults) -> dict[str, str]:
     """Return what a job does if something isn't as planned, by the name of the field."""
     window = "" if it.misfire.policy == "skip" else f", up to {span(it.misfire.window_s)} late"
-    rule, timeout_s = retry_of(it, defaults), timeout_of(it, defaults)
+    rule = retry_of(it, defaults)
+    timeout_s = timeout_of(it, defaults)
     retry = f"Retry {count(rule.max, 'time')}, first after {span(rule.delay_s)}"
     retry = retry if rule.max else "Don't retry"
     if park_after := it.on_failure.park_after:

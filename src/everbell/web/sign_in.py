@@ -38,7 +38,8 @@ async def identify(visit: Visit) -> tuple[Actor, str]:
 
     Raises AuthenticationError, and UserError for invalid headers of the proxy.
     """
-    token, person = _token(visit), proxy.person_of(visit)
+    token = _token(visit)
+    person = proxy.person_of(visit)
     actor, _, origin = await sessions.check(visit.services, token)
     if origin.issuer == origins.PROXY and origin.person != person:
         raise AuthenticationError("the proxy names another person", hint="sign in again")
@@ -53,7 +54,9 @@ async def sign_in(visit: Visit) -> Response:
 
     A link only opens a page with a button, so that a preview in a chat doesn't use it up.
     """
-    services, link, person = visit.services, visit.text("link"), proxy.person_of(visit)
+    services = visit.services
+    link = visit.text("link")
+    person = proxy.person_of(visit)
     try:
         if visit.is_post and "password" in visit.form:
             return await enter_as(visit, await _with_password(visit))
@@ -92,7 +95,8 @@ def counting_failures(visit: Visit) -> Iterator[None]:
     try:
         yield
     except UserError as error:
-        address, now_s = visit.actor.address, visit.services.clock.monotonic()
+        address = visit.actor.address
+        now_s = visit.services.clock.monotonic()
         refusals.note(error, f"{visit.request.method} /ui/{visit.path}", address, now_s)
         if isinstance(error, AuthenticationError):
             refusals.failed(address, now_s)
@@ -101,13 +105,15 @@ def counting_failures(visit: Visit) -> Iterator[None]:
 
 async def _start(visit: Visit, link: str) -> str:
     """Return the token of a new session."""
-    services, caller = visit.services, visit.actor
+    services = visit.services
+    caller = visit.actor
     refusals: Refusals = visit.request.app.state.refusals
     async with refusals.turn(caller.address, services.clock.monotonic()):
         with counting_failures(visit):
             if link:
                 return await sessions.start_with_link(services, caller, link)
-            key, secret = visit.text("key"), visit.text("secret")
+            key = visit.text("key")
+            secret = visit.text("secret")
             return await sessions.start_with_key(services, caller, key, secret)
 
 
@@ -117,7 +123,8 @@ async def attempt(visit: Visit, name: str, browser: str = "") -> AsyncIterator[S
 
     ``browser``: what proves that the person isn't guessing, if it isn't their cookie.
     """
-    services, mark = visit.services, cookies.read(visit.request, _BROWSER)
+    services = visit.services
+    mark = cookies.read(visit.request, _BROWSER)
     if mark and not browser:
         known = await people.browser_mark(services, name)
         browser = (
@@ -139,7 +146,8 @@ async def _with_password(visit: Visit) -> Credential:
 
 async def enter_as(visit: Visit, person: Credential, said: str = "") -> Response:
     """Start a session for a person whose password was checked, and remember their browser."""
-    services, stay = visit.services, bool(visit.text("stay"))
+    services = visit.services
+    stay = bool(visit.text("stay"))
     token = await sessions.start_with_password(services, visit.actor, person, stay=stay)
     response = await enter(visit, token, visit.text("back"), said=said)
     mark = await people.browser_mark(services, person.name)

@@ -102,7 +102,8 @@ class Axis:
         length_s = (self.to_us - self.from_us) / US
         hours = next(hours for most_s, hours in _HOURS_APART if length_s < most_s)
         at = self.times.local(self.from_us).replace(minute=0, second=0)
-        at, found = at.replace(hour=0) if hours >= 4 else at, []
+        at = at.replace(hour=0) if hours >= 4 else at
+        found = []
         while (x := self.x(int(at.timestamp()) * US)) < UNITS - 15:
             is_day = at.hour == at.minute == 0
             day = f"{at:%a} {at.day}" if hours < 100 else f"{at.day} {at:%b}"
@@ -122,7 +123,9 @@ def summary(slots: Iterable[Stretch]) -> str:
 
 def title(times: Times, group: Sequence[Stretch]) -> str:
     """Return what happened to neighboring slots of one kind: when, what and why."""
-    first, last_us, slots = group[0], group[-1].last_us, sum(it.slots for it in group)
+    first = group[0]
+    last_us = group[-1].last_us
+    slots = sum(it.slots for it in group)
     what = WORDS[first.mark]
     # Runs that wait side by side can have different causes.
     is_mixed = first.mark == "waiting" and any(other.why != first.why for other in group)
@@ -163,7 +166,8 @@ def draw(
     height: int = 30,
 ) -> Markup:
     """Return a strip of slots, each with its left and right end; ``grid``: the background's id."""
-    middle, paths = height // 2, dict.fromkeys("brqp", "")
+    middle = height // 2
+    paths = dict.fromkeys("brqp", "")
     for band, single, marks, length in (("b", "r", _STARTED, 9), ("q", "p", {"planned"}, 3)):
         drawn = -UNITS
         for left, right, slots in _groups(it for it in placed if it[1].mark in marks):

@@ -29,7 +29,8 @@ from everbell.web import cookies
 from everbell.web.words import Times, sentence
 
 Word = TypeVar("Word", bound=str)
-MAX_NUMBER, MAX_TIME_US = 10**15, 10**17
+MAX_NUMBER = 10**15
+MAX_TIME_US = 10**17
 
 
 @dataclass(slots=True)
@@ -136,7 +137,8 @@ class Visit:
 
     def instant(self, name: str, *, past: bool = False) -> int | None:
         """Return a time in the reader's zone (us); None = empty. Raises ValidationError."""
-        times, text = self.times, self.text(name)
+        times = self.times
+        text = self.text(name)
         try:
             at_us = parse_time(text, times.now_us, times.zone, past=past) if text else None
         except (ValueError, OverflowError) as error:
@@ -209,8 +211,10 @@ class Needs:
     def __init__(
         self, what: str, *scopes: Scope, all_projects: bool = False, control_of: str = ""
     ) -> None:
-        self._what, self._scopes = what, scopes
-        self._all_projects, self._control_of = all_projects, control_of
+        self._what = what
+        self._scopes = scopes
+        self._all_projects = all_projects
+        self._control_of = control_of
 
     def require_scopes(self, visit: Visit) -> None:
         """Raise ForbiddenError unless the person has the scopes, for all projects if needed."""

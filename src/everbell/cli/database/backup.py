@@ -205,7 +205,8 @@ def _restore_file(
     from everbell.bootstrap.storage import database_copies
 
     loaded = state().load_here("restore", own=True)
-    backup, database = Path(file).expanduser().absolute(), restore_target(loaded)
+    backup = Path(file).expanduser().absolute()
+    database = restore_target(loaded)
     target = database.path
     now_us = SystemClock().now_us()
     with progress("checking the backup"):
@@ -237,7 +238,8 @@ def _restore_file(
     finally:
         database_copies.remove_staged_files(target)
     if with_secrets:
-        path, data = secrets_path(loaded.directory), _secrets_of(backup).read_bytes()
+        path = secrets_path(loaded.directory)
+        data = _secrets_of(backup).read_bytes()
         if path.exists() and path.read_bytes() != data:
             path.rename(_free_name(path, now_us))
         write_private(path, data, replace=True)

@@ -63,7 +63,8 @@ def migrate(source: str | None, target: str | None, *, plans: bool) -> int:
     if not source and not target:
         raise UsageError("--from or --to is missing", hint=_FORMS)
     own = loaded.settings.database.url
-    source, target = _checked("--from", source or own), _checked("--to", target or own)
+    source = _checked("--from", source or own)
+    target = _checked("--to", target or own)
     if source == target:
         message = f"--from and --to are the same database: {without_password(source)}"
         raise UsageError(message, hint="name both; the default is the configured database")
@@ -88,7 +89,8 @@ def _checked(flag: str, url: str) -> str:
 async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     from everbell.bootstrap.migration import open_sides
 
-    clock, new_id = SystemClock(), SystemEntropy().token_bytes(16).hex()
+    clock = SystemClock()
+    new_id = SystemEntropy().token_bytes(16).hex()
     async with open_sides(loaded, source_url, target_url) as (source, target):
         begun_s = clock.monotonic()
         with progress("moving") as report:
@@ -96,7 +98,8 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
                 source, target, clock, new_id, partial(_report_rows, report), upgrade=note
             )
         seconds = clock.monotonic() - begun_s
-    found, tables = done.source, done.copied.tables
+    found = done.source
+    tables = done.copied.tables
     counts = {name: digest.rows for name, digest in tables.items()}
     rows = sum(counts.values())
     shown: dict[str, Any] = {
@@ -131,7 +134,8 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
 
     async with open_sides(loaded, source_url, target_url) as (source, target):
         planned = await plan(source, target, SystemClock().now_us())
-    found, obstacle = planned.source, planned.obstacle
+    found = planned.source
+    obstacle = planned.obstacle
     known = found.move
     finished = known is not None and known.state == "moved" and obstacle is None
     shown: dict[str, Any] = {

@@ -148,7 +148,8 @@ def _with_places(error: ApiError, places: Places) -> ApiError:
         return f"{places.place(number, field)}: "
 
     error = with_pointers(error, place)
-    fields, message = error.fields, error.message
+    fields = error.fields
+    message = error.message
     # A single problem names its job in the message; several have a line each.
     if len(fields) == 1 and (job := fields[0].pointer.partition(": ")[0]) not in message:
         message = f"{job}: {message}"
@@ -203,7 +204,8 @@ def _show_plan(answer: dict[str, Any]) -> None:
         if step["moves"] is not None:
             _show_times(step)
     if data["steps"] and data["load_after"]:
-        before, after = data["load_before"], data["load_after"]
+        before = data["load_before"]
+        after = data["load_after"]
         peak = f"busiest minute {before['peak']} -> {after['peak']}"
         rate = f"{before['per_hour']:.2f} -> {after['per_hour']:.2f}"
         at = f" at {local_time(after['peak_at'], None)}" if after["peak_at"] else ""
@@ -217,7 +219,8 @@ def _value(value: Any) -> str:
 
 
 def _show_times(step: dict[str, Any]) -> None:
-    found, zone = step["moves"], step["timezone"]
+    found = step["moves"]
+    zone = step["timezone"]
 
     def times(listed: list[str]) -> str:
         return ", ".join(local_time(at, zone) for at in listed[:SHOWN_TIMES]) or "never"

@@ -33,7 +33,8 @@ def apply_in_parts(
         checked.add(_call(api, body, (), plan=True, remove=ids))
     if body.get("plan"):
         return checked.merged(len(body["jobs"]))
-    applied, done = _Answers(), 0
+    applied = _Answers()
+    done = 0
     try:
         for part in parts:
             report(f"stored {done} of {len(parts)} parts")

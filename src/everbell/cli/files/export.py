@@ -83,7 +83,10 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
     from everbell.shapes.job import JobIn
     from everbell.usecases.files.exports import JobNames, without_defaults
 
-    bodies, unanchored, resting, ids = [], [], [], set[int]()
+    bodies = []
+    unanchored = []
+    resting = []
+    ids = set[int]()
     names = JobNames()
     chained = []
     holds = api.call("holds_list")["data"]

@@ -139,7 +139,8 @@ def _examine(at: State) -> Iterable[Finding]:
 
 def _exposed(loaded: Loaded) -> Iterable[Finding]:
     """Find passwords in a configuration file that other users can read."""
-    path, settings = loaded.path, loaded.settings
+    path = loaded.path
+    settings = loaded.settings
     if path is None or not stat.S_IMODE(Path(path).stat().st_mode) & 0o077:
         return
     kept = {
@@ -267,7 +268,8 @@ def _redis(loaded: Loaded) -> Iterable[Finding]:
     from everbell.bootstrap.storage import redis_parts
 
     async def check() -> str:
-        clock, directory = SystemClock(), loaded.directory
+        clock = SystemClock()
+        directory = loaded.directory
         async with redis_parts(loaded.settings.redis, clock, "doctor", directory) as parts:
             return "" if parts is None or await parts.probe() else parts.problem
 

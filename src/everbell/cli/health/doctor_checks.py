@@ -55,11 +55,13 @@ def disk(path: Path) -> Iterable[Finding]:
 
 
 def _file_system(home: Path) -> str:
-    best, kind = "", ""
+    best = ""
+    kind = ""
     for part in psutil.disk_partitions(all=True):
         inside = home.resolve().is_relative_to(part.mountpoint)
         if inside and len(part.mountpoint) >= len(best):
-            best, kind = part.mountpoint, part.fstype
+            best = part.mountpoint
+            kind = part.fstype
     return kind
 
 
@@ -149,7 +151,8 @@ def descriptors(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
     whose = "here"
     for node in alive:
         try:
-            limit, whose = psutil.Process(node.pid).rlimit(psutil.RLIMIT_NOFILE)[0], node.name
+            limit = psutil.Process(node.pid).rlimit(psutil.RLIMIT_NOFILE)[0]
+            whose = node.name
         except (psutil.Error, OSError, AttributeError):
             continue
         if limit < need:

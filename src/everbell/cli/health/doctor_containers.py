@@ -33,7 +33,8 @@ def containers(settings: Settings) -> Iterable[Finding]:
 
 
 def _is_open_to_commands(settings: Settings) -> bool:
-    address, execution = settings.containers.socket, settings.execution
+    address = settings.containers.socket
+    execution = settings.execution
     if address.startswith("tcp://") or not (execution.user or execution.project_uids):
         return True
     try:

@@ -23,7 +23,8 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
 
     ``with_advice``: also report findings that don't cause an alert.
     """
-    findings, drifts = [], list[Drift]()
+    findings = []
+    drifts = list[Drift]()
     if (interrupted := record.unfinished(moved)) and (with_advice or not record.is_locked()):
         findings.append(Finding(BAD, "move", *interrupted))
     done = [original for original in moved if original.is_done]
@@ -63,7 +64,8 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
 
 
 def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, str]:
-    original, jobs = change.original, some(names)
+    original = change.original
+    jobs = some(names)
     job = shlex.quote(names[0]) if len(names) == 1 else "JOB"
     disable = f"`everbell job disable {job}`"
     match change.change:

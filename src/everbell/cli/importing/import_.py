@@ -137,7 +137,8 @@ def crontab(
     """
     if files.is_spool(Path(file)):
         return _import_spool(file)
-    zone, now_us = tz or local_zone(), SystemClock().now_us()
+    zone = tz or local_zone()
+    now_us = SystemClock().now_us()
     reader = functools.cache(CrontabReader())
     read, skipped = files.read_crontabs(
         file, reader, zone, prefix, now_us, system=system, dialect=dialect

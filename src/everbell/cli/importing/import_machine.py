@@ -117,7 +117,8 @@ def _moving() -> Iterator[None]:
 
 
 def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
-    zone, dry_run = local_zone(), given["dry_run"]
+    zone = local_zone()
+    dry_run = given["dry_run"]
     cron = given["dialect"] or installed_cron()
     found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us(), cron)
     read = [it.crontab for it in found.tables]
@@ -154,7 +155,8 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     watcher = Watcher(api, plan.nodes, host, given["project"])
     has_moved = any(original.is_on(moves.server()) for original in record.load())
     loose = _announce(api, watcher, given) if rows or has_moved else []
-    is_whole, is_moving = True, given["move"] and not dry_run
+    is_whole = True
+    is_moving = given["move"] and not dry_run
     if not rows:
         say("there is nothing to import")
         # A script that repeats a finished move needs no --yes.

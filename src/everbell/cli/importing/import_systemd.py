@@ -58,7 +58,8 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
     """
     host, is_elsewhere = importing.machine(given["run_on"], watch=False)
     found = _find(timers or (str(DEFAULT),))
-    zone, keeps_users = given["tz"] or local_zone(), not given["as_node"]
+    zone = given["tz"] or local_zone()
+    keeps_users = not given["as_node"]
     read, findings = read_timers(
         found, host, zone, is_local=not is_elsewhere, keeps_users=keeps_users
     )
@@ -67,7 +68,8 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
         if read:
             say("hint: fix them, or add --skip-bad to import the rest")
         return EXIT_USAGE
-    api, owner = connect(state(), changes=not given["dry_run"]), owner_of(host)
+    api = connect(state(), changes=not given["dry_run"])
+    owner = owner_of(host)
     nodes = api.call("nodes_list")["data"]
     stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
     fitted = fit_timers(
@@ -248,7 +250,8 @@ def read_timers(
     timers: Sequence[Timer], host: str, zone: str, *, is_local: bool, keeps_users: bool
 ) -> tuple[dict[Timer, Imported], list[dict[str, str]]]:
     """Return the timers that can be imported, and the findings, which it also prints."""
-    read, findings = {}, []
+    read = {}
+    findings = []
     timer_names: dict[tuple[str, str], list[str]] = {}
     for timer in timers:
         try:

@@ -25,7 +25,8 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
 
     ``request`` has the ``project`` and ``plan`` of the import. Raises UsageError and ApiError.
     """
-    mine, project = f"watch:{owner.host[:100]}:{digest(str(owner))}", request.get("project")
+    mine = f"watch:{owner.host[:100]}:{digest(str(owner))}"
+    project = request.get("project")
     by_url = {job.get("ping_url"): job["name"] for job in _jobs(api, project)}
     entries = [entry for entry in crontab.entries if not _has_ping(entry, by_url)]
     if not entries:

@@ -35,7 +35,9 @@ def delete_finished(*, yes: bool, **query: Any) -> None:
     """
     api = connect(state(), changes=True)
     first = api.call("jobs_list", query=query | {"limit": NAMED})
-    total, deleted, kept = first["page"]["total"], 0, list[str]()
+    total = first["page"]["total"]
+    deleted = 0
+    kept = list[str]()
     if total:
         names = ", ".join(f"`{plain(job['name'])}`" for job in first["data"]) + ", ..." * (
             total > NAMED
@@ -46,7 +48,8 @@ def delete_finished(*, yes: bool, **query: Any) -> None:
     with progress("deleting") as report:
         while cursor is not None:
             part = api.call("jobs_delete_finished", query=query | {"cursor": cursor})["data"]
-            deleted, cursor = deleted + part["deleted"], part["next"]
+            deleted = deleted + part["deleted"]
+            cursor = part["next"]
             kept += part["kept"]
             report(f"{deleted:,} jobs")
     for why in kept[:NAMED]:

@@ -238,7 +238,8 @@ def _action(action: dict[str, Any]) -> str:
         shown = join(rest.pop("argv"))
     elif kind == "container":
         way = "service" if "service" in rest else "container"
-        place, argv = f"{way} {rest.pop(way)}", rest.pop("argv", ())
+        place = f"{way} {rest.pop(way)}"
+        argv = rest.pop("argv", ())
         shown = f"{join(argv)} in {place}" if argv else f"start {place}"
     elif kind == "http":
         shown = f"{rest.pop('method', 'POST')} {rest.pop('url')}"
@@ -332,7 +333,8 @@ def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> Non
             loss = f"reports {this}" if is_alert else f"starts {this}"
             result = "refer to a job that doesn't exist"
             if found["name"] in (one.get("needs") or {}).get("jobs", ()):
-                loss, result = f"needs {this}", "wait and fail without it"
+                loss = f"needs {this}"
+                result = "wait and fail without it"
             say(f"warning: `{one['name']}` {loss}, and will {result}")
     if future := count_future(api, {"job": found["id"]}):
         whose = "" if len(deleted) == 1 else f" of {this}"
@@ -505,7 +507,8 @@ def _skip(operation: str, key: str, project: str | None, **given: Any) -> None:
         columns = [("SKIPPED", "skipped.slot"), ("ID", "skipped.id"), ("WHY", "skipped.why")]
         print_answer(answer, [*columns, ("INSTEAD", "instead.id"), ("AT", "instead.due_at")])
         return
-    skipped, run = answer["data"]["skipped"], answer["data"]["instead"]
+    skipped = answer["data"]["skipped"]
+    run = answer["data"]["instead"]
     click.echo(f"skipped the run at {local_time(skipped['slot'], found['timezone'])}")
     if run:
         _show_run(api.call("runs_get", run["id"])["data"])

@@ -563,7 +563,8 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
     if len(named) > 1:
         options = " and ".join(f"--{name.replace('_', '-')}" for name in named)
         raise UsageError(f"{options} can't be combined", hint="use one of them")
-    value, kind = str(given[named[0]]), named[0].split("_")[-1]
+    value = str(given[named[0]])
+    kind = named[0].split("_")[-1]
     if kind in {"cron", "schedule"} and re.fullmatch(r"[\d*/,-]+", value.strip()):
         hint = f'put the expression in quotes, or the shell splits it: --{kind} "0 2 * * *"'
         raise UsageError(f"--{kind} got only one field: `{value}`", hint=hint)

@@ -295,7 +295,8 @@ def rotate_secret(name: str, project: str | None, file: str | None) -> None:
 
     The value is read from stdin, a file or a prompt. Runs that start from now on use it.
     """
-    body, query = {"value": _value(file)}, {"project": project}
+    body = {"value": _value(file)}
+    query = {"project": project}
     _show_stored(
         connect(state(), changes=True).call("secrets_rotate", name, body=body, query=query)
     )
@@ -396,7 +397,8 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
 @yes_option
 def delete_secret(name: str, project: str | None, *, yes: bool) -> None:
     """Delete a secret. If jobs use it, they are listed first."""
-    api, query = connect(state(), changes=True), {"project": project}
+    api = connect(state(), changes=True)
+    query = {"project": project}
     owner = api.call("secrets_get", name, query=query)["data"]["project"]
     what = f"secret `{name}` of project `{owner}`"
     confirm(f"Delete {what}?", yes=yes)
@@ -422,7 +424,8 @@ def _show_stored(answer: dict[str, Any]) -> None:
 def _value(file: str | None) -> str:
     """Return the value from the file, the terminal or stdin. Raises UsageError if it is empty."""
     if file is None and can_ask():
-        data, source = getpass("Value (not shown): ").encode(), "the value"
+        data = getpass("Value (not shown): ").encode()
+        source = "the value"
     else:
         source = file or "stdin"
         with reading(source):
@@ -430,7 +433,8 @@ def _value(file: str | None) -> str:
     try:
         text = data.decode()
     except UnicodeDecodeError:
-        message, hint = f"{source} is not text", "encode it first: base64 < FILE"
+        message = f"{source} is not text"
+        hint = "encode it first: base64 < FILE"
         raise UsageError(message, hint=hint) from None
     value = text.removesuffix("\n").removesuffix("\r")
     if not value.strip():

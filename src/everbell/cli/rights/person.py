@@ -43,7 +43,8 @@ def _show_link(api: Api, answer: dict[str, Any]) -> None:
 @click.option("--project", help="Only in this project.")
 def invite(name: str, role: str, project: str | None) -> None:
     """Print a link with which the person NAME chooses a password."""
-    api, body = connect(state(), changes=True), {"name": name, "role": role, "project": project}
+    api = connect(state(), changes=True)
+    body = {"name": name, "role": role, "project": project}
     _show_link(api, api.call("people_invite", body=body))
 
 

@@ -162,7 +162,8 @@ def _change(
     operation: str, verbs: tuple[str, str], *, dry_run: bool, yes: bool, **given: Any
 ) -> None:
     """Show what an operation would do, ask, and do it."""
-    api, (verb, done) = connect(state(), changes=not dry_run), verbs
+    api = connect(state(), changes=not dry_run)
+    (verb, done) = verbs
     body = _selected(api, **given)
     if dry_run or not yes:
         preview = _send(api, operation, body | {"dry_run": True}, "counted")

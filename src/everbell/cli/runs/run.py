@@ -449,7 +449,8 @@ def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
     found = api.call("runs_get", run_id)["data"]
     if found["state"] in {"queued", "claimed"} and (why := found.get("why")):
         say(f"run {run_id} is {_state('queued', why)}")
-    printer, ended = _Printer(), None
+    printer = _Printer()
+    ended = None
     try:
         for event in api.follow(run_id):
             if not isinstance(event, Output):

@@ -145,7 +145,8 @@ async def _fill(loaded: Loaded, secrets: Secrets, nodes: int) -> tuple[int, str]
     from everbell.usecases.rights import sessions
     from everbell.usecases.server.samples import add
 
-    address, actor = loaded.settings.server.url, replace(LOCAL, name="demo")
+    address = loaded.settings.server.url
+    actor = replace(LOCAL, name="demo")
     async with open_services(loaded, secrets) as services:
         await projects.create(services, actor, PROJECT, "sample jobs")
         await add(services, actor, jobs := samples(address) + frequent_samples(nodes))

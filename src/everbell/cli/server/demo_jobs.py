@@ -48,7 +48,8 @@ def samples(address: str) -> list[Sample]:
 
 def frequent_samples(nodes: int) -> list[Sample]:
     """Return jobs without a history that keep a cluster busy, so that a takeover can be seen."""
-    about, script = "runs often, on any node", "sleep 1; echo stock checked"
+    about = "runs often, on any node"
+    script = "sleep 1; echo stock checked"
     return [
         _sample(
             f"check-stock-{number + 1}", f"{number % 5}/5 * * * * *", about, 1, "", script

@@ -312,7 +312,8 @@ def _init_steps(program: Path) -> list[Step]:
 
 def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
     """Return the steps that give an agent its credential. Raises UserError without a token."""
-    token, saved = os.environ.get(JOIN, ""), read_agent_file(AGENT_HOME / FILE_NAME)
+    token = os.environ.get(JOIN, "")
+    saved = read_agent_file(AGENT_HOME / FILE_NAME)
     if not token and saved is None:
         hint = "`everbell agent add NAME` on the server prints one; put it after sudo"
         raise UsageError(f"{JOIN} has no token", hint=hint)

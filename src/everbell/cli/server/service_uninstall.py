@@ -157,7 +157,8 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
         return None, None, []
     try:
         api = connect(at, changes=changes)
-        jobs, nodes = importing.stored_jobs(api, None), api.call("nodes_list")["data"]
+        jobs = importing.stored_jobs(api, None)
+        nodes = api.call("nodes_list")["data"]
         running = api.pages("runs_list", {"state": "running"}, NAMED)["data"]
         host = local_agent(kind.home) if kind is AGENT else at.host()
     except (EverbellError, ClientError) as error:

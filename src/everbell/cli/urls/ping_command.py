@@ -13,7 +13,8 @@ from everbell.cli.messages import say
 from everbell.domain.urls.pings import MAX_TEXT
 from everbell.telemetry.clock import SystemClock
 
-NOT_FOUND, NOT_EXECUTABLE = 127, 126
+NOT_FOUND = 127
+NOT_EXECUTABLE = 126
 """Exit codes of a command that can't be started, as in a shell."""
 FILTERS_S = 1.0
 """How long to wait for more output after the command has exited, as from ``tee``."""
@@ -33,7 +34,9 @@ def execute(command: tuple[str, ...]) -> tuple[int, bytes]:
     signal.signal(signal.SIGTERM, lambda number, _: process.send_signal(number))
     assert process.stdout is not None
     assert process.stderr is not None
-    end, until_s, clock = b"", None, SystemClock()
+    end = b""
+    until_s = None
+    clock = SystemClock()
     with process, selectors.DefaultSelector() as pipes:
         pipes.register(process.stdout, selectors.EVENT_READ, (sys.stdout.buffer, 1))
         pipes.register(process.stderr, selectors.EVENT_READ, (sys.stderr.buffer, 2))

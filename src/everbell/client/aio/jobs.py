@@ -266,7 +266,8 @@ class AsyncJobs:
         while total.next is not None:
             ask = Ask("jobs_delete_finished", query={**query, "cursor": total.next})
             part = await self._core.data(ask, DeletedJobs)
-            deleted, kept = total.deleted + part.deleted, total.kept + part.kept
+            deleted = total.deleted + part.deleted
+            kept = total.kept + part.kept
             total = DeletedJobs(deleted=deleted, kept=kept, next=part.next)
         return total
 

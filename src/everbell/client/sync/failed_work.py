@@ -30,7 +30,8 @@ def _fields(
     start: datetime | str | None = None,
     end: datetime | str | None = None,
 ) -> dict[str, Any]:
-    job, project = getattr(job, "uuid", job), getattr(project, "uuid", project)
+    job = getattr(job, "uuid", job)
+    project = getattr(project, "uuid", project)
     return {"job": job, "project": project, "from": start, "to": end}
 
 

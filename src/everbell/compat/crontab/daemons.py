@@ -51,7 +51,8 @@ def ignored_file(cron: Cron, path: Path, *, system: bool) -> str:
     account = None if system else _account(path.name)
     if not system and account is None:
         return "there is no such user"
-    status, link = path.stat(), path.lstat()
+    status = path.stat()
+    link = path.lstat()
     if cron == "busybox":
         if system:
             return "BusyBox reads only the crontabs of users"
@@ -62,7 +63,8 @@ def ignored_file(cron: Cron, path: Path, *, system: bool) -> str:
     if status.st_uid not in {0, account.pw_uid if account else 0} or (system and mode & 0o022):
         return f"a user other than {'root' if system else path.name} can write it"
     if cron == "cronie":
-        is_wrong, is_link = mode & 0o7533 != 0o400, not system and status.st_nlink > 1
+        is_wrong = mode & 0o7533 != 0o400
+        is_link = not system and status.st_nlink > 1
     else:
         is_wrong = not system and mode != 0o600
         is_link = status.st_nlink > 1 or (path.is_symlink() and (not system or link.st_uid > 0))

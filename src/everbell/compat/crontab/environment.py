@@ -37,7 +37,8 @@ UNKNOWN = CronEnvironment({"PATH": CRON_PATH})
 def cron_environment() -> CronEnvironment:
     """Return what the cron of Debian, Ubuntu or cronie takes from PAM, and its PATH."""
     variables: dict[str, str] = {}
-    files, unread = [], []
+    files = []
+    unread = []
     for words in (*_pam_env("cron"), *_pam_env("crond")):
         options = dict(word.partition("=")[::2] for word in words)
         rules = options.get("conffile", "/etc/security/pam_env.conf")

@@ -97,7 +97,8 @@ def schedule_of(job: Mapping[str, Any]) -> str:
 
 def refusal(job: Mapping[str, Any]) -> str:
     """Return why cron can't run the job; "" if it can."""
-    action, when = job["action"], schedule_of(job)
+    action = job["action"]
+    when = schedule_of(job)
     if action["kind"] != "command":
         return f"its action is of kind {action['kind']}"
     if not job.get("enabled", True):

@@ -39,7 +39,8 @@ def read_crontabs(  # noqa: PLR0913  (the options of an import)
 
     ``cron``: None = the installed one. ``limits`` apply to each file; see ``parse_crontab``.
     """
-    path, cron = Path(file), cron or installed_cron()
+    path = Path(file)
+    cron = cron or installed_cron()
     names = Names()
     if file == "-" or not path.is_dir():
         in_cron_d = path.absolute().parent.name == "cron.d"
@@ -55,7 +56,8 @@ def read_crontabs(  # noqa: PLR0913  (the options of an import)
             if is_file
             else parse_crontab(text, source, names)
         ], []
-    found, skipped = [], []
+    found = []
+    skipped = []
     for one in sorted(path.iterdir()):
         if not one.is_file() or daemons.ignored_name(cron, one.name):
             skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
@@ -177,7 +179,8 @@ def _checked(cron: Cron, path: Path, text: str, source: Source, names: Names) ->
     why = why or daemons.ignored_text(cron, text, system=True)
     if not why or cron == "unknown" or source.dialect != "cron" or not found.entries:
         return found
-    message, hint = f"cron ignores this whole file, because {why}", "check that its jobs should run"
+    message = f"cron ignores this whole file, because {why}"
+    hint = "check that its jobs should run"
     warning = Finding(level="warning", code="ignored", message=message, line=1, hint=hint)
     return replace(found, findings=(warning, *found.findings))
 

@@ -43,7 +43,8 @@ class Written(NamedTuple):
 
 def machine_crontab(jobs: Sequence[Job], machine: Machine, user: str | None) -> Written:
     """Return the crontab of ``user``; None = one with a user column, for all users."""
-    lines, count = [*export.HEAD], 0
+    lines = [*export.HEAD]
+    count = 0
     variables: dict[str, str] = {}
     zone = machine.zone
     for job in jobs:
@@ -73,7 +74,8 @@ def machine_crontab(jobs: Sequence[Job], machine: Machine, user: str | None) -> 
 
 def _is_line(action: Job) -> bool:
     """Return whether a command is the text for a shell, as that of an imported line is."""
-    argv, shell = list(action.get("argv", ())), action.get("env", {}).get("SHELL")
+    argv = list(action.get("argv", ()))
+    shell = action.get("env", {}).get("SHELL")
     return argv[:-1] == [shell, "-c"] or argv[:-2] == ["/bin/sh", "-c", WITH_INPUT, shell]
 
 
@@ -88,7 +90,8 @@ def _as_line(
     action = {name: value for name, value in job["action"].items() if name != "user"}
     own = {}
     if _is_line(action):
-        env, argv = action.pop("env"), list(action["argv"])
+        env = action.pop("env")
+        argv = list(action["argv"])
         own = {k: v for k, v in env.items() if k not in {"LOGNAME", "USER"}}
         argv[3 if WITH_INPUT in argv else 0] = "/bin/sh"  # the crontab's SHELL runs it
         action["argv"] = argv

@@ -58,7 +58,8 @@ def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[s
         yield "cron ignores what follows `#` or `~` in its times, and a job would not"
     if cron == "none":
         return
-    start, command = line[: entry.command_at], line[entry.command_at :]
+    start = line[: entry.command_at]
+    command = line[entry.command_at :]
     yield of_command(cron, entry.command, uses_percent="%" in command and source.dialect == "cron")
     if line.endswith("\r"):
         yield "cron passes the carriage return at its end to the command"
@@ -80,7 +81,8 @@ def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[s
 def _of_busybox_days(fields: list[str]) -> str:
     if len(fields) < 5:
         return ""
-    day, weekday = fields[2], fields[4]
+    day = fields[2]
+    weekday = fields[4]
     if "7" in weekday:
         return "BusyBox doesn't read 7 as Sunday"
     if "*/" in day and day != "*/1":

@@ -184,7 +184,8 @@ def settle_names(
         if own:
             name = own[0]
         elif known and _is_legacy(stored[known[0]], line, owner):
-            name, adopted = known[0], True
+            name = known[0]
+            adopted = True
         elif copies and not copy:
             name = copies[0]
             same.append(name)
@@ -226,5 +227,6 @@ def _is_same_crontab(there: Stored, line: Line, owner: Owner) -> bool:
         return False
     if user and owner.user and user != owner.user:
         return False
-    one, other = PurePath(path), PurePath(owner.path)
+    one = PurePath(path)
+    other = PurePath(owner.path)
     return there.line == line or one.is_relative_to(other) or other.is_relative_to(one)

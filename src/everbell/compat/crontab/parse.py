@@ -271,7 +271,8 @@ class _Reader:
         except ScheduleError as error:
             self._bad_zone_line = number
             raise _Refused("bad_zone", error.message, setting.start(4) + 1, error.hint) from None
-        self._zone, self._bad_zone_line = zone, 0
+        self._zone = zone
+        self._bad_zone_line = 0
         self._has_cron_tz = bool(value.strip())
         self.report(
             "note",
@@ -319,7 +320,8 @@ class _Reader:
         user = None
         if self.source.system:
             user, at = self._user(line, at)
-        command, stdin = self._command(number, line, at), None
+        command = self._command(number, line, at)
+        stdin = None
         command_at = len(line.rstrip()) - len(command)
         if self.source.dialect == "cron":
             command, stdin = split_percent(command)

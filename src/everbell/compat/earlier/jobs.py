@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Action, CommandAction, Definition, Job, ScriptAction
 
-JOBS_KEY, DONE_KEY = "first_release_jobs", "first_release_done"
+JOBS_KEY = "first_release_jobs"
+DONE_KEY = "first_release_done"
 """Named values of a database that was in that release's format: the id of its last job, which a
 migration stores, and whether a node has converted the jobs up to that id."""
 

@@ -43,7 +43,8 @@ def _setting(variable: str) -> Setting:
 
 def from_environment(env: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
     """Yield variable, setting and value for other schedulers' variables. Raises ConfigError."""
-    flags, names = distributed_scheduler.FLAGS, variables(env)
+    flags = distributed_scheduler.FLAGS
+    names = variables(env)
     given = {name: env[name] for name in names if name in flags}
     origins = {flags[name][0]: name for name in reversed(given)}
     for setting, value in distributed_scheduler.settings_from_flags(given).items():

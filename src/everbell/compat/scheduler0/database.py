@@ -52,9 +52,11 @@ def job_bodies(
 
     ``projects`` has project names by their old id; ``names`` has existing job names by uuid.
     """
-    bodies, uuids = [], {}
+    bodies = []
+    uuids = {}
     for row in rows:
-        body, key = job_body(row, timezone), job_uuid(row)
+        body = job_body(row, timezone)
+        key = job_uuid(row)
         # A job that was renamed since the last import keeps its name.
         body["name"] = names.get(key, body["name"])
         uuids[body["name"]] = key

@@ -171,7 +171,9 @@ async def _update_jobs(request: ClientRequest, executor: Record) -> int:
 
     It misses jobs if others are created or deleted meanwhile, so it is repeated.
     """
-    count, offset, tag = 0, 0, f"{EXECUTOR}={executor['id']}"
+    count = 0
+    offset = 0
+    tag = f"{EXECUTOR}={executor['id']}"
     while users := (await request.own("GET /jobs", tag=tag, offset=offset))["data"]:
         offset += len(users)
         for job in users:
@@ -197,7 +199,8 @@ async def delete_executor(request: ClientRequest) -> None:
 
 
 def _job(request: ClientRequest, it: Record) -> Record:
-    schedule, data = it["schedule"] or "", it["data"]
+    schedule = it["schedule"] or ""
+    data = it["data"]
     once = schedule.startswith("@at ")
     executors = [found[1] for tag in it["tags"] if (found := _USES.fullmatch(tag))]
     return shown(request, it) | {
@@ -314,14 +317,18 @@ def _new_job(request: ClientRequest, place: int, given: Any, executors: Record) 
     executor = executors.get(str(given.get("executorId") or ""))
     fields = _fields(given)
     if executor is not None:
-        name, used = executor["name"], _using(executor)
+        name = executor["name"]
+        used = _using(executor)
         if "retryMax" not in fields:
             used["retry"] = executor["retry"]
     elif given.get("callbackUrl"):
-        name, used = "webhook", {"action": webhook(given["callbackUrl"])}
+        name = "webhook"
+        used = {"action": webhook(given["callbackUrl"])}
     else:
         # This kind of action calls nothing, even if someone enables the job.
-        name, used, fields = "job", {"action": {"kind": "external"}}, _waiting(fields)
+        name = "job"
+        used = {"action": {"kind": "external"}}
+        fields = _waiting(fields)
     if not fields.get("spec") and not fields.get("startDate"):
         hint = "give `spec`, `startDate` or both"
         raise ValidationError.of(FieldProblem(f"/{place}/spec", "is missing", hint=hint))

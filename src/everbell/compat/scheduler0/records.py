@@ -150,7 +150,8 @@ async def get_totals(request: ClientRequest) -> Record:
 @route("GET /executions/analytics", "read", ("startDate", "startTime"))
 async def get_analytics(request: ClientRequest) -> Record:
     """Count runs by state for each minute of an hour."""
-    date, clock = request.query.get("startDate", ""), request.query.get("startTime") or "00:00"
+    date = request.query.get("startDate", "")
+    clock = request.query.get("startTime") or "00:00"
     start_us = _time("startDate", f"{date}T{clock}Z") or 0
     start_us -= start_us % _MINUTE_US
     end_us = start_us + 60 * _MINUTE_US

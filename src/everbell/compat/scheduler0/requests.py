@@ -109,7 +109,8 @@ async def page_of(
     """Return a page of a list: the oldest records first, unless the client wants the newest."""
     request.choice("orderBy", "date_created", "dateCreated")
     descending = request.choice("orderByDirection", "asc", "desc", "ASC", "DESC").lower() == "desc"
-    limit, offset = request.page.limit, request.page.offset
+    limit = request.page.limit
+    offset = request.page.offset
     if descending:
         total = (await request.own(route, limit=1, **query))["page"]["total"]
         end = max(total - offset, 0)
@@ -118,7 +119,8 @@ async def page_of(
         if not limit:
             return {"total": total, plural: []}
     answer = await request.own(route, limit=limit, offset=offset, **query)
-    found, total = answer["data"], answer["page"]["total"]
+    found = answer["data"]
+    total = answer["page"]["total"]
     if len(found) < min(limit, total - offset):
         raise LimitError(f"{limit} {plural} are too large for one page", hint="use a lower limit")
     shown = [show(request, one) for one in found]

@@ -56,7 +56,8 @@ def acting_as(account: pwd.struct_passwd) -> Iterator[None]:
     if os.geteuid() != 0 or not account.pw_uid:
         yield
         return
-    group, groups = os.getegid(), os.getgroups()
+    group = os.getegid()
+    groups = os.getgroups()
     try:
         os.setgroups(os.getgrouplist(account.pw_name, account.pw_gid))
         os.setegid(account.pw_gid)

@@ -40,9 +40,13 @@ class _Field(NamedTuple):
         return frozenset(range(self.low, self.high + 1))
 
 
-_SECOND, _MINUTE, _HOUR = _Field("second", 0, 59), _Field("minute", 0, 59), _Field("hour", 0, 23)
-_DAY, _FROM_END = _Field("day", 1, 31), _Field("day from the end of the month", 1, 28)
-_MONTH, _YEAR = _Field("month", 1, 12), _Field("year", 1970, 2199)
+_SECOND = _Field("second", 0, 59)
+_MINUTE = _Field("minute", 0, 59)
+_HOUR = _Field("hour", 0, 23)
+_DAY = _Field("day", 1, 31)
+_FROM_END = _Field("day from the end of the month", 1, 28)
+_MONTH = _Field("month", 1, 12)
+_YEAR = _Field("year", 1970, 2199)
 _WEEKDAY = _Field("weekday", 0, 6)
 
 
@@ -92,7 +96,8 @@ def _parse(text: str) -> tuple[_Times, str]:
     if epoch := re.fullmatch(r"@([0-9]{1,10})", text):
         at = datetime.fromtimestamp(0, UTC) + timedelta(seconds=int(epoch[1]))
         text = f"{at:%Y-%m-%d %H:%M:%S} UTC"
-    words, zone = text.split(), ""
+    words = text.split()
+    zone = ""
     if len(words) > 1 and _ZONE.fullmatch(words[-1]):
         zone = words.pop()
         zone = "UTC" if zone.upper() == "UTC" else zone
@@ -142,7 +147,9 @@ def _values(text: str, field: _Field) -> frozenset[int]:
         match = _PART.fullmatch(part)
         if match is None:
             raise NotImported(f"{part[:20]!r} is not a valid {field.name}")
-        first, last, step = int(match[1]), int(match[2] or match[1]), int(match[3] or 1)
+        first = int(match[1])
+        last = int(match[2] or match[1])
+        step = int(match[3] or 1)
         if field is _YEAR:
             first, last = (
                 it + (2000 if it < 70 else 1900 if it < 100 else 0) for it in (first, last)

@@ -39,7 +39,8 @@ def left_out(unit: Unit) -> Iterator[str]:
         services = [it for it in words if it.endswith(".service")]
         result = next((it for names, it in _CONSEQUENCES.items() if key.startswith(names)), "")
         if key in _STARTS_OTHERS:
-            words, result = services or words, result if services else ""
+            words = services or words
+            result = result if services else ""
         # The value of a credential can be the password itself.
         setting = f"{key}={'' if 'Credential' in key else ' '.join(words)[:VALUE_SHOWN]}"
         if result and not key.endswith(("Mode", "Preserve", "Sec")):

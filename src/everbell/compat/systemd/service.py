@@ -115,7 +115,8 @@ class Service:
         for key in ("RootDirectory", "RootImage"):
             if unit.last(key):
                 raise NotImported(f"{key}= is not supported, and the command would run outside it")
-        user, own = self._user(), self._manager.units.account
+        user = self._user()
+        own = self._manager.units.account
         account = account_of(user or self._manager.units.user)
         env = {"PATH": PATH}
         if account and (user or own):
@@ -140,7 +141,8 @@ class Service:
 
     def _user(self) -> str:
         """Return the user that the service names; "" = that of its systemd. Raises NotImported."""
-        user, own = self._setting("User"), self._manager.units.account
+        user = self._setting("User")
+        own = self._manager.units.account
         if own is not None:
             if user and account_of(user) != own:
                 raise NotImported(f"a timer of {own.pw_name} can't run as User={user}")
@@ -152,7 +154,8 @@ class Service:
 
     def _add_session(self, env: dict[str, str], account: pwd.struct_passwd) -> None:
         """Add the variables that a user's systemd gives its services."""
-        runtime, name = f"/run/user/{account.pw_uid}", account.pw_name
+        runtime = f"/run/user/{account.pw_uid}"
+        name = account.pw_name
         env |= {"XDG_RUNTIME_DIR": runtime, "DBUS_SESSION_BUS_ADDRESS": f"unix:path={runtime}/bus"}
         for file in self._manager.units.environment_files():
             for key, value in syntax.variables(self._manager.units.read(file)).items():

@@ -47,7 +47,8 @@ def settings(text: str) -> Iterator[tuple[str, str, str]]:
         if (len(line) - len(line.rstrip("\\"))) % 2:
             pending += line[:-1] + " "
             continue
-        whole, pending = (pending + line).strip(), ""
+        whole = (pending + line).strip()
+        pending = ""
         name, equals, value = whole.partition("=")
         if whole.startswith("[") and whole.endswith("]"):
             section = whole[1:-1]
@@ -69,7 +70,8 @@ def unquoted(word: str) -> str:
     """Return a word without its quotes and escapes. Unknown escapes stay, as in systemd."""
 
     def character(match: re.Match[bytes]) -> bytes:
-        first, code = match[1][:1], match[1][1:]
+        first = match[1][:1]
+        code = match[1][1:]
         if not code:
             return bytes([_LETTERS[first[0]]]) if first[0] in _LETTERS else match[0]
         if first in b"uU":

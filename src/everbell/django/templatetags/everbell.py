@@ -25,7 +25,8 @@ def when(at: datetime | None) -> str:
     """Return a time as HTML: without the date if it is today, and with all details as title."""
     if at is None:
         return "-"
-    local, today = localtime(at), local_now()
+    local = localtime(at)
+    today = local_now()
     text = f"{local:%H:%M:%S}" if local.second else f"{local:%H:%M}"
     if local.date() != today.date():
         day = "MONTH_DAY_FORMAT" if local.year == today.year else "DATE_FORMAT"

@@ -19,7 +19,8 @@ from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey, State
 from everbell.domain.runs.keys import is_later
 
-FIRST, REST = "1-first", "1-rest"
+FIRST = "1-first"
+REST = "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""
 MESSAGES = frozenset({FIRST, REST})
 TURNS = frozenset({"failure", "parked", "recovered"})
@@ -182,7 +183,8 @@ def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
     if found is None:
         return None
     hours = [int(number) for number in found.groups()]
-    begin, end = time(hours[0], hours[1]), time(hours[2], hours[3])
+    begin = time(hours[0], hours[1])
+    end = time(hours[2], hours[3])
     try:
         zone = ZoneInfo(timezone)
     except KeyError:  # this node lacks the zone: a message at night is better than none

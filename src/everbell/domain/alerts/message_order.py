@@ -28,7 +28,8 @@ def earlier_messages(key: RunKey, events: Mapping[RunKey, Sequence[AlertEvent]])
         return bool(gaps) and min(gaps) >= 0 and max(gaps) > 0
 
     ordered: list[RunKey] = []
-    path, unseen = [key], sorted(times.keys() - {key})
+    path = [key]
+    unseen = sorted(times.keys() - {key})
     while path:
         before = next((one for one in unseen if is_before(one, path[-1])), None)
         if before is None:

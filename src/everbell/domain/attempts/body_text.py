@@ -67,7 +67,8 @@ class BodyText:
             if self._codec not in {"utf_16", "utf_32"}:
                 return data
             # There is no byte order mark. Windows, the usual sender, is little-endian.
-            held, self._codec = self._decoder.getstate()[0], f"{self._codec}_le"
+            held = self._decoder.getstate()[0]
+            self._codec = f"{self._codec}_le"
             self._decoder = codecs.getincrementaldecoder(self._codec)("replace")
             return self._decode(held + data, final=final)
 

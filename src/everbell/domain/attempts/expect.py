@@ -79,7 +79,8 @@ def in_words(expect: Expect) -> str:
 
 def expect_problems(job: Definition) -> Iterator[FieldProblem]:
     """Yield the problems of a job's ``expect``, beyond the bounds of its fields."""
-    expect, kind = job.expect, kind_of(job.action)
+    expect = job.expect
+    kind = kind_of(job.action)
     if expect is None:
         return
     if not kind.expects:

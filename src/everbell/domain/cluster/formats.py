@@ -179,7 +179,8 @@ def stored_form(value: Any) -> Any:
         return value and [stored_form(item) for item in value]
     if not isinstance(value, Record):
         return value
-    kind, config = type(value), value.__struct_config__
+    kind = type(value)
+    config = value.__struct_config__
     form = {config.tag_field: config.tag} if config.tag_field else {}
     for field in fields_of(kind):
         item = getattr(value, field.name)
@@ -216,7 +217,8 @@ def new_for_agent(definition: Definition, known: int) -> str:
 
 def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) -> Iterator[str]:
     for field in fields:
-        value, name = getattr(record, field.name), path + field.key
+        value = getattr(record, field.name)
+        name = path + field.key
         if field.format > known:
             if value != field.default:
                 yield f"the field `{name}`"
@@ -226,7 +228,8 @@ def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) 
                 if field.choices and item is not None and field.choices.get(item, FORMAT) > known:
                     yield f"the value `{item}` of `{name}`"
                 continue
-            inner, tag = fields_of(type(item)), item.__struct_config__.tag
+            inner = fields_of(type(item))
+            tag = item.__struct_config__.tag
             if tag and all(it.format > known for it in inner):
                 yield f"the kind `{tag}`"
             else:
@@ -251,7 +254,8 @@ def with_hidden_choices(wanted: R, stored: R, known: int) -> R:
         return wanted
     changes: dict[str, Any] = {}
     for field in fields_of(type(wanted)):
-        new, old = getattr(wanted, field.name), getattr(stored, field.name)
+        new = getattr(wanted, field.name)
+        old = getattr(stored, field.name)
         if isinstance(new, Record):
             changes[field.name] = with_hidden_choices(new, old, known)
         elif field.choices and isinstance(new, tuple):

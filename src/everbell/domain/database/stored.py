@@ -46,7 +46,8 @@ def _short(record: Record) -> dict[str, Any]:
 @cache
 def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[Any, ...]]:
     """Return the tag of a record, and the keys and defaults of its fields."""
-    config, fields = kind.__struct_config__, msgspec.structs.fields(kind)
+    config = kind.__struct_config__
+    fields = msgspec.structs.fields(kind)
     defaults = (
         it.default_factory() if callable(it.default_factory) else it.default for it in fields
     )

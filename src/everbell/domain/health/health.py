@@ -37,7 +37,8 @@ PILE = 3
 """This many runs that don't end are a problem, even if the job allows them to overlap."""
 USUAL_RUNS = 10
 """How many successful runs tell a job's usual duration."""
-REMEMBERED_FAILURES, REMEMBERED_ERROR = 10, 500
+REMEMBERED_FAILURES = 10
+REMEMBERED_ERROR = 500
 """A job's record has this many failed runs that the job doesn't count, and characters of errors."""
 SETTLED_US = 10 * US
 """What was noted less than this long ago may be about a change that isn't stored yet."""
@@ -163,7 +164,8 @@ def _rank(stall: Problem) -> tuple[bool, int]:
 
 def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord | None:
     """Return a job's next record; None = it needs none. ``is_reported``: an alert is open."""
-    job, record = facts.job, facts.record
+    job = facts.job
+    record = facts.record
     failed = [] if job.definition.on_each else failed_runs(job, facts.results, record.resolved_us)
     uncounted = [run for run in failed if not is_counted(run)][:REMEMBERED_FAILURES]
     replaced = _replaced(facts)
@@ -193,7 +195,8 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
 
 def acted_us(facts: Facts) -> int:
     """Return when a person last resolved or changed a job, or skipped or cancelled its work."""
-    job, replaced = facts.job, _replaced(facts)
+    job = facts.job
+    replaced = _replaced(facts)
     ends = (_end_us(run) for run in facts.passed if _is_intended(run, replaced))
     return max(facts.record.resolved_us, 0 if job.parked else job.updated_us, *ends)
 
@@ -208,7 +211,8 @@ def is_counted(run: Run) -> bool:
 
 def failed_runs(job: Job, results: Iterable[Run], resolved_us: int = 0) -> list[Run]:
     """Return the runs that failed since the last success or ``job resolve``, the latest first."""
-    found, counted = [], 0
+    found = []
+    counted = 0
     for run in sorted(results, key=_end_us, reverse=True):
         counted += is_counted(run)
         # Earlier releases only reset the count when they resolve a job.
@@ -229,9 +233,11 @@ def last_success(results: Iterable[Run]) -> Run | None:
 
 
 def _failure(facts: Facts) -> Problem | None:
-    job, resolved_us = facts.job, facts.record.resolved_us
+    job = facts.job
+    resolved_us = facts.record.resolved_us
     failed = failed_runs(job, facts.results, resolved_us)
-    count, last = failures_in_a_row(job, facts.results, resolved_us), next(iter(failed), None)
+    count = failures_in_a_row(job, facts.results, resolved_us)
+    last = next(iter(failed), None)
     if not (count or job.parked or job.quarantined):
         return None
     found = Problem(
@@ -263,7 +269,8 @@ def _failure(facts: Facts) -> Problem | None:
 def _stopped(problem: Problem) -> Problem:
     """Return a problem of a job that is parked or quarantined, with that as its cause."""
     job = problem.job
-    cause, name = blocked_text(replace(job, enabled=True), ()), quote(job.name)
+    cause = blocked_text(replace(job, enabled=True), ())
+    name = quote(job.name)
     if job.quarantined:
         return replace(problem, code="unreadable", cause=cause, hint=f"everbell why {name}")
     return replace(problem, code="parked", cause=cause, hint=f"everbell job resolve {name}")
@@ -317,7 +324,8 @@ def _silent(facts: Facts) -> Iterator[Problem]:
 
 def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     """Yield the work that is due and not done. Each run has its own clock."""
-    job, code = facts.job, _waiting_code(facts)
+    job = facts.job
+    code = _waiting_code(facts)
     if job.enabled and facts.undecided_us is not None:
         yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
     for thread in facts.threads[:1] if job.enabled else ():
@@ -330,7 +338,8 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
             yield replace(stall, hint=f"everbell run cancel {run.id}")
         return
     replaced = _replaced(facts)
-    done_us, dropped = _done_us(facts, replaced, now_us), _dropped(facts, replaced, now_us)
+    done_us = _done_us(facts, replaced, now_us)
+    dropped = _dropped(facts, replaced, now_us)
     again = [run for run in dropped if run.key in replaced and run.started_us is not None]
     if job.enabled and len(again) > 1:
         cause = f"its last {len(again)} runs were replaced before they ended"
@@ -420,7 +429,8 @@ def _explained(
         if not is_ahead and (run.state == "queued" or facts.wait_text):
             limits = " or ".join(f"`{it}`" for it in job.definition.limits)
             usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
-            cause, action = reason_text(run) or usual, job.definition.action
+            cause = reason_text(run) or usual
+            action = job.definition.action
             if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
                 cause = f"no node has both a free worker and the code for `{action.function}`"
             cause = facts.no_machine or facts.wait_text or cause
@@ -448,7 +458,9 @@ def _begin_us(facts: Facts, first_known_us: int, done_us: int) -> int:
 
 def _replaced(facts: Facts) -> set[RunKey]:
     """Return the cancelled runs that a newer slot replaced. Not all nodes store that reason."""
-    replaces, found, next_us = facts.job.definition.overlap == "replace", set(), None
+    replaces = facts.job.definition.overlap == "replace"
+    found = set()
+    next_us = None
     for run in sorted((*facts.passed, *facts.unfinished), key=lambda it: it.key, reverse=True):
         is_overtaken = replaces and next_us is not None and next_us <= _end_us(run)
         if run.state == "cancelled" and (is_overtaken or run.reason == "replaced"):

@@ -277,7 +277,8 @@ def python_problems(action: PythonAction) -> Iterator[FieldProblem]:
         yield FieldProblem("/action/own_kwargs", "is too long", hint=hint)
     for name in list(action.kwargs)[:MAX_ARGS]:
         if not name.isidentifier():
-            message, hint = "is not a valid parameter name", "letters, digits, underscore"
+            message = "is not a valid parameter name"
+            hint = "letters, digits, underscore"
             yield FieldProblem(f"/action/kwargs/{name[:80]}", message, hint=hint)
 
 
@@ -322,7 +323,8 @@ def _process(action: CommandAction | ScriptAction | ContainerAction) -> Iterator
     for name, value in list(action.env.items())[:500]:
         pointer = f"/action/env/{name[:80]}"
         if not _ENV_NAME.fullmatch(name):
-            message, hint = "is not a valid variable name", "letters, digits, underscore"
+            message = "is not a valid variable name"
+            hint = "letters, digits, underscore"
             yield FieldProblem(pointer, message, hint=hint)
         if "\0" in value:
             yield FieldProblem(pointer, "has a NUL character in its value", hint=_NO_NUL)

@@ -119,7 +119,8 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     )
     if is_named and calendar is not None:
         months = _months(past, now_us)
-        was, wanted = _times(old, months), occurrences(calendar, months)
+        was = _times(old, months)
+        wanted = occurrences(calendar, months)
         if _is_misread(old.definition):
             was = _named_as_weekdays(was, wanted)
         moment = _Moment(old, past, now_us)
@@ -136,7 +137,8 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     notes += forgotten_notes(old, new, past.skipped, now_us, times)
 
     # 2. A due slot that the new version still has stays due, and it gets no others in the past.
-    schedule, after_us = compiled(new), max(now_us, old.ranged_until_us)
+    schedule = compiled(new)
+    after_us = max(now_us, old.ranged_until_us)
     kept: list[int] = []
     if due and schedule is not None and new.enabled and not old.quarantined:
         kept, extra = _still_due(due, schedule, now_us)
@@ -276,7 +278,8 @@ class _Moment(NamedTuple):
 
 def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
     """Return the slot that each occurrence has after a change. The first rule that fits applies."""
-    now_us, rows = moment.now_us, moment.past.rows
+    now_us = moment.now_us
+    rows = moment.past.rows
     slots = {at for at in was.values() if at}
     reached = {at for at in slots if moment.is_decided(at) or (at <= now_us and moment.is_open(at))}
     # Slots that stay only because their occurrences do, although these belong elsewhere now.
@@ -285,7 +288,8 @@ def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
     times: dict[str, int | None] = {}
     moving: dict[str, int] = {}
     for name in was.keys() | wanted.keys():
-        old_us, new_us = was.get(name), wanted.get(name)
+        old_us = was.get(name)
+        new_us = wanted.get(name)
         if old_us == new_us or (old_us is not None and moment.is_decided(old_us)):
             times[name] = old_us
         elif new_us is None:
@@ -325,16 +329,22 @@ def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[lis
 
     Beyond ``PINS_MAX`` differences, the older ones don't stay.
     """
-    kept, extra, waiting, differences = list[int](), list[int](), list[int](), 0
-    index, at_us = len(due) - 1, schedule.previous_us(now_us + 1)
+    kept = list[int]()
+    extra = list[int]()
+    waiting = list[int]()
+    differences = 0
+    index = len(due) - 1
+    at_us = schedule.previous_us(now_us + 1)
     while index >= 0 and at_us is not None and differences <= PINS_MAX:
         if at_us < due[index]:
-            index, differences = index - 1, differences + 1
+            index = index - 1
+            differences = differences + 1
             continue
         if at_us == due[index]:
             kept.append(at_us)
             extra += waiting
-            index, waiting = index - 1, []
+            index = index - 1
+            waiting = []
         else:
             waiting.append(at_us)
             differences += 1
@@ -364,7 +374,8 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
     for it in pins:
         if it.at_us is None or it.calendar_us is None:
             continue
-        stays, other = local_text(it.at_us, zone), local_text(it.calendar_us, zone)
+        stays = local_text(it.at_us, zone)
+        other = local_text(it.calendar_us, zone)
         if it.at_us == it.calendar_us + US:
             continue
         if moment.is_decided(it.at_us):
@@ -392,11 +403,15 @@ def forgotten_notes(
         has_rows and not reschedules(old.definition, new.definition)
     ):
         return []
-    before, after = _readable(old), _readable(_with(new, run_on=""))
+    before = _readable(old)
+    after = _readable(_with(new, run_on=""))
     if before is None or after is None:
         return []
-    zone, name, notes = ZoneInfo(after.tz), quote(new.name), []
-    skip, run = f"`everbell job skip-next {name}`", f"`everbell job run {name} --at TIME`"
+    zone = ZoneInfo(after.tz)
+    name = quote(new.name)
+    notes = []
+    skip = f"`everbell job skip-next {name}`"
+    run = f"`everbell job run {name} --at TIME`"
 
     def is_coming(schedule: Schedule, at_us: int) -> bool:
         return at_us > now_us and schedule.next_us(at_us - 1) == at_us
@@ -404,7 +419,8 @@ def forgotten_notes(
     for pin in () if old.definition.is_one_time else old.definition.pins:
         if not pin.name or pin.at_us is None or times.get(pin.name) is not None:
             continue
-        stayed, other_us = local_text(pin.at_us, zone), pin.calendar_us or 0
+        stayed = local_text(pin.at_us, zone)
+        other_us = pin.calendar_us or 0
         if is_coming(after, other_us) and pin.at_us <= now_us and not pin.is_shared:
             other = local_text(other_us, zone)
             notes.append(f"{_the(new)} repeats the run of {stayed} on {other}; see {skip}")

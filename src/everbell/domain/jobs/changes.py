@@ -91,7 +91,8 @@ def undone(now: R, before: R, after: R) -> R:
 
 def difference(field: str, before: Any, after: Any) -> list[str]:
     """Return the lines that differ between two values, each after ``-``, ``+`` or a space."""
-    old, new = _lines(field, before), _lines(field, after)
+    old = _lines(field, before)
+    new = _lines(field, after)
     if old == new or max(len(old), len(new)) > COMPARED_LINES:
         found = [*(f"-{it}" for it in old), *(f"+{it}" for it in new)]
     else:

@@ -48,7 +48,8 @@ def running_out(definition: Definition, today: date) -> date | None:
     ends = sorted(filter(None, map(last_day, definition.exclude)))
     if len(ends) < LEAST_DATES or not (definition.schedule or definition.override):
         return None
-    first, last = date.fromisoformat(ends[0]), date.fromisoformat(ends[-1])
+    first = date.fromisoformat(ends[0])
+    last = date.fromisoformat(ends[-1])
     if definition.end_us is not None and day_of(definition.end_us) <= max(last, today):
         return None
     return last if last - first >= LEAST_SPAN and last - today <= NOTICE else None

@@ -202,10 +202,8 @@ def _never_runs(
         free = msgspec.structs.replace(definition, exclude=(), on_day_off=None)
         schedule = compile_schedule(free, uuid, created_us)
         if schedule is not None and schedule.next_us(now_us) is not None:
-            pointer, message = (
-                "/exclude",
-                "leaves no future slot, so the job would never run",
-            )
+            pointer = "/exclude"
+            message = "leaves no future slot, so the job would never run"
             hint = "shorten the exclusions, or change the schedule"
     return FieldProblem(pointer, message, hint=hint, code="never_runs")
 

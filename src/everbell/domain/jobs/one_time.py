@@ -64,11 +64,14 @@ def has_its_run(job: Job, new: Definition, now_us: int) -> bool:
 
 def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
     """Return what a change of a one-time job takes. ``skipped``: the slots skipped by hand."""
-    old_us, calendar = _only_slot(old), _schedule(new, pins=(), repeat=True)
+    old_us = _only_slot(old)
+    calendar = _schedule(new, pins=(), repeat=True)
     if old_us is None or calendar is None:
         return Kept()
-    zone, the_job = ZoneInfo(calendar.tz), f"the one-time job `{new.name:.80}`"
-    was, has_come = local_text(old_us, zone), _is_over(old, now_us, skipped)
+    zone = ZoneInfo(calendar.tz)
+    the_job = f"the one-time job `{new.name:.80}`"
+    was = local_text(old_us, zone)
+    has_come = _is_over(old, now_us, skipped)
     is_finished = has_come and old.next_slot_us is None
     gets_copies = new.definition.on_each and not old.definition.on_each
     if gets_copies or not has_same_run(old.definition, new.definition):
@@ -79,7 +82,9 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
     if not reschedules(old.definition, new.definition):
         return Kept(old.definition.pins)
 
-    name, at_us, note = "", None, ""
+    name = ""
+    at_us = None
+    note = ""
     if has_come:
         at_us = old_us
         if is_finished:
@@ -95,7 +100,8 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
             )
             at_us = old_us
         elif at_us is None:
-            name, at_us = "", calendar.next_us(now_us)
+            name = ""
+            at_us = calendar.next_us(now_us)
             if at_us is None:
                 note = f"{the_job} loses its run of {was}"
             elif abs(at_us - old_us) > FAR_US:

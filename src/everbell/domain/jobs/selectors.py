@@ -28,7 +28,8 @@ def covered_text(number: int) -> str:
 
 def split_tags(selectors: Iterable[str]) -> Tags:
     """Return what some selectors mean."""
-    selected, excluded = set(), set()
+    selected = set()
+    excluded = set()
     for selector in selectors:
         if selector.startswith(NOT):
             excluded.add(selector.removeprefix(NOT))

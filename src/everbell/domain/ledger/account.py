@@ -168,7 +168,8 @@ class Account:
         """Compare a page of slots with the rows of the same time, both in order."""
         order = sorted(slots.must)
         covered: set[int] = set()
-        going, self._ranges = self._ranges, []
+        going = self._ranges
+        self._ranges = []
         for row in rows:
             going.append(_Range(row, whole=True))
             if row.key.slot_us not in slots.must and not self._by_hand(row):
@@ -234,9 +235,11 @@ class Account:
                 kind = "undecided"
             if self._gap is not None and self._gap.kind != kind:
                 yield from self.end()
-            first, count = slot, 0
+            first = slot
+            count = 0
             if self._gap is not None:
-                first, count = self._gap.first_us, self._gap.count
+                first = self._gap.first_us
+                count = self._gap.count
             self._gap = Finding(
                 kind=kind, first_us=first, last_us=slot, count=count + 1, detail="no record"
             )
@@ -248,7 +251,8 @@ class Account:
         return self._own(row.version, row.key.slot_us - 1, row.key.slot_us, 1) != []
 
     def _no_slot_text(self, row: Run) -> str:
-        text, version = "the schedule has no such slot", self._versions.get(row.version)
+        text = "the schedule has no such slot"
+        version = self._versions.get(row.version)
         schedule = None if version is None else self._schedule(version)
         if schedule is not None and zone_shift_us(schedule, row.key.slot_us):
             return f"{text}; the rules of the time zone {schedule.tz} may have been updated"

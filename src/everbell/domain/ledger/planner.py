@@ -122,7 +122,8 @@ def _after_stall(
     slot_us: int, schedule: Schedule, now_us: int, limits: PlannerOptions
 ) -> PlannerOptions:
     """Extend the grace to the latest passed slot, unless the next slot is nearer."""
-    late_us, next_us = now_us - slot_us, schedule.next_us(slot_us)
+    late_us = now_us - slot_us
+    next_us = schedule.next_us(slot_us)
     was_up = limits.up_since_us is not None and limits.up_since_us <= slot_us
     if was_up and late_us <= STALL_US and (next_us is None or late_us <= next_us - now_us):
         return replace(limits, grace_us=max(late_us, limits.grace_us))

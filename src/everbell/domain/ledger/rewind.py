@@ -92,8 +92,10 @@ def rewind(
     kept: tuple[RangePart, ...] = ()
     past = [it for it in versions if it.since_us <= now_us + AHEAD_US]
     if first_us is not None and past and past[0].since_us < first_us <= past[-1].since_us:
-        since_us, kept = past[-1].since_us, tuple(_parts(job, past, first_us))
-    created_us, next_us = job.created_us, job.next_slot_us
+        since_us = past[-1].since_us
+        kept = tuple(_parts(job, past, first_us))
+    created_us = job.created_us
+    next_us = job.next_slot_us
     # A job that runs once may have run already.
     has_slots = job.definition.repeat or next_us is not None or first_us is not None
     try:

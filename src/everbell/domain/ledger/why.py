@@ -235,9 +235,11 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
         if hold.covers(job):
             scope = {"all": "all jobs are", "project": "the project is", "job": "the job is"}
             reason = f": {hold.reason}" if hold.reason else ""
-            until, then = f"`everbell hold release {hold.id} --missed once`", ""
+            until = f"`everbell hold release {hold.id} --missed once`"
+            then = ""
             if hold.until_us is not None:
-                until, then = time_text(hold.until_us), f"; missed runs: {hold.then}"
+                until = time_text(hold.until_us)
+                then = f"; missed runs: {hold.then}"
             about = f"hold {hold.id} by {hold.who}{reason}{then}"
             return f"{scope[hold.scope]} on hold until {until} ({about})"
     return ""

@@ -9,7 +9,8 @@ _DAY_US = 86_400 * US
 
 def expired_accounts(shadow: str, now_us: int, *, passwords: bool = False) -> dict[str, str]:
     """Return what has expired, by user. ``passwords``: also those that must be changed."""
-    today, found = now_us // _DAY_US, {}
+    today = now_us // _DAY_US
+    found = {}
     for name, *fields in (line.split(":") for line in shadow.split("\n") if line.count(":") > 6):
         changed, longest, ends = (
             int(it) if (it := fields[at]).isdecimal() else None for at in (1, 3, 6)

@@ -79,7 +79,8 @@ class ContainerList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 def within_limits(listed: ContainerList) -> ContainerList:
     """Return a list, or a problem in its place: a part of it would disable the other jobs."""
-    count, size = len(listed.containers), len(msgspec.json.encode(listed))
+    count = len(listed.containers)
+    size = len(msgspec.json.encode(listed))
     if count <= MAX_CONTAINERS and size <= MAX_LIST_BYTES:
         return listed
     limits = f"the limits are {MAX_CONTAINERS} containers and {MAX_LIST_BYTES} bytes"
@@ -97,6 +98,7 @@ def service_of(labels: Mapping[str, str], of_image: Mapping[str, str]) -> str:
     Images that Compose builds name a service too, and any image could claim one. So a label that
     Compose only gives to containers must be the container's own.
     """
-    project, service = labels.get(f"{COMPOSE}project"), labels.get(f"{COMPOSE}service")
+    project = labels.get(f"{COMPOSE}project")
+    service = labels.get(f"{COMPOSE}service")
     is_own = any(labels.get(key, "") != of_image.get(key, "") for key in _OF_COMPOSE_CONTAINERS)
     return f"{project}/{service}" if project and service and is_own else ""

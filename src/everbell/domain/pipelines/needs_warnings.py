@@ -53,16 +53,20 @@ def warnings_of(job: Job, name: str, needed: Job | None, now_us: int, days: floa
 
 def _more_excluded(needed: Job, job: Job, now_us: int) -> str:
     """Return an exclusion that only ``needed`` has, and that isn't over; "" = there is none."""
-    own, today = set(job.definition.exclude), day_of(now_us).isoformat()
+    own = set(job.definition.exclude)
+    today = day_of(now_us).isoformat()
     more = (it for it in needed.definition.exclude if it not in own)
     return next((it for it in more if (last_day(it) or today) >= today), "")
 
 
 def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[str]:
-    own, other = _schedule(job, job.definition), _schedule(needed, needed.definition)
+    own = _schedule(job, job.definition)
+    other = _schedule(needed, needed.definition)
     if own is None or other is None or (next_us := own.next_us(now_us)) is None:
         return
-    name, waiting, usual = f"`{needed.name:.80}`", f"`{job.name:.80}`", other
+    name = f"`{needed.name:.80}`"
+    waiting = f"`{job.name:.80}`"
+    usual = other
     if (dst := needed.definition.dst).gap == "skip":
         without_gaps = replace(needed.definition, dst=replace(dst, gap="run_after"))
         usual = _schedule(needed, without_gaps) or other
@@ -123,7 +127,8 @@ def _first_early(own: Schedule, other: Schedule, usual: Schedule, now_us: int) -
 
 def _around(schedule: Schedule, at_us: int) -> tuple[int | None, int | None, int]:
     """Return the slots before and after a time, and their distance; none after if it is a slot."""
-    before_us, after_us = schedule.previous_us(at_us + 1), schedule.next_us(at_us)
+    before_us = schedule.previous_us(at_us + 1)
+    after_us = schedule.next_us(at_us)
     if after_us is None or before_us == at_us:
         return before_us, None, 0
     if before_us:

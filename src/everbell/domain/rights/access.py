@@ -18,7 +18,8 @@ ROLES: dict[str, tuple[Scope, ...]] = {
     "developer": ("read", "run", "write", "exec"),
     "admin": ("admin",),
 }
-MAX_TEXT, MAX_GROUPS = 255, 1000
+MAX_TEXT = 255
+MAX_GROUPS = 1000
 """Maximum characters of a subject, email or group, and maximum groups of a person."""
 _KEYS = ("group", "email", "subject", "project")
 

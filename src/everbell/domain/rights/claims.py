@@ -32,7 +32,8 @@ def identity_of(
 ) -> Identity:
     """Return who the claims of an ID token and of userinfo describe. Raises AuthenticationError."""
     claims = {**userinfo, **token}
-    email, groups = claims.get("email") or "", claims.get(groups_claim) or ()
+    email = claims.get("email") or ""
+    groups = claims.get(groups_claim) or ()
     given = {"subject": token["sub"], "email": email}
     try:
         listed = (groups,) if isinstance(groups, str) else groups

@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterable, Mapping
 from everbell.domain.amounts import count
 from everbell.domain.records import Creator, Credential
 
-NAMED_KEYS, NAME_LENGTH = 8, 30
+NAMED_KEYS = 8
+NAME_LENGTH = 30
 """How many keys a note names, and how much of each name. It must fit into a cookie and a header."""
 
 

@@ -61,7 +61,8 @@ def unmasked(new: Definition, old: Definition) -> Definition:
 def _restored(new: Action, old: Action) -> Action:
     changed: dict[str, Any] = {}
     for field in set(kind_of(new).masked).intersection(kind_of(old).masked):
-        value, stored = getattr(new, field), getattr(old, field)
+        value = getattr(new, field)
+        stored = getattr(old, field)
         changed[field] = (_values if isinstance(value, dict) else _addresses)(value, stored)
     return replace(new, **changed)
 

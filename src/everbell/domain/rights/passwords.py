@@ -6,7 +6,8 @@ import unicodedata
 
 from everbell.domain.errors import FieldProblem, ValidationError
 
-SHORTEST, LONGEST = 15, 256
+SHORTEST = 15
+LONGEST = 256
 """Characters of a password. OWASP asks for 15 where there is no second factor."""
 _DIFFERENT = 6
 _OBVIOUS = (
@@ -26,7 +27,8 @@ def normal(text: str) -> str:
 
 def check(password: str, name: str) -> None:
     """Raise ValidationError if a person with this name can't choose a password."""
-    text, hint = normal(password), "use a few unrelated words, or a password manager"
+    text = normal(password)
+    hint = "use a few unrelated words, or a password manager"
     if not SHORTEST <= len(text) <= LONGEST:
         message = f"needs {SHORTEST} to {LONGEST} characters, and has {len(text)}"
         raise ValidationError.of(FieldProblem("/password", message, hint=hint))

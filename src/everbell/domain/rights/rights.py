@@ -59,7 +59,8 @@ def rights_for(definition: Definition, followers: Followers, *, awaits: bool = T
     ``awaits``: a missing follower counts as a command, if the author of the link could create one.
     A name that ``followers`` lacks counts as the most that its link allows.
     """
-    needed, reached = own_rights(definition), dict[str, Rights]()
+    needed = own_rights(definition)
+    reached = dict[str, Rights]()
     waiting = [(definition, Rights.ANY_USER)]
     for job, allowed in waiting:
         for name in (then.job for then in job.then):

@@ -22,7 +22,10 @@ import re
 from everbell.domain.job import Rights
 from everbell.domain.run import RunKey
 
-BACKFILL, RETRY, INSTEAD, LATER = "backfill", "r", "i", "at-"
+BACKFILL = "backfill"
+RETRY = "r"
+INSTEAD = "i"
+LATER = "at-"
 """How trigger ids begin. ``stores.rows`` builds its conditions from these."""
 OF_LATER = "t"
 """How the trigger id of a retry ends if its first run was requested for a time."""

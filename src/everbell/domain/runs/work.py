@@ -161,6 +161,7 @@ def replacement_in_note(skipped: Run) -> RunKey | None:
     """Return the run that replaces a skipped slot; None = there is none."""
     if not (match := _MOVED_NOTE.match(skipped.skip_note or "")):
         return None
-    slot, named = skipped.key, RunKey.parse(match[1])
+    slot = skipped.key
+    named = RunKey.parse(match[1])
     is_own = (named.job_id, named.trigger_id) == (slot.job_id, replacement_id(slot.slot_us))
     return named if is_own else None

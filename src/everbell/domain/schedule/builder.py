@@ -22,7 +22,8 @@ def zone_name(zone: tzinfo) -> str:
     """Return the name of a zone of zoneinfo or pytz. Raises ScheduleError if it has none."""
     name = "UTC" if zone == UTC else getattr(zone, "key", None) or getattr(zone, "zone", None)
     if not name:
-        message, hint = f"the time zone {zone!r} has no name", 'use ZoneInfo("Europe/Stockholm")'
+        message = f"the time zone {zone!r} has no name"
+        hint = 'use ZoneInfo("Europe/Stockholm")'
         raise ScheduleError(message, text=str(zone), position=0, hint=hint)
     return str(name)
 
@@ -161,7 +162,11 @@ class Count:
         """This many times 7 x 24 hours."""
         return self._of("week", 604_800)
 
-    second, minute, hour, day, week = seconds, minutes, hours, days, weeks
+    second = seconds
+    minute = minutes
+    hour = hours
+    day = days
+    week = weeks
 
 
 class Every:
@@ -272,9 +277,12 @@ def _clock(text: str) -> tuple[int, int, int]:
     When(f"daily at {text}")  # checks the time, with the usual messages
     match = _CLOCK.fullmatch(text)
     if match is None:  # a phrase, such as noon or a list
-        message, hint = f"can't read {text[:20]!r} as a time of day", "write 12:00 or 10:00PM"
+        message = f"can't read {text[:20]!r} as a time of day"
+        hint = "write 12:00 or 10:00PM"
         raise ScheduleError(message, text=text, position=0, hint=hint)
-    hour, minute, second = int(match[1]), int(match[2] or 0), int(match[3] or 0)
+    hour = int(match[1])
+    minute = int(match[2] or 0)
+    second = int(match[3] or 0)
     if match[4]:
         hour = hour % 12 + 12 * (match[4].lower() == "pm")
     return hour, minute, second

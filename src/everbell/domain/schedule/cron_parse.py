@@ -140,7 +140,8 @@ def day_rule(parsed: tuple[Field, ...]) -> DayRule:
 
 
 def _never(options: Options, parsed: tuple[Field, ...]) -> None:
-    day, month = parsed[3], parsed[4]
+    day = parsed[3]
+    month = parsed[4]
     names = ", ".join(fields.MONTHS[value - 1].capitalize() for value in month.values())
     message = f"this date never occurs: day of month {day.text} in {names}"
     if len(parsed) > 6 and not parsed[6].every:

@@ -52,7 +52,8 @@ def no_slot_note(schedule: Schedule, at_us: int) -> str:
         )
         note = schedule.note_between(to_us(midnight), to_us(midnight + timedelta(days=1)))
         return note or no_slot_note(schedule.calendar, at_us)
-    days, day = _days(schedule), _day(schedule, at_us)
+    days = _days(schedule)
+    day = _day(schedule, at_us)
     if isinstance(days, MovedDays) and list(days.planned(day, day + 1)):
         target = days.target(day)
         off = f"{_day_text(day)} {_why_off(days, day)}"
@@ -71,7 +72,8 @@ def no_slot_note(schedule: Schedule, at_us: int) -> str:
 
 def too_far_warning(schedule: Schedule, after_us: int) -> str:
     """Return a warning if a slot of the next year has no working day to move to; "" = none."""
-    days, today = _days(schedule), _day(schedule, after_us)
+    days = _days(schedule)
+    today = _day(schedule, after_us)
     if not isinstance(days, MovedDays) or (day := _first_dropped(days, today)) is None:
         return ""
     if schedule.next_us(after_us) is None:
@@ -84,7 +86,8 @@ def cut_off_warning(
     schedule: Schedule, after_us: int, start_us: int | None, end_us: int | None
 ) -> str:
     """Return a warning if a coming slot moves across the job's start or end; "" = none does."""
-    days, (core, shift_us) = _days(schedule), schedule.core()
+    days = _days(schedule)
+    (core, shift_us) = schedule.core()
     if not isinstance(days, MovedDays):
         return ""
     outside: list[tuple[int, str]] = []

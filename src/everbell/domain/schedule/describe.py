@@ -35,7 +35,8 @@ def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str
 
 def _rhythm(minute: Field, hour: Field) -> str:
     """Return ``every hour at :15`` and the like; empty = the fields are too irregular."""
-    hours, step = _values(hour), _even_step(hour)
+    hours = _values(hour)
+    step = _even_step(hour)
     if hour.every or step:
         window = ""
     elif hours == list(range(hours[0], hours[-1] + 1)):
@@ -142,7 +143,8 @@ def _days(day: Field, month: Field, weekday: Field) -> str:
     is_either = not (day.star or weekday.star)
     if (day.every and weekday.every) or (is_either and (day.every or weekday.every)):
         return f"every day{in_months}"
-    by_weekday, by_date = _weekdays(weekday), _dates(day)
+    by_weekday = _weekdays(weekday)
+    by_date = _dates(day)
     if day.every and not weekday.nth:
         return ("" if " to " in by_weekday else "every ") + by_weekday + in_months
     if day.every:
@@ -162,7 +164,8 @@ def _weekdays(field: Field) -> str:
     values = sorted((value + 6) % 7 for value in _values(field))
     parts = []
     for a, b in _runs(values):
-        first, last = names[(a + 1) % 7], names[(b + 1) % 7]
+        first = names[(a + 1) % 7]
+        last = names[(b + 1) % 7]
         parts.append(first if a == b else f"{first} to {last}")
     for value, k in field.nth:
         which = ordinal(k) if k else "last"

@@ -18,7 +18,8 @@ TOTAL_MAX = 200_000
 """Maximum slots that are counted for the load of one plan, before and after each."""
 SHOWN_MAX = 20
 """How many slots of one kind are listed; the others are only counted."""
-LONG, SHORT = 1.5, 0.5
+LONG = 1.5
+SHORT = 0.5
 """A gap at the edit is reported if it is this much longer, or shorter, than in both schedules."""
 MINUTE_US = 60_000_000
 HOUR_US = 3_600_000_000
@@ -81,7 +82,8 @@ def moves(
     end_us = min(ends, default=until_us)
     olds = {at for at in old if at <= end_us}
     news = {at for at in new if at <= end_us}
-    gone, come = sorted(olds - news), sorted(news - olds)
+    gone = sorted(olds - news)
+    come = sorted(news - olds)
     return Moves(
         from_us=now_us,
         until_us=end_us,
@@ -103,10 +105,12 @@ def _edit_gap(
     """Compare the gap at the edit with the gaps of each schedule alone."""
     if before is None or after is None:
         return None
-    last_us, next_us = before.previous_us(now_us + 1), after.next_us(now_us)
+    last_us = before.previous_us(now_us + 1)
+    next_us = after.next_us(now_us)
     if last_us is None or last_us < since_us:
         return None
-    dropped_us, passed_us = before.next_us(now_us), after.previous_us(now_us + 1)
+    dropped_us = before.next_us(now_us)
+    passed_us = after.previous_us(now_us + 1)
     if next_us is None:
         if dropped_us is None or passed_us is None or passed_us <= last_us:
             return None

@@ -45,7 +45,9 @@ def parse_go_duration(options: Options, text: str, at: int) -> int:
 
 
 def _term(options: Options, match: re.Match[str], at: int) -> Fraction:
-    whole, part, unit = match[1], match[2] or "", match[3]
+    whole = match[1]
+    part = match[2] or ""
+    unit = match[3]
     position = at + match.start()
     if not whole and not part:
         rest = match.string[match.start() :][:20]
@@ -72,7 +74,9 @@ def parse_clock(options: Options, text: str, at: int, *, halves: bool = True) ->
     if match is None or (not match[2] and not half) or (half and not halves):
         hint = "write HH:MM or HH:MM:SS" + (", or 10:00PM" if halves else "")
         options.fail(at, f"can't read {text[:20]!r} as a time of day", hint)
-    hour, minute, second = int(match[1]), int(match[2] or 0), int(match[3] or 0)
+    hour = int(match[1])
+    minute = int(match[2] or 0)
+    second = int(match[3] or 0)
     if minute > 59 or second > 59 or not (1 <= hour <= 12 if half else hour <= 23):
         hint = "12-hour times run from 12:00AM to 11:59PM" if half else "use 00:00 to 23:59:59"
         options.fail(at, f"there is no time {text[:20]!r}", hint)

@@ -203,16 +203,19 @@ class _Entry:
 
     def _range(self, first: str, last: str, at: int, last_at: int) -> None:
         if _YEARLY.fullmatch(first) and _YEARLY.fullmatch(last):
-            start, end = self._yearly(first, at), self._yearly(last, last_at) + 1
+            start = self._yearly(first, at)
+            end = self._yearly(last, last_at) + 1
             # Past New Year: two parts.
             self.year += [(start, end)] if start < end else [(0, end), (start, _LEAP_DAYS)]
         elif _DAY.fullmatch(first) and _DAY.fullmatch(last):
-            start, end = self._day(first, at), self._day(last, last_at) + 1
+            start = self._day(first, at)
+            end = self._day(last, last_at) + 1
             if end <= start:
                 self.fail(last_at, "the range ends before it starts", "give the earlier day first")
             self.days.append((start, end))
         elif _DAY.match(first) and _DAY.match(last):
-            start, end = self._instant(first, at, 0), self._instant(last, last_at, -1)
+            start = self._instant(first, at, 0)
+            end = self._instant(last, last_at, -1)
             if end <= start:
                 self.fail(last_at, "the range ends before it starts", "give the earlier time first")
             self.instants.append((start, end))
@@ -225,7 +228,8 @@ class _Entry:
             self.fail(at, f"can't read {self.text[:60]!r} as a range", _HINT)
 
     def _yearly(self, text: str, at: int) -> int:
-        month, day = int(text[2:4]), int(text[5:7])
+        month = int(text[2:4])
+        day = int(text[5:7])
         try:
             date(_LEAP, month, day)
         except ValueError:
@@ -263,7 +267,8 @@ class _Entry:
         if match is None or not (match[1] or match[2]):
             self.fail(at, f"can't read {body[:40]!r} as an exclusion", _HINT)
         days = self._weekdays(match[1], at) if match[1] else list(range(7))
-        start, end = 0, DAY_S
+        start = 0
+        end = DAY_S
         if match[2]:
             start = self._clock(match[2], at + match.start(2), last=DAY_S - 1)
             end = self._clock(match[3], at + match.start(3), last=DAY_S)
@@ -273,7 +278,8 @@ class _Entry:
         # After midnight: the window belongs to the day on which it starts.
         end += DAY_S if end < start else 0
         for day in days:
-            first, last = day * DAY_S + start, day * DAY_S + end
+            first = day * DAY_S + start
+            last = day * DAY_S + end
             if last > WEEK_S:
                 self.week.append((0, last - WEEK_S))
             self.week.append((first, min(last, WEEK_S)))
@@ -282,7 +288,8 @@ class _Entry:
         match = _CLOCK.fullmatch(text)
         if match is None:
             self.fail(at, f"can't read {text[:20]!r} as a time of day", "write HH:MM or HH:MM:SS")
-        minute, second = int(match[2]), int(match[3] or 0)
+        minute = int(match[2])
+        second = int(match[3] or 0)
         found = int(match[1]) * 3600 + minute * 60 + second
         if minute > 59 or second > 59 or found > last:
             self.fail(at, f"there is no time {text[:20]!r}", "use 00:00 to 23:59:59, or end 24:00")

@@ -41,7 +41,8 @@ class ExcludingSchedule(Schedule):
     def next_us(self, after_us: int) -> int | None:
         """Return the first slot after a point in time, or None if none was found."""
         check_budget()
-        step, around = self.inner.next_us, self.calendar.around
+        step = self.inner.next_us
+        around = self.calendar.around
         at = step(after_us)
         if at is None:
             return None
@@ -58,7 +59,8 @@ class ExcludingSchedule(Schedule):
     def previous_us(self, before_us: int) -> int | None:
         """Return the last slot before a point in time, or None if none was found."""
         check_budget()
-        step, around = self.inner.previous_us, self.calendar.around
+        step = self.inner.previous_us
+        around = self.calendar.around
         at = step(before_us)
         if at is None:
             return None

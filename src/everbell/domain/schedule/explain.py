@@ -111,7 +111,8 @@ def _mark(core: Schedule, zone: Zone, at_s: int) -> tuple[Mark, str]:
 
 
 def _elapsed(core: Schedule, zone: Zone, before_us: int, at_us: int) -> list[str]:
-    first, second = zone.segment(before_us // SECOND_US), zone.segment(at_us // SECOND_US)
+    first = zone.segment(before_us // SECOND_US)
+    second = zone.segment(at_us // SECOND_US)
     if first is None or second is None or first.offset == second.offset:
         return []
     moved = second.offset - first.offset
@@ -150,7 +151,8 @@ def _at_change(schedule: Schedule, change: Segment) -> str:
         return f"the interval stays; local times move {_direction(moved)} {_duration(abs(moved))}"
     if not isinstance(core, WallSchedule):
         return "nothing"
-    old, new = change.start + change.before, change.start + change.offset
+    old = change.start + change.before
+    new = change.start + change.offset
     local = core.match_in(min(old, new), max(old, new))
     span = f"{_clock(min(old, new))} to {_clock(max(old, new))}"
     if local is None:
@@ -158,7 +160,8 @@ def _at_change(schedule: Schedule, change: Segment) -> str:
     if moved > 0 and not core.after_gap:
         return f"{span} doesn't exist, so nothing runs"
     around = abs(moved) if moved < 0 else 0
-    low, high = (change.start - around) * SECOND_US + shift, (change.start + around) * SECOND_US
+    low = (change.start - around) * SECOND_US + shift
+    high = (change.start + around) * SECOND_US
     if not schedule.slots_us(low - 1, 1, until_us=high + shift):
         return "nothing: excluded, or outside start and end"
     if moved > 0:

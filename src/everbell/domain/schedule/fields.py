@@ -74,7 +74,8 @@ class Field(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def every(self) -> bool:
         """Return whether the field allows all values."""
-        low, high = self.kind.low, 6 if self.kind is WEEKDAY else self.kind.high
+        low = self.kind.low
+        high = 6 if self.kind is WEEKDAY else self.kind.high
         full = ((1 << (high + 1)) - 1) >> low << low
         return self.mask == full
 
@@ -155,7 +156,8 @@ class FieldParser:
         if match["star"]:
             return kind.low, kind.high
         if match["hash"]:
-            low, high = kind.low, kind.spread or kind.high
+            low = kind.low
+            high = kind.spread or kind.high
             if match["hlow"]:
                 low = self._value(match["hlow"], match.start("hlow"))
                 high = self._value(match["hhigh"], match.start("hhigh"))

@@ -90,7 +90,9 @@ def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule
             f"can't read the interval {rest[:20]!r}",
             "write MM:SS such as 05:30, or HH:MM:SS such as 01:00:00",
         )
-    first, second, third = int(match[1]), int(match[2]), match[3]
+    first = int(match[1])
+    second = int(match[2])
+    third = match[3]
     seconds = first * 60 + second if third is None else first * 3600 + second * 60 + int(third)
     return interval(options, seconds * SECOND_US, at)
 
@@ -132,12 +134,15 @@ def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
     if rest and match is None:
         options.fail(at, f"can't read what follows {word!r}", f"write {word}, or {word} at 02:00")
     time = parse_clock(options, match[1], at + match.start(1)) if match else 0
-    days, weekdays, which = ALL_DAYS, ALL_WEEKDAYS, "every day"
+    days = ALL_DAYS
+    weekdays = ALL_WEEKDAYS
+    which = "every day"
     if word == "weekly":
         weekdays = 1 << options.week_start
         which = f"every {WEEKDAYS[options.week_start].capitalize()}"
     if word == "monthly":
-        days, which = 1 << 1, "the 1st of every month"
+        days = 1 << 1
+        which = "the 1st of every month"
     rule = DayRule(days=days, weekdays=weekdays)
     return _clock_schedule(options, rule, (time,), f"{which} at {clock_words(time)}")
 

@@ -58,7 +58,8 @@ def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | 
     """
     core, shift_us = schedule.core()
     assert isinstance(core, WallSchedule)
-    seconds, zone = core.times_of_day(TIMES_MAX), ZoneInfo(schedule.tz)
+    seconds = core.times_of_day(TIMES_MAX)
+    zone = ZoneInfo(schedule.tz)
     found: dict[str, int | None] = {}
     for month in months:
         check_budget()
@@ -73,7 +74,8 @@ def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | 
 
 def _days(core: WallSchedule, year: int, month: int) -> Iterator[tuple[str, int | None]]:
     """Yield the name of each day that a month has in the schedule, and the day on which it runs."""
-    days, first = core.days, date(year, month, 1).toordinal() - EPOCH_ORDINAL
+    days = core.days
+    first = date(year, month, 1).toordinal() - EPOCH_ORDINAL
     every = range(first, first + month_length(year, month))
     if isinstance(days, WorkingDays):
         yield from ((f"{year}-{month} #{rank}", day) for rank, day in days.ranked(every, month))

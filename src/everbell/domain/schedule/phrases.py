@@ -68,7 +68,8 @@ def counts_weeks(text: str) -> bool:
 def parse_phrase(options: Options, body: str, at: int) -> Schedule | None:
     """Return the schedule of a phrase; None = it doesn't look like one. Raises ScheduleError."""
     text = " ".join(body.lower().split())
-    text, phrase = _WHOLE.get(text, text), _Phrase(options, at)
+    text = _WHOLE.get(text, text)
+    phrase = _Phrase(options, at)
     if match := _DURATION.fullmatch(text):
         words = match[1].split()
         terms = zip(words[::2], words[1::2], strict=True)
@@ -110,7 +111,8 @@ class _Phrase:
 
     def _every_weeks(self, number: str, weekdays: str, times: str) -> Schedule:
         """``every 2 weeks on Monday`` at ``09:00``."""
-        options, weeks = self._options, int(number)
+        options = self._options
+        weeks = int(number)
         if not 2 <= weeks <= WEEKS_MAX:
             hint = "write every 2 weeks on Monday at 09:00, or every Monday at 09:00"
             self._fail(number, f"the number of weeks is not from 2 to {WEEKS_MAX}", hint)
@@ -165,7 +167,8 @@ class _Phrase:
 
     def rhythm(self, match: re.Match[str]) -> Schedule:
         """``every 4 hours at :30``, ``every 10 minutes, 06:00 to 20:59, Monday to Friday``."""
-        step, unit = int(match["step"] or 1), match["unit"] or "hour"
+        step = int(match["step"] or 1)
+        unit = match["unit"] or "hour"
         minute = "0" if match["sharp"] else ",".join(re.findall("[0-9]+", match["minutes"] or ""))
         if (match["days"] or "").startswith("at ") or (minute and unit == "minute"):
             self._fail(" at ", f"can't read what follows {unit!r}", _RHYTHM_HINT)
@@ -184,7 +187,8 @@ class _Phrase:
         return self._cron(minute or "0", hour, days)
 
     def _window(self, first: str, last: str) -> str:
-        start, end = self._clock(first), self._clock(last)
+        start = self._clock(first)
+        end = self._clock(last)
         if start % 3600 or end % 3600 != 59 * 60 or end < start:
             message = "a range must cover whole hours of one day, so that its last run is clear"
             self._fail(first, message, "write every 10 minutes, 09:00 to 16:59")
@@ -226,7 +230,8 @@ class _Phrase:
     def _in_month(self, text: str) -> tuple[str, str]:
         """Return the fields of ``1st and 15th``, ``last day`` or ``2nd Monday``."""
         self._warnings = date_warnings(text)
-        dates, weekdays = [], []
+        dates = []
+        weekdays = []
         for part in _AND.split(as_meant(text)):
             rank, _, what = part.removeprefix("the ").partition(" ")
             if what.startswith("to "):

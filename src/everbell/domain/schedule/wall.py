@@ -103,7 +103,8 @@ class WallSchedule(Schedule):
 
     def times_of_day(self, most: int) -> list[int]:
         """Return the first of its times, in seconds after midnight."""
-        found, second = list[int](), self._times.first
+        found = list[int]()
+        second = self._times.first
         while second >= 0 and len(found) < most:
             found.append(second)
             second = self._times.at_or_after(second + 1) if second + 1 < DAY_S else -1

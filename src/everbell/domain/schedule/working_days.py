@@ -128,7 +128,8 @@ class MovedDays(_Derived):
 
     def planned(self, first: int, end: int) -> Iterator[int]:
         """Yield the days in ``[first, end)`` that match before they move."""
-        day, end = first, min(end, MAX_S // DAY_S)
+        day = first
+        end = min(end, MAX_S // DAY_S)
         while day < end:
             month = self._source.window(day)
             days = range(day, min(end, month.end) if month.mask else day)

@@ -61,7 +61,8 @@ def without_revoked_url(new: Definition, stored: Job) -> Definition:
     Earlier numbers are at most the job's version, or else ``start_url_number`` keeps the highest.
     """
     old = stored.definition
-    kind, highest = kind_of_url(new), max(_number(old), old.start_url_number)
+    kind = kind_of_url(new)
+    highest = max(_number(old), old.start_url_number)
     is_same = kind == kind_of_url(old)
     if kind != "start":
         # 1 is the default, which earlier releases can read.

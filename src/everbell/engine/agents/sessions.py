@@ -205,7 +205,8 @@ class AgentSessions:
 
     async def _record_refusal(self, refused: Node, admitted: Node) -> None:
         """Store that the session ``refused`` can't continue because ``admitted`` is online."""
-        agent_id, now_us = Session.of(refused).agent_id, refused.heartbeat_us
+        agent_id = Session.of(refused).agent_id
+        now_us = refused.heartbeat_us
         last = self._refusals.get(agent_id)
         if last and last.session_id == admitted.id and now_us - last.last_us < REFUSAL_PERIOD_US:
             return

@@ -65,7 +65,8 @@ class EngineApi:
             "Connection: Upgrade\r\nUpgrade: tcp\r\nContent-Type: application/json\r\n"
             f"Content-Length: {len(content)}\r\n\r\n"
         )
-        loop, received = asyncio.get_running_loop(), b""
+        loop = asyncio.get_running_loop()
+        received = b""
         with contextlib.ExitStack() as on_error:
             async with self._reaching():
                 connection = on_error.enter_context(await self._connect())
@@ -107,10 +108,12 @@ class EngineApi:
             return msgspec.json.decode(content) if content.strip() else None
 
     async def _connect(self) -> socket.socket:
-        loop, failure = asyncio.get_running_loop(), OSError()
+        loop = asyncio.get_running_loop()
+        failure = OSError()
         places: list[tuple[Any, ...]] = [(socket.AF_UNIX, self._path)]
         if self._tcp is not None:
-            host, port = self._tcp.hostname, self._tcp.port
+            host = self._tcp.hostname
+            port = self._tcp.port
             places = list(await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
         for family, *_, place in places:
             with contextlib.ExitStack() as on_error:
@@ -182,15 +185,19 @@ class Stream:
         """
         sending = asyncio.ensure_future(self._send(stdin))
         try:
-            data, name, left = self._received, "out", 0
+            data = self._received
+            name = "out"
+            left = 0
             while True:
                 while data and (is_tty or left or len(data) >= _FRAME_HEAD):
                     if not is_tty and not left:
-                        name, left = "out" if data[0] == 1 else "err", int.from_bytes(data[4:8])
+                        name = "out" if data[0] == 1 else "err"
+                        left = int.from_bytes(data[4:8])
                         data = data[_FRAME_HEAD:]
                     part = data if is_tty else data[:left]
                     sink.write(name, part)
-                    data, left = data[len(part) :], 0 if is_tty else left - len(part)
+                    data = data[len(part) :]
+                    left = 0 if is_tty else left - len(part)
                 if not (more := await self._receive()):
                     return not (data or left)
                 data += more

@@ -74,7 +74,9 @@ class ContainerExecutor:
             started.append((program, running, found.containers[0].name))
             return await asyncio.shield(running)
 
-        deadline, outcome, left = Deadline(cancel, work.timeout_s), None, ""
+        deadline = Deadline(cancel, work.timeout_s)
+        outcome = None
+        left = ""
         try:
             outcome = await deadline.run(perform())
         except EngineError as error:

@@ -243,7 +243,8 @@ async def _ending(
     A proxy ends a stream just as the engine does. But the engine records the exit first, so a
     program that outlasts its stream has lost it.
     """
-    clock, name = setting.api.clock, setting.found.containers[0].name
+    clock = setting.api.clock
+    name = setting.found.containers[0].name
     begun_s = heard_s = clock.monotonic()
     lag_s = PODMAN_LAG_S if setting.api.is_podman else 0.0
     while True:

@@ -118,7 +118,8 @@ async def stop(
 
     Return "" when no process is left and ``has_ended``; otherwise why one may be left.
     """
-    pause_s, was_told = 0.02, False
+    pause_s = 0.02
+    was_told = False
     kill_s = clock.monotonic() + grace_s
     try:
         async with asyncio.timeout(grace_s + KILLING_S + SLOW_ENGINE_S):
@@ -126,7 +127,8 @@ async def stop(
                 is_alive = await send("0" if was_told else "TERM")
                 if not is_alive and has_ended():
                     return ""
-                was_told, pause_s = was_told or is_alive, min(pause_s * 2, 0.5)
+                was_told = was_told or is_alive
+                pause_s = min(pause_s * 2, 0.5)
                 await clock.sleep(pause_s)
             give_up_s = clock.monotonic() + KILLING_S
             while (is_alive := await send("KILL")) or not has_ended():

@@ -109,7 +109,8 @@ class Chunk:
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
         # An interrupted run has stopped waiting a turn before it leaves the chunk.
-        members, self.members = [one for one in self.members if not one.ended.done()], {}
+        members = [one for one in self.members if not one.ended.done()]
+        self.members = {}
         closing = Outcome(state="cancelled", error="the node is shutting down")
         for member in members:
             if task.cancelled():

@@ -16,7 +16,8 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import HttpAction
 from everbell.ports.executor import AttemptRequest
 
-JSON, TEXT = "application/json", "text/plain; charset=utf-8"
+JSON = "application/json"
+TEXT = "text/plain; charset=utf-8"
 
 # Cached, because many runs have the same time.
 iso = lru_cache(maxsize=256)(times.iso)
@@ -24,7 +25,8 @@ iso = lru_cache(maxsize=256)(times.iso)
 
 def body_of(work: AttemptRequest) -> bytes:
     """Return the JSON body, as documented in docs/reference/actions.md."""
-    run, run_id = work.run, work.run.id
+    run = work.run
+    run_id = work.run.id
     if isinstance(work.action, HttpAction) and work.action.format == "scheduler0":
         return msgspec.json.encode(webhook_item(run, work.data))
     shape: dict[str, Any] = {

@@ -27,7 +27,8 @@ LARGE = 1024 * 1024
 """Bytes of a response that are read without a pause; also the most without any content."""
 PIECE = 8 * 1024
 """Bytes parsed between two checks of these limits; also the usual overhead of a body."""
-LARGE_BYTES_PER_S, TINY_BYTES_PER_S = 100e6, 1e6
+LARGE_BYTES_PER_S = 100e6
+TINY_BYTES_PER_S = 1e6
 """How fast all large responses together are read, and all those in tiny chunks."""
 
 
@@ -89,7 +90,8 @@ class AnswerReader(ResponseHandler):
             self._interim += 1
             self._head = self._received
         else:
-            self._head, self._body = self._received, data[1]
+            self._head = self._received
+            self._body = data[1]
         super().feed_data(data, size)
 
     def resume_reading(self, *args: Any, **named: Any) -> None:
@@ -102,14 +104,17 @@ class AnswerReader(ResponseHandler):
         """Parse the rest first, because it may complete the response."""
         if self._pause is not None:
             self._pause.cancel()
-            rest, self._unparsed, self._pause = self._unparsed, b"", None
+            rest = self._unparsed
+            self._unparsed = b""
+            self._pause = None
             if self.transport is not None:  # otherwise, the request was given up
                 super().data_received(rest)
         super().connection_lost(exc)
 
     def _parse(self, data: bytes) -> None:
         for start in range(0, len(data), PIECE):
-            piece, body = data[start : start + PIECE], self._body
+            piece = data[start : start + PIECE]
+            body = self._body
             content = 0 if body is None else body.total_bytes
             self._received += len(piece)
             super().data_received(piece)
@@ -135,7 +140,9 @@ class AnswerReader(ResponseHandler):
             self._pause = self._loop.call_at(self._book(seconds), self._continue)
 
     def _continue(self) -> None:
-        rest, self._unparsed, self._pause = self._unparsed, b"", None
+        rest = self._unparsed
+        self._unparsed = b""
+        self._pause = None
         self._parse(rest)
         self._resume_unless_paused()
 

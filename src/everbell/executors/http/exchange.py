@@ -102,8 +102,10 @@ class Exchange:
 
     async def close(self) -> None:
         """Close all connections. May be called twice."""
-        sessions, self._sessions = self._sessions, {}
-        names, self._names = self._names, None
+        sessions = self._sessions
+        self._sessions = {}
+        names = self._names
+        self._names = None
         for session in sessions.values():
             await session.close()
         if names is not None:
@@ -259,7 +261,9 @@ async def _read_response(
 
     A page may answer while it works, and its server stops that work if the connection is closed.
     """
-    content, header, limit = response.content, response.headers.get, request.keep_bytes
+    content = response.content
+    header = response.headers.get
+    limit = request.keep_bytes
     text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
     # A short body arrives with the status. One write is cheaper, above all for a batch's many runs.
     data = content.read_nowait(limit) if content.is_eof() and not content.exception() else b""

@@ -77,7 +77,8 @@ class _Connection:
             self._socket.close()
             raise
         self._socket.setblocking(False)
-        self._received, self._unsent = bytearray(), bytearray()
+        self._received = bytearray()
+        self._unsent = bytearray()
         self.launches: dict[int, Launch] = {}
         self.is_closed = False
         # The context of the first run has its secrets and its fields for the log.

@@ -9,7 +9,11 @@ from collections.abc import Iterator
 
 _LIBC = ctypes.CDLL(None)
 _PR_SET_CHILD_SUBREAPER = 36
-_PR_CAP_AMBIENT, _IS_SET, _RAISE, _LOWER, _CLEAR_ALL = 47, 1, 2, 3, 4
+_PR_CAP_AMBIENT = 47
+_IS_SET = 1
+_RAISE = 2
+_LOWER = 3
+_CLEAR_ALL = 4
 _CAPABILITIES = range(64)
 
 

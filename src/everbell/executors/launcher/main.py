@@ -179,14 +179,16 @@ class Launcher:
                         self._enter(run, "finishing", pauses.get(run.leftovers, run.grace_s))
 
     def _enter(self, run: Run, phase: str, seconds: float) -> None:
-        run.phase, run.until_s = phase, now_s() + seconds
+        run.phase = phase
+        run.until_s = now_s() + seconds
         self._ending[run.mark] = run
 
     def _advance(self) -> None:
         """End the runs that have no process left, and move the others to their next phase."""
         if not self._ending:
             return
-        occupied, at_s = self._processes.occupied(self._ending), now_s()
+        occupied = self._processes.occupied(self._ending)
+        at_s = now_s()
         for run in list(self._ending.values()):
             is_over = at_s >= run.until_s
             is_empty = run.mark not in occupied or (
@@ -220,7 +222,8 @@ class Launcher:
     def _wait_or_stop(self, run: Run, *, may_wait: bool) -> None:
         """Give the processes that a program left more time if they are working, or stop them."""
         members = self._members(run)
-        before_s, run.cpu_s = run.cpu_s, sum(one.cpu_s for one in members)
+        before_s = run.cpu_s
+        run.cpu_s = sum(one.cpu_s for one in members)
         is_working = any(one.is_runnable for one in members)
         is_working |= before_s is not None and abs(run.cpu_s - before_s) > WORKING_CPU_S
         if may_wait and (is_working or before_s is None):

@@ -79,8 +79,10 @@ class Sessions:
                 one = psutil.Process(pid)
                 if pid not in found and (status := one.status()) != psutil.STATUS_ZOMBIE:
                     self._add_session(os.getsid(pid), mark)
-                    cpu_s, runs = sum(one.cpu_times()[:4]), status == psutil.STATUS_RUNNING
-                    born, group = one.create_time(), os.getpgid(pid)
+                    cpu_s = sum(one.cpu_times()[:4])
+                    runs = status == psutil.STATUS_RUNNING
+                    born = one.create_time()
+                    group = os.getpgid(pid)
                     found[pid] = Member(pid, born, one.name(), group, cpu_s, runs)
                     pending += [child.pid for child in one.children()]
         return list(found.values())

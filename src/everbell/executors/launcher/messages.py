@@ -20,9 +20,14 @@ Used = tuple[int | None, int | None]
 MARKS = range(2**61, 2**62)
 """Each program of a run has a random number of this range, its mark."""
 
-START, STOP, KILL = "start", "stop", "kill"
+START = "start"
+STOP = "stop"
+KILL = "kill"
 """From the node. ``START`` has an ``Order``."""
-OUT, ERR, LATE, ENDED = "out", "err", "late", "ended"
+OUT = "out"
+ERR = "err"
+LATE = "late"
+ENDED = "ended"
 """From the launcher. ``OUT`` and ``ERR`` have bytes, ``ENDED`` a ``Report``. ``LATE``: the order
 has expired, and nothing was started."""
 

@@ -70,7 +70,8 @@ def read_failure(child: Child) -> tuple[str, int]:
     """Return the step and the error number if an ended child never became its program."""
     if child.failure is None:
         return "", 0
-    number, step = "0", ""
+    number = "0"
+    step = ""
     with contextlib.suppress(OSError, ValueError):
         number, step = os.read(child.failure, 4 * CAUSE_MAX + 10).decode().split(" ", 1)
     os.close(child.failure)
@@ -171,7 +172,8 @@ def _fork(order: Order, files: list[int]) -> int:
 
 def _become(order: Order, files: list[int]) -> NoReturn:
     """Replace a forked child with the program, or write why not to the last of ``files``."""
-    step, failure = "start", files[3]
+    step = "start"
+    failure = files[3]
     try:
         os.setsid()
         for number, fd in enumerate(files[:3]):

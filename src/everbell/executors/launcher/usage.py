@@ -16,7 +16,8 @@ from everbell.executors.launcher.members import Descendants, Sessions
 from everbell.executors.launcher.messages import Used, now_s
 
 MIB = 1 << 20
-SHORTEST_S, LONGEST_S = 0.25, 5.0
+SHORTEST_S = 0.25
+LONGEST_S = 5.0
 """The time between two samples of a run is a quarter of its age, within these bounds."""
 REST = 100
 """After a sample, none is taken for this many times the CPU time that it cost."""
@@ -28,7 +29,8 @@ class _Tally:
     __slots__ = ("cpu_s", "is_hidden", "largest", "next_s", "sampled", "started_s")
 
     def __init__(self, started_s: float) -> None:
-        self.started_s, self.next_s = started_s, started_s + SHORTEST_S
+        self.started_s = started_s
+        self.next_s = started_s + SHORTEST_S
         self.cpu_s = 0.0
         self.largest = self.sampled = 0
         self.is_hidden = False
@@ -64,7 +66,8 @@ class Meter:
         if (tally := self._tallies.pop(mark, None)) is None:
             return None
         if not self._tallies:
-            self.next_s, self._sample = math.inf, None
+            self.next_s = math.inf
+            self._sample = None
         # A child starts with its parent's peak, so a figure near that says nothing about it.
         if tally.largest > self._floor:
             self._floor = self._own_peak() + 2 * MIB
@@ -83,7 +86,8 @@ class Meter:
         mark, tally = min(self._tallies.items(), key=lambda pair: pair[1].next_s)
         if self._sample is None and tally.next_s <= at_s:
             tally.next_s = at_s + min(max((at_s - tally.started_s) / 4, SHORTEST_S), LONGEST_S)
-            self._sample, self._rested_s = _sample(self._proc, mark, tally), at_s
+            self._sample = _sample(self._proc, mark, tally)
+            self._rested_s = at_s
         if self._sample is None:
             self.next_s = tally.next_s
             return 0.0

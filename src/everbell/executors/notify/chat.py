@@ -161,14 +161,17 @@ def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
     url, _, query = message.url.partition("?")
     scheme = url.partition(":")[0]
     options = options | {"overflow": "truncate"}  # services refuse messages that are too long
-    title, text, body_format = message.title, message.text, "text"
+    title = message.title
+    text = message.text
+    body_format = "text"
     if scheme == "slack":
         # Escaped here, because older versions of the library restore mentions and links.
         options["format"], text, body_format = "text", html.escape(text, quote=False), ""
     elif scheme == "discord":
         title, text = (_inert(_MARKDOWN.sub(r"\\\g<0>", one)) for one in (title, text))
     elif scheme == "workflows":
-        title, text = _inert(title), _inert(text)
+        title = _inert(title)
+        text = _inert(text)
         if ".api.powerplatform.com" in url:
             options["pa"] = "yes"  # these hosts have another path
     elif scheme == "pagerduty" and "@" not in url:

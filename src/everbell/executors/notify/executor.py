@@ -106,7 +106,8 @@ class NotifyExecutor:
     ) -> None:
         smtp = settings.smtp
         self._send_mail: SendMail | None = partial(mail.send, smtp) if smtp.host else None
-        self._place, self._prefix = f"mail server {smtp.host}:{smtp.port}", ""
+        self._place = f"mail server {smtp.host}:{smtp.port}"
+        self._prefix = ""
         if program is not None:
             self._send_mail, self._prefix = program
             self._place = "the program's mail"

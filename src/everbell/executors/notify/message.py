@@ -276,7 +276,8 @@ def _page_of(event: dict[str, Any], pages: str) -> str:
 
 def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     """Return the message for one event."""
-    event, run = report.event, report.run
+    event = report.event
+    run = report.run
     facts = [("Project", project), *_about(report)]
     if run is not None and report.definition is not None:
         facts.append(("Result", _result(run, report.definition)))
@@ -357,7 +358,9 @@ def _kind(event: AlertEvent) -> str:
 
 
 def _title(report: Report) -> str:
-    event, run, count = report.event, report.run, report.event.failures
+    event = report.event
+    run = report.run
+    count = report.event.failures
     if event.on == "failure" and count > 1:
         return f"{event.job} failed {count} times in a row"
     if event.on == "parked" and not count:
@@ -383,9 +386,12 @@ def several_events(
         f"{count} jobs {_PLURAL_VERBS[on]}" if count > 1 else f"1 job {_SINGULAR_VERBS[on]}"
         for on, count in Counter(on for on, _ in jobs).items()
     )
-    facts, outputs, mailed = [], [], []
+    facts = []
+    outputs = []
+    mailed = []
     for report in reports:
-        event, run = report.event, report.run
+        event = report.event
+        run = report.run
         error = f": {_error(run, report.last_line)}" if run is not None and run.error else ""
         facts.append(
             (event.job, f"{_SINGULAR_VERBS[report.kind]}, {local_text(event.at_us, zone)}{error}")
@@ -419,7 +425,8 @@ def _result(run: Run, definition: Definition) -> str:
 
 def _data(report: Report) -> dict[str, Any]:
     """Return an event for programs."""
-    event, run = report.event, report.run
+    event = report.event
+    run = report.run
     data = {
         "event": event.on,
         "job": event.job,

@@ -44,7 +44,8 @@ from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import WorkFilter
 
-TAIL_BYTES, TAIL_LINES = 4096, 20
+TAIL_BYTES = 4096
+TAIL_LINES = 20
 MAILED_BYTES = 256 * 1024
 """The output in one mail of an alert that reports output."""
 STREAK_MAX = 2000
@@ -269,7 +270,9 @@ class AlertReader:
 
     async def _explained(self, report: Report) -> Report:
         """Return a report with a failure's last line; that of a first failure also compares."""
-        event, store, alert = report.event, self._store, self._work.action
+        event = report.event
+        store = self._store
+        alert = self._work.action
         assert isinstance(alert, NotifyAction)
         if event.on in {"failure", "parked"}:
             report = report._replace(last_line=await last_line(store, report.run))

@@ -69,7 +69,8 @@ def named_user(name: str) -> User:
 
 def check_account(user: User | None) -> None:
     """Raise RefusedError if a local account has expired, as far as this node may read that."""
-    shadow, name = "", user.name if user else _name_of(os.geteuid())
+    shadow = ""
+    name = user.name if user else _name_of(os.geteuid())
     as_root = linux.reading_as(0, 0) if sys.platform == "linux" else contextlib.nullcontext()
     with as_root, contextlib.suppress(OSError):
         shadow = SHADOW.read_text(errors="replace")

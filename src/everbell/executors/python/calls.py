@@ -115,7 +115,8 @@ class _StartedCoroutine:
         self._waits_for = waits_for
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        step, waits_for = self._coroutine, self._waits_for
+        step = self._coroutine
+        waits_for = self._waits_for
         try:
             while True:
                 try:

@@ -95,7 +95,8 @@ class CommandConnection:
 
     async def drop(self) -> None:
         """Close the connection; the next call opens a new one."""
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             with contextlib.suppress(*LOST):
                 await connection.disconnect(nowait=True)

@@ -17,7 +17,8 @@ from everbell.queues.redis.connection import CommandConnection, Word, meaning
 
 log = logging.getLogger(__name__)
 
-FIRST_S, MOST_S = 0.05, 1.0
+FIRST_S = 0.05
+MOST_S = 1.0
 STEADY_S = 5.0
 """If a server fails again within this time, the pauses between attempts increase."""
 

@@ -106,7 +106,8 @@ def _groups(messages: Sequence[Message]) -> list[list[int]]:
         queue = (one.key, one.kind, one.max_length)
         group, size = newest.get(queue, ([], 0))
         if not group or len(group) >= CHUNK or size >= CHUNK_BYTES:
-            group, size = [], 0
+            group = []
+            size = 0
             groups.append(group)
         group.append(at)
         newest[queue] = (group, size + len(one.body))

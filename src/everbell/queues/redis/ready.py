@@ -112,11 +112,10 @@ class RedisReadyQueue:
 
     async def _send(self) -> bool:
         """Write one batch of offers, and delete finished entries."""
-        keys, self._keys = (
-            self._keys[: KEYS_PER_ENTRY * ENTRIES],
-            self._keys[KEYS_PER_ENTRY * ENTRIES :],
-        )
-        ended, self._ended = self._ended[: KEYS_PER_ENTRY * 10], self._ended[KEYS_PER_ENTRY * 10 :]
+        keys = self._keys[: KEYS_PER_ENTRY * ENTRIES]
+        self._keys = self._keys[KEYS_PER_ENTRY * ENTRIES :]
+        ended = self._ended[: KEYS_PER_ENTRY * 10]
+        self._ended = self._ended[KEYS_PER_ENTRY * 10 :]
         commands = [
             self._entry(keys[at : at + KEYS_PER_ENTRY])
             for at in range(0, len(keys), KEYS_PER_ENTRY)
@@ -213,7 +212,8 @@ class RedisReadyQueue:
         for entry in entries:
             if not entry or entry[1] is None:
                 continue  # dropped because of the maximum length of the stream
-            name, fields = entry[0].decode(), entry[1]
+            name = entry[0].decode()
+            fields = entry[1]
             try:
                 text = dict(zip(fields[::2], fields[1::2], strict=True))[b"keys"].decode()
                 keys = tuple(RunKey.parse(one) for one in text.split(" "))

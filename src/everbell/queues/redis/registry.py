@@ -69,7 +69,8 @@ class RedisRegistry:
         if self._newest is None:
             return False
         (member, lease_s), self._newest = self._newest, None
-        key, fields = self._key(member.name), []
+        key = self._key(member.name)
+        fields = []
         for name, value in msgspec.structs.asdict(member).items():
             fields += [name, str(value)]
         try:

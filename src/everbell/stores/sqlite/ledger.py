@@ -145,7 +145,8 @@ def _finish_plain(
             any_job_fails = True
             _count_failures(sql, end, end.run.key.job_id)
     list_failures(sql, finishes)
-    next_ended, next_retried = iter(ended_runs), iter(retried_runs)
+    next_ended = iter(ended_runs)
+    next_retried = iter(retried_runs)
     runs = (next(next_ended if end.next_due_us is None else next_retried) for end in finishes)
     return [Finished(outcome="stored", run=run) for run in runs]
 

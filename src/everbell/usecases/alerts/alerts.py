@@ -208,7 +208,8 @@ async def report_runs(services: Services) -> None:
 
     An alert that has reported a job as failing or stalled doesn't add that it is late or slow.
     """
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     examiner = Examiner(store, now_us)
     searches: tuple[tuple[AlertOn, Search], ...] = (
         ("long", _long),
@@ -267,7 +268,8 @@ async def _long(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
 
 async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
     """Return active runs that may be late, and slots that no node has decided yet."""
-    owners, before_us = {alert.project_id for alert in alerts}, now_us - LATE_US
+    owners = {alert.project_id for alert in alerts}
+    before_us = now_us - LATE_US
     where = RunFilter(
         project_ids=tuple(owners),
         states=UNFINISHED,

@@ -44,7 +44,8 @@ async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> li
     """Return the messages among an alert's newest ``limit`` runs, newest first."""
     actor.require("read")
     where = RunFilter(project_ids=actor.project_ids, job_id=alert.id, future=None)
-    found, now_us = [], services.clock.now_us()
+    found = []
+    now_us = services.clock.now_us()
     for run in await services.store.list_runs(where, limit):
         is_retried = run.state not in FINAL and run.attempt > 1
         if run.state in STATES["failed"]:

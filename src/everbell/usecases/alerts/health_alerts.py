@@ -69,7 +69,8 @@ async def check_failing(services: Services, after: int = 0) -> int:
 async def _check(services: Services, jobs: Sequence[Job]) -> None:
     if not jobs:
         return
-    store, clock = services.store, services.clock
+    store = services.store
+    clock = services.clock
     alerts = await read_alerts(store, None)
     examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
     changed = [job.id for job in jobs if (await _examine(services, examiner, job, alerts))[1]]
@@ -85,7 +86,9 @@ async def _check(services: Services, jobs: Sequence[Job]) -> None:
 
 async def _send(services: Services, job: Job, news: _News) -> None:
     """Queue the messages about a change of a spell. Several nodes queue the same ones."""
-    store, clock, (alert, spell, failures, is_sent) = services.store, services.clock, news
+    store = services.store
+    clock = services.clock
+    (alert, spell, failures, is_sent) = news
     if is_sent:
         event = AlertEvent(
             on=spell.on,
@@ -122,10 +125,12 @@ async def _examine(
     services: Services, examiner: Examiner, job: Job, alerts: Sequence[Job]
 ) -> tuple[Spells, list[_News]]:
     """Update a job's record; return its spells, and their changes."""
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     record, stored = await read_record(store, job.id)
     facts = await examiner.facts(job, record)
-    found, spells = problems(facts, now_us), await Spells.read(store, job, now_us, facts)
+    found = problems(facts, now_us)
+    spells = await Spells.read(store, job, now_us, facts)
     alerts = [it for it in alerts if reports(it, job)]
     kept = to_remember(facts, now_us, is_reported=any(map(spells.is_open, alerts)))
     if await store_record(store, job.id, stored, kept):
@@ -163,8 +168,10 @@ async def _failure_while_disabled(
     store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
 ) -> _News | None:
     """Return a failure that lasts, and that the alert has missed because it was disabled."""
-    facts, problem = verdict[0], verdict[1][-1]
-    job, after = facts.job, after_of(alert)
+    facts = verdict[0]
+    problem = verdict[1][-1]
+    job = facts.job
+    after = after_of(alert)
     on: AlertOn = "parked" if job.parked and has_event(alert, "parked") else "failure"
     is_enough = on == "parked" or problem.code == "gave_up" or problem.failures >= after
     failed = failed_runs(job, facts.results, facts.record.resolved_us)

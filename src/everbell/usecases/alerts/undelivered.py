@@ -50,7 +50,9 @@ async def report_again(services: Services) -> None:
 
 
 async def _check(services: Services, alert: Job, pending: Sequence[PendingReport]) -> None:
-    store, now_us, action = services.store, services.clock.now_us(), alert.definition.action
+    store = services.store
+    now_us = services.clock.now_us()
+    action = alert.definition.action
     assert isinstance(action, NotifyAction)
     is_quiet = quiet_at(action.quiet, alert.definition.timezone, now_us) is not None
 
@@ -105,11 +107,14 @@ async def _repeat(
     services: Services, alert: Job, due: Sequence[PendingReport], reached: frozenset[str]
 ) -> None:
     """Queue one summary of the problems as they are now, for the addresses not ``reached``."""
-    store, now_us = services.store, services.clock.now_us()
-    examiner, by_job = Examiner(store, now_us), {report.job_id: report for report in due}
+    store = services.store
+    now_us = services.clock.now_us()
+    examiner = Examiner(store, now_us)
+    by_job = {report.job_id: report for report in due}
     events: dict[int, AlertEvent] = {}
     for job in await store.get_jobs(list(by_job)):
-        report, spell = by_job[job.id], (await Spells.read(store, job, now_us)).of(alert)
+        report = by_job[job.id]
+        spell = (await Spells.read(store, job, now_us)).of(alert)
         if reports(alert, job) and (
             event := await _event(examiner, alert, job, report.event, now_us)
         ):
@@ -152,9 +157,12 @@ async def _event(
         on: AlertOn = (
             "parked" if unsent == "parked" and (job.parked or job.quarantined) else "failure"
         )
-        run_id, failures = (problem.run or problem.first).id, problem.failures
+        run_id = (problem.run or problem.first).id
+        failures = problem.failures
         if problem.is_stall:
-            on, run_id, failures = "missed", problem.first.id, 0
+            on = "missed"
+            run_id = problem.first.id
+            failures = 0
         if has_event(alert, on) and (problem.is_stall or unsent != "missed"):
             return AlertEvent(
                 on=on, run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=failures

@@ -40,7 +40,8 @@ class Moved(Record, frozen=True):
 
 async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) -> Plan:
     """Check both databases without changing them. Raises NotFoundError, StoreError."""
-    found, state = await source.inspect(now_us), await target.state(now_us)
+    found = await source.inspect(now_us)
+    state = await target.state(now_us)
     known = found.move
     if known is not None and known.state == "moved":
         obstacle = _moved_elsewhere(known, target, state)
@@ -65,7 +66,8 @@ async def move(
     before = await plan(source, target, clock.now_us())
     if before.obstacle is not None:
         raise before.obstacle
-    found, there = before.source, before.target.move
+    found = before.source
+    there = before.target.move
     if there is not None and found.move is not None and found.move.state == "moved":
         made = replace(there, state="done")
         if there != made:
@@ -121,7 +123,8 @@ def _in_use(source: Source) -> ConflictError | None:
 
 def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
     """Return an error if nothing can be moved into this database."""
-    there, where = state.move, target.where
+    there = state.move
+    where = target.where
     if there is not None and there.state == "copied":
         if there.id == move_id:
             return None

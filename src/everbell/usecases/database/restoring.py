@@ -114,7 +114,8 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
         return
     schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     while schedule and (cursor_us := job.next_slot_us) is not None and cursor_us <= now_us:
-        slots, next_us = list[int](), job.next_slot_us
+        slots = list[int]()
+        next_us = job.next_slot_us
         while next_us is not None and next_us <= now_us and len(slots) < _BATCH:
             slots.append(next_us)
             next_us = schedule.next_us(next_us)

@@ -74,11 +74,13 @@ def in_order(steps: Sequence[Step]) -> list[Step]:
 
 async def with_pins(services: Services, step: Step) -> Step:
     """Return a step with the pins and the warnings that storing it will give its job."""
-    job, draft = step.job, step.draft
+    job = step.job
+    draft = step.draft
     if job is None or draft is None:
         return step
     new, _, notes = await replanning.preview(services, job, draft.definition, enabled=draft.enabled)
-    pins, first_day = new.definition.pins, new.definition.first_day
+    pins = new.definition.pins
+    first_day = new.definition.first_day
     definition = msgspec.structs.replace(draft.definition, pins=pins, first_day=first_day)
     return msgspec.structs.replace(
         step,
@@ -136,7 +138,8 @@ def _old(job: Job | None) -> Schedule | None:
 
 
 def _new(step: Step, now_us: int) -> Schedule | None:
-    draft, job = step.draft, step.job
+    draft = step.draft
+    job = step.job
     if draft is None or not draft.enabled:
         return None
     if job is None:

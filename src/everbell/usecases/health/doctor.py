@@ -34,7 +34,9 @@ from everbell.usecases.machines.machines import other_user, without_machine
 from everbell.usecases.rights import control
 from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
-OK, WARN, BAD = "ok", "warn", "bad"
+OK = "ok"
+WARN = "warn"
+BAD = "bad"
 NAMED = 5
 """How many names a finding lists."""
 _FINISHING_US = 86_400 * US
@@ -53,7 +55,8 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     """Check nodes, jobs, runs, alerts and secrets. Raises ForbiddenError."""
     actor.require("admin")
     actor.require_all_projects("check the server")
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     work = await check_work(
         store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
     )
@@ -126,7 +129,8 @@ def check_nodes(
 
     ``problems`` are those of this machine. They can keep a running node from renewing its lease.
     """
-    agents, nodes = latest_sessions(nodes), [it for it in nodes if not it.is_agent]
+    agents = latest_sessions(nodes)
+    nodes = [it for it in nodes if not it.is_agent]
     if off := sorted(name for name, it in agents.items() if not is_alive(it, now_us)):
         text = f"{len(off)} of {len(agents)} offline: {_some(off, len(off))}"
         yield Finding(WARN, "agents", text, "start it there, or `everbell agent remove NAME`")
@@ -185,7 +189,8 @@ async def check_work(
     long = await long_runs(store, now_us)
     names = {job.id: job.name for job in await store.get_jobs([it.run.key.job_id for it in long])}
     for one in long:
-        name, hint = names.get(one.run.key.job_id, "?"), f"`everbell run cancel {one.run.id}`"
+        name = names.get(one.run.key.job_id, "?")
+        hint = f"`everbell run cancel {one.run.id}`"
         text = long_run_text(name, one.running_s, one.usual_s, one.blocked)
         found.append(Finding(WARN, "long run", text, f"cancel it: {hint}"))
     found += [*await _still_finishing(store, now_us), *await _labels(store, now_us)]
@@ -254,7 +259,8 @@ async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
 
 async def _holidays(store: Store, now_us: int) -> list[Finding]:
     """Find jobs whose excluded dates end soon, or have ended."""
-    today, names = day_of(now_us), defaultdict[date, list[str]](list)
+    today = day_of(now_us)
+    names = defaultdict[date, list[str]](list)
     where = JobFilter(with_exclusions=True, enabled=True, without_copies=True)
     async for job in all_jobs(store, where):
         if last := running_out(job.definition, today):

@@ -46,7 +46,8 @@ async def attention(services: Services, actor: Actor, limit: int = SHOWN) -> Att
     Callers share a search, and get its latest result; None = no current one is ready.
     """
     actor.require("read")
-    clock, ids = services.clock, actor.project_ids
+    clock = services.clock
+    ids = actor.project_ids
     return await services.recent.get(
         clock,
         ("attention", ids, limit),

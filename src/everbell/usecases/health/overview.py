@@ -35,7 +35,8 @@ GROUPS: dict[Group, dict[str, bool]] = {
 }
 """The groups of a list of jobs, with their fields of ``JobFilter``."""
 
-PASSED_JOBS, PASSED_SLOTS = 500, 1000
+PASSED_JOBS = 500
+PASSED_SLOTS = 1000
 """How many jobs of a hold are read, and how many slots of each are counted exactly."""
 
 
@@ -52,7 +53,8 @@ async def group_sizes(
     where = replace(where, project_ids=actor.project_ids or where.project_ids, order="id")
 
     async def count(_: Pause) -> dict[Group, int]:
-        store, now_us = services.store, services.clock.now_us()
+        store = services.store
+        now_us = services.clock.now_us()
         filters = {it: await with_problems(store, in_group(where, it), now_us) for it in groups}
         return {
             group: (await store.list_jobs(of_group, counted(of_group, Page(limit=0))))[1]
@@ -65,7 +67,8 @@ async def group_sizes(
 async def stalled(services: Services, actor: Actor) -> list[Problem]:
     """Return the stalled jobs that the latest search found. Raises ForbiddenError."""
     actor.require("read")
-    now_us, ids = services.clock.now_us(), actor.project_ids
+    now_us = services.clock.now_us()
+    ids = actor.project_ids
     found = await services.recent.get(
         services.clock, ("stalls", ids), lambda _: stalls(services.store, now_us, project_ids=ids)
     )
@@ -115,7 +118,9 @@ class Passed(NamedTuple):
 async def passed(services: Services, actor: Actor, hold: Hold) -> Passed:
     """Return what a hold of ``holds.list_all`` has held back so far. Raises ForbiddenError."""
     actor.require("read")
-    store, now_us, target = services.store, services.clock.now_us(), ""
+    store = services.store
+    now_us = services.clock.now_us()
+    target = ""
     where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False, order="next")
     if hold.scope == "job":
         jobs = await store.get_jobs([hold.target_id])

@@ -23,7 +23,8 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
     An actor of one project gets no names of machines or files.
     """
     actor.require("read")
-    own, now_us = services.own_problems(), services.clock.now_us()
+    own = services.own_problems()
+    now_us = services.clock.now_us()
     if all(problem.code != "cannot_write" for problem in own):  # else live nodes look dead
         own = [*await role_problems(services.store, now_us), *own]
         own += await second_instances(services.store, now_us)
@@ -61,7 +62,8 @@ async def _needed(
     waits_for: dict[tuple[object, ...], list[tuple[str, bool]]] = {}
     counts = Counter[tuple[str, bool]]()
     async for job in all_jobs(services.store, where):
-        definition, project_id = job.definition, job.project_id
+        definition = job.definition
+        project_id = job.project_id
         if definition.on_each or (definition.is_one_time and job.next_slot_us is None):
             continue
         group = (definition.run_on, project_id, type(definition.action), type(definition.check))

@@ -26,7 +26,9 @@ from everbell.usecases.runs import failed_work, future_runs, lingering
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
-RUNS, JOBS, EXPLAINED = 200, 50, 10
+RUNS = 200
+JOBS = 50
+EXPLAINED = 10
 """The most runs and jobs in a list, and how many runs that aren't due are explained fully."""
 SEARCHED = 1000
 """How many waiting runs, and jobs with the oldest next slot, are searched for overdue ones."""
@@ -35,7 +37,9 @@ SEARCHED = 1000
 async def status(services: Services, actor: Actor) -> StatusOut:
     """Return what is going on in the actor's projects. Raises ForbiddenError."""
     actor.require("read")
-    store, ids, now_us = services.store, actor.project_ids, services.clock.now_us()
+    store = services.store
+    ids = actor.project_ids
+    now_us = services.clock.now_us()
     held = await holds.list_all(services, actor)
 
     totals: dict[str, int] = {}
@@ -105,7 +109,8 @@ async def overdue(
     jobs of the actor. Raises ForbiddenError.
     """
     actor.require("read")
-    store, limit_us = services.store, services.clock.now_us() - UNSTARTED_US
+    store = services.store
+    limit_us = services.clock.now_us() - UNSTARTED_US
     ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
     states: tuple[State, ...] = ("queued", "claimed")
     unfinished = RunFilter(project_ids=ids, states=states, future=False, now_us=limit_us)

@@ -44,7 +44,8 @@ async def replaced(
     # Its followers may be gone or others when it is read, so its links record what they take now.
     taken = await Chains(services.store, job.project_id).rights(job.definition)
     whole = replace(job.definition, then_rights={it.job: taken for it in job.definition.then})
-    key, nonce = services.keys_of_values[0], services.entropy.token_bytes(NONCE_BYTES)
+    key = services.keys_of_values[0]
+    nonce = services.entropy.token_bytes(NONCE_BYTES)
     kept = await services.offload.run(lambda: _sealed(key, job, kept, encode(whole), nonce))
     if actor.project_id is not None:
         await quotas.count_size(services, actor.project_id, len(kept.sealed))
@@ -85,7 +86,8 @@ async def whole_definitions(
         return None if problem or rights_for(definition, {}) > actor.rights else definition
 
     def newest_first() -> dict[int, Definition]:
-        last_with_action, found = {it.version: it for it in kept}, {}
+        last_with_action = {it.version: it for it in kept}
+        found = {}
         whole = job.definition if is_readable(job) else None
         for it in reversed(versions):
             if it.version > job.version:

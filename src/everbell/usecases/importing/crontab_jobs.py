@@ -76,7 +76,8 @@ def fit(  # noqa: PLR0913  (the options of an import)
     ``reserved``: the jobs whose line a move has switched off; no other line gets them.
     ``without_zone``: the indexes of the lines whose time zone is only a default.
     """
-    bodies, remarks = [dict(it) for it in lines], list[Remark]()
+    bodies = [dict(it) for it in lines]
+    remarks = list[Remark]()
     changes_owner = _name_jobs(
         bodies, jobs, owner, remarks, known, reserved=reserved, take_over=take_over
     )
@@ -128,7 +129,8 @@ def about_variables(cron: CronEnvironment, *, is_here: bool) -> Iterator[Remark]
 
 def new_alert(alert: Body, *, dry_run: bool) -> Remark:
     """Return the note about an alert for MAILTO."""
-    verb, to = "would mail" if dry_run else "mails", ", ".join(alert["action"]["to"])
+    verb = "would mail" if dry_run else "mails"
+    to = ", ".join(alert["action"]["to"])
     return Remark("note", f"the alert `{alert['name']}` {verb} the output to {to}")
 
 
@@ -171,7 +173,8 @@ def _name_jobs(
     wanted = [(body["name"], _line(body)) for body in new]
     settled = settle_names(wanted, stored, owner, copy=take_over is False)
     if settled.same and take_over is None:
-        name, more = settled.same[0], len(settled.same) - 1
+        name = settled.same[0]
+        more = len(settled.same) - 1
         others = "1 other job" if more == 1 else f"{more:,} other jobs"
         which = f"`{name}` and {others} were" if more else f"`{name}` was"
         message = f"{which} imported from the same crontab as {stored[name].owner}"
@@ -259,7 +262,8 @@ def _long_names(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Rem
 def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:
     """Warn about programs that a job won't find."""
     for body in bodies:
-        path, words = body["action"]["env"].get("PATH"), command_of(body).split()
+        path = body["action"]["env"].get("PATH")
+        words = command_of(body).split()
         if _FULL_PATH.fullmatch(words[0]) and _is_missing(words[0]):
             yield Remark("warning", f"`{body['name']}` will fail: there is no {words[0]:.200}")
         if not path or path.count(":") >= MAX_PATH_DIRECTORIES:

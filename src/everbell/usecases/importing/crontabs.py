@@ -221,7 +221,8 @@ async def convert(
 async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bool) -> Imported:
     """Store the jobs, and the alerts for MAILTO. Raises as ``apply`` does."""
     actor.require("write")
-    fitted, remarks = it.fitted, list(it.fitted.remarks)
+    fitted = it.fitted
+    remarks = list(it.fitted.remarks)
 
     async def send(bodies: Sequence[Body], owner: str = "") -> apply.Planned:
         drafts = await services.offload.run(

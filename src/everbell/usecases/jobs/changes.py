@@ -19,7 +19,8 @@ EVERY_S = 2.0
 """Changes are collected for this long."""
 IDLE_S = 15.0
 """After this long without a change, an empty report shows that the connection is alive."""
-POLL_S, PAUSES = 1.0, 50
+POLL_S = 1.0
+PAUSES = 50
 
 
 class Changed(NamedTuple):
@@ -59,7 +60,8 @@ class Changes:
                 self._polling = None
 
     async def _poll(self) -> None:
-        clock, owners = self._services.clock, dict[int, int]()
+        clock = self._services.clock
+        owners = dict[int, int]()
 
         def note(run: RunOut) -> None:
             owners[run.job_id] = run.project_id  # type: ignore[attr-defined]
@@ -67,10 +69,12 @@ class Changes:
         subscriber = Subscriber(LOCAL, None, note)
         self._runs.add(subscriber)
         try:
-            known, reported_s = await self._state(None), clock.monotonic()
+            known = await self._state(None)
+            reported_s = clock.monotonic()
             while True:
                 await clock.sleep(EVERY_S)
-                was, known = known, await self._state(known)
+                was = known
+                known = await self._state(known)
                 if owners or was != known or clock.monotonic() - reported_s >= IDLE_S:
                     self._report(owners, others=was != known)
                     reported_s = clock.monotonic()

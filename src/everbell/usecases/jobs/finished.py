@@ -20,10 +20,13 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
     A job stays if the actor may not delete it, or if another job starts or needs it.
     """
     actor.require("write")
-    store, ids = services.store, actor.project_ids or where.project_ids
+    store = services.store
+    ids = actor.project_ids or where.project_ids
     where = replace(where, project_ids=ids, finished=True, order="id")
     part, total = await store.list_jobs(where, PAGE)
-    linked, deleted, kept = await referrers.linked_from(store, part), 0, []
+    linked = await referrers.linked_from(store, part)
+    deleted = 0
+    kept = []
     for job in part:
         why = ""
         try:

@@ -42,7 +42,8 @@ from everbell.usecases.rights.control import stopped_links
 
 async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list[str]:
     """Return the warnings about those jobs that the actor may see. They needn't be stored yet."""
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     jobs = [job for job in jobs if actor.sees(job.project_id)]
     found = []
     for project_id in sorted({job.project_id for job in jobs if job.definition.run_on}):
@@ -84,7 +85,8 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
     """Return advice that is given only once, when jobs are created."""
     advice = []
     for definition in definitions:
-        name, action = f"job `{definition.name:.80}`", definition.action
+        name = f"job `{definition.name:.80}`"
+        action = definition.action
         if definition.expect is None and hides_failures(action):
             advice.append(
                 f"{name} has a pipe, which succeeds even if its first program fails; run it with"
@@ -123,7 +125,8 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     """Return what a manual run doesn't do in a pipeline: wait for jobs, and repair a slot."""
     if not actor.has("read") or not actor.sees(job.project_id):
         return []
-    store, now = services.store, RunKey(services.clock.now_us(), job.id)
+    store = services.store
+    now = RunKey(services.clock.now_us(), job.id)
     unmet = obstacle(await needs_of(store, job, now))
     found = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
     found += await coverage.empty_alerts(store, [job], beside=())
@@ -157,7 +160,8 @@ async def _still_blocked(services: Services, job: Job) -> list[str]:
     verb = "gave up waiting" if first.run is not None and has_given_up(first.run) else verb
     count = len({it.job.id for it in blocked}) - 1
     others = f" (like {count} more)" if count else ""
-    need, repair = replace(first.need, detail=""), await repair_for(services.store, job, blocked)
+    need = replace(first.need, detail="")
+    repair = await repair_for(services.store, job, blocked)
     text = f"a manual run doesn't count for `{first.job.name:.80}`{others}: it {verb} for"
     return [f"{text} {need.text()}; {repair.hint}"]
 
@@ -166,7 +170,8 @@ def _changed_jobs(planned: Planned) -> Iterator[Job]:
     """Yield the added and changed jobs as they are, or would be, stored."""
     for step in planned.steps:
         if step.draft is not None:
-            definition, project_id = step.draft.definition, step.project.id
+            definition = step.draft.definition
+            project_id = step.project.id
             new = NewJob(
                 uuid=step.uuid, project_id=project_id, definition=definition, next_slot_us=None
             )

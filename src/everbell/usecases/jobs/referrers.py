@@ -57,7 +57,8 @@ async def referrers(store: Store, target: Job) -> list[Job]:
 
 async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[Job]) -> list[str]:
     """Return a sentence for each removed job that others refer to, except ``changed`` ones."""
-    owners, ignored = {job.project_id for job in removed}, {job.id for job in (*removed, *changed)}
+    owners = {job.project_id for job in removed}
+    ignored = {job.id for job in (*removed, *changed)}
     found = await _referring(store, tuple(owners)) if removed else []
     others = [job for job in found if job.id not in ignored]
     return [
@@ -92,7 +93,8 @@ def rename_note(job: Job) -> str:
 
 def with_new_name(job: Job, old: str, new: str) -> Job:
     """Return a job whose chains, needs and alerts have the new name of another job."""
-    definition, action = job.definition, job.definition.action
+    definition = job.definition
+    action = job.definition.action
     then = tuple(replace(it, job=new) if it.job == old else it for it in definition.then)
     if isinstance(action, NotifyAction) and old in action.jobs:
         names = dict.fromkeys(new if name == old else name for name in action.jobs)

@@ -31,7 +31,8 @@ def under_new_names(
     listed = {(project, draft.definition.name) for project, draft in wanted}
     new_names: dict[Key, str] = {}
     for project, draft in wanted:
-        old, new = (project, draft.renamed_from), (project, draft.definition.name)
+        old = (project, draft.renamed_from)
+        new = (project, draft.definition.name)
         if not draft.renamed_from or old == new:
             continue
         if old in new_names:
@@ -78,7 +79,8 @@ async def follow_rename(services: Services, actor: Actor, old: Job, name: str) -
     for found in await referrers(services.store, old):
         current = [found]
         while current and (wanted := with_new_name(current[0], old.name, name)) != current[0]:
-            job, now_us = current[0], services.clock.now_us()
+            job = current[0]
+            now_us = services.clock.now_us()
             store = audited_store(services, actor, "job.change", job)
             try:
                 changed = msgspec.structs.replace(wanted, updated_us=now_us)

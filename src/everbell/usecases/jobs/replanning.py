@@ -47,7 +47,9 @@ async def carried(
         if replans(old, new)
         else Carried(new)
     )
-    job, notes, new_slot_us = result.job, list(result.notes), result.job.next_slot_us
+    job = result.job
+    notes = list(result.notes)
+    new_slot_us = result.job.next_slot_us
     if new_slot_us not in {None, old.next_slot_us}:
         # A cursor on a slot that is skipped would name it as the next run, and then as overdue.
         skipped = await _skipped(services, old, now_us)

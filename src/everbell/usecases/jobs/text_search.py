@@ -24,10 +24,15 @@ from everbell.usecases.ledger import ledger
 
 LONGEST = 200
 """Characters of the text."""
-JOB_PAGES, JOBS_PER_PAGE = 5, 1000
-MOST_RUNS, MOST_BYTES, MOST_S = 2000, 16 << 20, 1.0
+JOB_PAGES = 5
+JOBS_PER_PAGE = 1000
+MOST_RUNS = 2000
+MOST_BYTES = 16 << 20
+MOST_S = 1.0
 """A search of output ends after the run with which it reaches one of these."""
-_RUNS_PER_PAGE, _PIECE_BYTES, _AROUND = 200, 262_144, 60
+_RUNS_PER_PAGE = 200
+_PIECE_BYTES = 262_144
+_AROUND = 60
 
 
 class FoundJobs(NamedTuple):
@@ -81,7 +86,9 @@ async def jobs_with(
 ) -> FoundJobs:
     """Return jobs after ``where.after`` that have a text. Raises ValidationError."""
     actor.require("read")
-    wanted, after, found = _wanted(text, "text"), where.after, list[tuple[Job, str]]()
+    wanted = _wanted(text, "text")
+    after = where.after
+    found = list[tuple[Job, str]]()
     page = Page(limit=JOBS_PER_PAGE, max_bytes=PAGE_BYTES)
     for _ in range(JOB_PAGES):
         part, left = await jobs.list_all(
@@ -107,8 +114,11 @@ async def runs_with(
 ) -> FoundRuns:
     """Return runs of which an attempt printed a text. Raises ForbiddenError, ValidationError."""
     actor.require("read")
-    search, until_s = _Output(services, _wanted(text, "grep")), services.clock.monotonic() + MOST_S
-    runs, lines, looked_at = list[Run](), dict[str, str](), 0
+    search = _Output(services, _wanted(text, "grep"))
+    until_s = services.clock.monotonic() + MOST_S
+    runs = list[Run]()
+    lines = dict[str, str]()
+    looked_at = 0
     if where.future:  # they have printed nothing yet
         return FoundRuns(runs, lines, None)
 
@@ -133,7 +143,8 @@ class _Output:
     """Searches the output of runs for one folded text."""
 
     def __init__(self, services: Services, wanted: str) -> None:
-        self._services, self._wanted = services, wanted
+        self._services = services
+        self._wanted = wanted
         self.read_bytes = 0
 
     async def line(self, run: Run) -> str:
@@ -145,7 +156,9 @@ class _Output:
         return ""
 
     async def _in_attempt(self, key: RunKey, attempt: int) -> str:
-        decode, offset, rest = codecs.getincrementaldecoder("utf-8")("replace").decode, 0, ""
+        decode = codecs.getincrementaldecoder("utf-8")("replace").decode
+        offset = 0
+        rest = ""
         store = self._services.store
         while chunks := await store.read_output(key, attempt, offset, _PIECE_BYTES):
             self.read_bytes += sum(len(it.data) for it in chunks)

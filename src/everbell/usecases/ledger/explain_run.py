@@ -158,7 +158,8 @@ class _Explainer:
             verdict = slot.summary
         now, wait, _ = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
-            verdict, now = Summary(run.state, f": it {now}"), blocked
+            verdict = Summary(run.state, f": it {now}")
+            now = blocked
         elif run is not None and is_unstarted(run):
             verdict = self._unstarted_verdict(run, now, wait) or verdict
         facts = [f"now: {now}"] if now not in verdict.detail else []

@@ -14,7 +14,8 @@ from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause
 
-QUERY_S, QUERY_ROWS = 0.03, 4000
+QUERY_S = 0.03
+QUERY_ROWS = 4000
 """The most that one query should take and read; a distant database gets more time."""
 SEARCH_S = 0.08
 """A search for runs ends after this time, even if its page isn't full."""
@@ -86,7 +87,9 @@ async def read_in_parts(
     Raises ForbiddenError.
     """
     where = _visible(actor, where)
-    clock, from_us, to_us = services.clock, where.from_us or 0, where.to_us or 0
+    clock = services.clock
+    from_us = where.from_us or 0
+    to_us = where.to_us or 0
     pace = _Pace()
     while to_us >= from_us:
         began_s = clock.monotonic()
@@ -105,8 +108,10 @@ async def search(
 
     No index finds a rare state, so the database reads every run until it has enough.
     """
-    where, clock = _visible(actor, where), services.clock
-    now_us, until_s = clock.now_us(), clock.monotonic() + SEARCH_S
+    where = _visible(actor, where)
+    clock = services.clock
+    now_us = clock.now_us()
+    until_s = clock.monotonic() + SEARCH_S
     to_us = min(now_us, where.to_us or now_us, before.slot_us if before else now_us)
     kept_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
     has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))

@@ -89,7 +89,8 @@ async def simulate(services: Services, actor: Actor, request: SimulateRequest) -
             where, Page(limit=request.limit, max_bytes=PAGE_BYTES)
         )
         after = found[-1].id if total > len(found) else None
-    compute, takes_us = services.offload.run, int(request.takes_s * US)
+    compute = services.offload.run
+    takes_us = int(request.takes_s * US)
     results = [await compute(_job, job, outages, limits, takes_us) for job in found]
     return Simulated(outages=tuple(outages), zone=request.zone, jobs=tuple(results), after=after)
 
@@ -138,7 +139,9 @@ def _merged(outages: Sequence[Outage]) -> list[Outage]:
 def _instant(day: date, hour: int, minute: int, zone: ZoneInfo, *, fold: int) -> int:
     """Convert a local time to UTC; a time skipped by a clock change becomes the end of the gap."""
     if hour == 24:
-        day, hour, minute = day + timedelta(days=1), 0, 0
+        day = day + timedelta(days=1)
+        hour = 0
+        minute = 0
     local = datetime.combine(day, time(hour, minute, fold=fold), zone)
     instant = local.astimezone(UTC)
     if instant.astimezone(zone).replace(tzinfo=None) != local.replace(tzinfo=None):

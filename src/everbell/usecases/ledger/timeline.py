@@ -77,7 +77,8 @@ async def by_slot(
     ``places``: how many of each. Raises ForbiddenError.
     """
     actor.require("read")
-    now_us, (behind, ahead) = services.clock.now_us(), places
+    now_us = services.clock.now_us()
+    (behind, ahead) = places
     where = RunFilter(project_ids=actor.project_ids, job_id=job.id, future=False, now_us=now_us)
     runs = (await services.store.list_runs(where, behind + ahead))[::-1]
     past = [Stretch.of(run) for run in runs if run.key.slot_us <= now_us]
@@ -95,7 +96,8 @@ async def by_slot(
         at_us = schedule.previous_us(at_us)
     coming = []
     for slot in mark_slots(schedule, schedule.slots_us(now_us, ahead)):
-        run, planned = decided.get(slot.at_us), _undecided(job, slot.at_us, now_us, own)
+        run = decided.get(slot.at_us)
+        planned = _undecided(job, slot.at_us, now_us, own)
         is_skipped = run is not None and run.state == "skipped"
         note = slot.note if slot.mark else planned.why
         coming.append(Stretch.of(run) if run and is_skipped else planned._replace(why=note))
@@ -151,7 +153,8 @@ def undecided(
     schedule = schedule_of(job) if job.enabled else None
     if schedule is None or job.next_slot_us is None:
         return []
-    found, own = [], [it for it in holds if it.covers(job)]
+    found = []
+    own = [it for it in holds if it.covers(job)]
     at_us = schedule.next_us(max(from_us, job.next_slot_us) - 1)
     while at_us is not None and at_us <= to_us:
         slots = count_slots(schedule, at_us - 1, at_us + step_us - 1, 3)

@@ -46,7 +46,8 @@ class Check:
 
     def add(self, part: Verified) -> None:
         """Add the result for some jobs."""
-        self.from_us, self.to_us = part.from_us, part.to_us
+        self.from_us = part.from_us
+        self.to_us = part.to_us
         self.jobs += part.jobs
         self.slots += part.slots
         for counts, into in ((part.states, self.states), (part.resumed, self.marks)):
@@ -86,7 +87,8 @@ class Steps:
 
     def add(self, it: RunCount | Stretch, step_us: int) -> None:
         """Spread slots evenly over their steps: a range of missed slots can be long."""
-        first, steps = it.first_us // step_us, it.last_us // step_us - it.first_us // step_us + 1
+        first = it.first_us // step_us
+        steps = it.last_us // step_us - it.first_us // step_us + 1
         for number in range(min(steps, 2 * STEPS)):
             share = it.slots * (number + 1) // steps - it.slots * number // steps
             step = first + steps - 1 - number
@@ -145,8 +147,10 @@ def _counted(at_us: int, counts: list[RunCount], step_us: int) -> Counted:
 async def totals(services: Services, actor: Actor, period: Period) -> Totals:
     """Return what is known about a period within a moment. Raises ForbiddenError."""
     actor.require("read")
-    clock, length_us = services.clock, PERIODS_S[period] * US
-    now_us, step_us = clock.now_us(), length_us // STEPS
+    clock = services.clock
+    length_us = PERIODS_S[period] * US
+    now_us = clock.now_us()
+    step_us = length_us // STEPS
 
     async def count(pause: Pause) -> Counted:
         where = RunFilter(from_us=now_us - length_us, to_us=now_us)
@@ -155,7 +159,8 @@ async def totals(services: Services, actor: Actor, period: Period) -> Totals:
 
     async def look_ahead(pause: Pause) -> Outlook:
         # Further than a chart shows, because the result is used for a while.
-        times, holds = (now_us, now_us + length_us // 2), await services.store.list_holds()
+        times = (now_us, now_us + length_us // 2)
+        holds = await services.store.list_holds()
         return await outlook(services, actor, times, step_us, pause, holds=holds)
 
     return Totals(

@@ -97,8 +97,10 @@ class Verified(Record, frozen=True):
 async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
     """Compare the stored runs with the slots of the schedules, up to the limits of one request."""
     actor.require("read")
-    engine, now_us = services.settings.engine, services.clock.now_us()
-    look_ahead_us, history_us = int(engine.look_ahead * US), int(engine.history_days * 86_400 * US)
+    engine = services.settings.engine
+    now_us = services.clock.now_us()
+    look_ahead_us = int(engine.look_ahead * US)
+    history_us = int(engine.history_days * 86_400 * US)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
     cluster = _Cluster(
         await services.store.list_holds(),
@@ -106,10 +108,17 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         DueRuns(services),
         now_us,
     )
-    work_left, jobs, slots, unexplained, explained = REQUEST_WORK, 0, 0, 0, 0
-    states, resumed = Counter[str](), Counter[str]()
+    work_left = REQUEST_WORK
+    jobs = 0
+    slots = 0
+    unexplained = 0
+    explained = 0
+    states = Counter[str]()
+    resumed = Counter[str]()
     findings: list[JobFinding] = []
-    cursor, queue, more = request.cursor, list[Job](), True
+    cursor = request.cursor
+    queue = list[Job]()
+    more = True
     few: dict[int, list[Run]] = {}
     while work_left > 0 and jobs < REQUEST_JOBS:
         # 1. Take the next job, or the one at which the last request stopped.
@@ -138,7 +147,8 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
                 check = _JobCheck(services, cluster, current[0], times, check.work_left)
                 await check.run(look_ahead_us)
         # 3. Add up the results, and remember where to continue.
-        work_left, slots = check.work_left, slots + check.slots
+        work_left = check.work_left
+        slots = slots + check.slots
         states += check.states
         resumed += check.resumed
         explained += sum(bool(one.why) for one in check.findings)
@@ -185,7 +195,8 @@ async def _next_jobs(
     services: Services, actor: Actor, request: VerifyRequest, cursor: VerifyCursor | None
 ) -> list[Job]:
     """Return jobs from the cursor on that the actor may see. The cursor is untrusted input."""
-    after, page = 0, Page(limit=100, max_bytes=PAGE_BYTES, most_counted=1)
+    after = 0
+    page = Page(limit=100, max_bytes=PAGE_BYTES, most_counted=1)
     if cursor is not None:
         after = cursor.job_id if cursor.from_us is None else cursor.job_id - 1
     if request.job_id is not None:
@@ -298,7 +309,8 @@ class _JobCheck:
             if self.work_left <= 0 and not account.in_range:
                 break
         self._add(account.end())
-        self.states, self.resumed = account.states, account.resumed
+        self.states = account.states
+        self.resumed = account.resumed
         self._add(_unreadable(account, versions))
         self.ended_us = at_us
 
@@ -318,7 +330,8 @@ class _JobCheck:
         """Return runs as the store does. The known ones are fewer than a page."""
         if self._known is None:
             return await self._store.list_runs(where, limit, before)
-        first_us, last_us = where.from_us or 0, where.to_us or 0
+        first_us = where.from_us or 0
+        last_us = where.to_us or 0
         runs = (run for run in self._known if first_us <= run.key.slot_us <= last_us)
         return [run for run in runs if not where.triggers or run.trigger in where.triggers][:limit]
 

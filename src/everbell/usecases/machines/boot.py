@@ -80,7 +80,9 @@ def _is_recorded(last: Path, boot: Boot) -> bool:
 
 async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s: float) -> None:
     """Queue the jobs for a boot of an agent's machine, once. Raises StoreError."""
-    store, now_us, name = services.store, services.clock.now_us(), f"boot of agent {agent.name}"
+    store = services.store
+    now_us = services.clock.now_us()
+    name = f"boot of agent {agent.name}"
     new = msgspec.json.encode((boot_id, max(now_us - int(ago_s * US), 0), now_us)).decode()
     known_id, at_us, seen_us = msgspec.json.decode(await store.meta(name, new))
     if known_id != boot_id:

@@ -70,7 +70,8 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
     ``project``: an id, or a name, which is created; "" = the default project. Nothing in ``listed``
     can choose the project, the machine or the owner of a job.
     """
-    before, now_us = await _report(services.store, host), services.clock.now_us()
+    before = await _report(services.store, host)
+    now_us = services.clock.now_us()
     report = replace(before, at_us=now_us)
     try:
         if problem := within_limits(listed).problem:
@@ -105,7 +106,8 @@ async def _update(
     services: Services, host: str, project: Project, listed: ContainerList, report: Report
 ) -> Report:
     items = await services.offload.run(read_labels, listed)
-    owner, bound = OWNER_PREFIX + host, f"host={host}"
+    owner = OWNER_PREFIX + host
+    bound = f"host={host}"
     where = JobFilter(run_on=bound, owner=owner, kind="container")
     own = [job async for job in all_jobs(services.store, where)]
     claims = defaultdict[str, list[Labeled | Refused]](list)

@@ -161,7 +161,8 @@ async def _nodes_for(store: Store, bound: Iterable[Job], *, is_settled: bool) ->
 
 def wanted_copies(template: Job, machines: Mapping[str, Iterable[str]]) -> dict[str, Definition]:
     """Return the definition of each copy by host name; ``machines`` are labels by host name."""
-    label, name = label_wanted(template.definition.run_on), template.name
+    label = label_wanted(template.definition.run_on)
+    name = template.name
     return {
         host: msgspec.structs.replace(
             template.definition, name=f"{name}@{host}", run_on=f"host={host}", owner=""
@@ -185,7 +186,8 @@ async def _update(
             return await jobs.change(services, MACHINES, copy.id, lambda _: draft)
         return copy
     # Every node uses the same uuid, so that only one can store the job.
-    uuid, now_us = str(uuid5(UUID(template.uuid), host)), services.clock.now_us()
+    uuid = str(uuid5(UUID(template.uuid), host))
+    now_us = services.clock.now_us()
     first, invalid = schedule_problem(definition, uuid, now_us, now_us)
     if invalid is not None:
         raise invalid if isinstance(invalid, UserError) else ValidationError(invalid.message)

@@ -58,7 +58,8 @@ async def _reachable(
 ) -> dict[str, Definition]:
     """Return the drafts and all jobs that they need, directly or not, by name."""
     known = {draft.definition.name: draft.definition for draft, _ in changes}
-    asked, latest = {*known, *gone}, list(known.values())
+    asked = {*known, *gone}
+    latest = list(known.values())
     while len(asked) < LOOKUPS_MAX + len(changes) + len(gone):
         names = sorted({name for it in latest for name in needed_names(it)} - asked)[:LOOKUPS_MAX]
         if not names:
@@ -86,7 +87,8 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
         return []
     stored = await services.store.named_jobs([(job.project_id, name) for job, name in pairs])
     named = {(job.project_id, job.name): job for job in (*stored, *jobs)}
-    days, now_us = services.settings.engine.history_days, services.clock.now_us()
+    days = services.settings.engine.history_days
+    now_us = services.clock.now_us()
 
     def warnings() -> list[str]:
         texts = (
@@ -101,7 +103,8 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
 
 async def _needing(services: Services, jobs: Sequence[Job]) -> list[tuple[Job, str]]:
     """Return other jobs that need one of these, each with the name of that one."""
-    names, ids = {(job.project_id, job.name) for job in jobs}, {job.id for job in jobs}
+    names = {(job.project_id, job.name) for job in jobs}
+    ids = {job.id for job in jobs}
     only = jobs[0].name if len(jobs) == 1 else None
     return [
         (other, name)

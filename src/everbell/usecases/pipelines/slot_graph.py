@@ -69,7 +69,8 @@ async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
     """
     if not is_of_slot(key):
         return Graph({}, is_complete=True)
-    slots, seen = [(job, key.slot_us)], {job.id}
+    slots = [(job, key.slot_us)]
+    seen = {job.id}
     for step, slot_us in slots:
         end_us = _next_slot_us(step, slot_us)
         for other in await needing(store, step, STEPS_MAX) if len(slots) <= STEPS_MAX else ():

@@ -45,7 +45,8 @@ async def open_runs(services: Services, actor: Actor) -> list[tuple[Run, Job]]:
     Only the newest ``OPEN_MAX`` unfinished runs are searched.
     """
     actor.require("read")
-    states, now_us = STATES["running"] + STATES["waiting"], services.clock.now_us()
+    states = STATES["running"] + STATES["waiting"]
+    now_us = services.clock.now_us()
     where = RunFilter(project_ids=actor.project_ids, states=states, future=False, now_us=now_us)
     runs = await services.store.list_runs(where, OPEN_MAX)
     stored = await services.store.get_jobs(list({run.key.job_id for run in runs}))

@@ -47,7 +47,8 @@ async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
         counted_s, known = services.counts.get(project_id, (-math.inf, 0))
         if now_s - counted_s > RECOUNT_S or known + count > most:
             where = JobFilter(project_ids=(project_id,))
-            counted_s, known = now_s, (await services.store.list_jobs(where, Page(limit=1)))[1]
+            counted_s = now_s
+            known = (await services.store.list_jobs(where, Page(limit=1)))[1]
         if known + count > most:
             raise too_many_jobs(known + count, most)
         exact = exact or known + count > NEAR * most

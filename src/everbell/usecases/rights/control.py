@@ -122,10 +122,12 @@ async def unchecked_jobs(store: Store, rules: Sequence[str], jobs: Sequence[Job]
     These are alerts, and jobs whose links have no recorded rights. They keep running.
     ``rules`` are the access rules.
     """
-    chains, found = cache(partial(Chains, store)), []
+    chains = cache(partial(Chains, store))
+    found = []
     users: dict[int, list[User]] = {}
     for job in jobs:
-        it, owner = job.definition, job.project_id
+        it = job.definition
+        owner = job.project_id
         if it.then_rights and not _is_alert(it):
             continue
         if owner not in users:
@@ -205,7 +207,9 @@ class _Change:
     """The chains of a project before and after one request."""
 
     def __init__(self, services: Services, actor: Actor, project_id: int) -> None:
-        self._services, self._actor, self._project_id = services, actor, project_id
+        self._services = services
+        self._actor = actor
+        self._project_id = project_id
         self._before = Chains(services.store, project_id)
         self._users: list[User] = []
 
@@ -221,9 +225,11 @@ class _Change:
             else it
             for it in edits
         ]
-        chains, approved = self._after(opened), []
+        chains = self._after(opened)
+        approved = []
         for edit in opened:
-            old, after = edit.old, edit.after
+            old = edit.old
+            after = edit.after
             if after is not None and after != old and self._actor.rights < Rights.ANY_USER:
                 if old is not None:
                     _require(self._actor, old, await self._before.rights(old))
@@ -246,18 +252,21 @@ class _Change:
 
         Raises ForbiddenError if the actor lacks the rights of a job that it changes indirectly.
         """
-        store, rules = self._services.store, self._services.settings.sign_in.access
+        store = self._services.store
+        rules = self._services.settings.sign_in.access
         self._users = await limited_users(store, rules, self._project_id) if causes else []
         if not causes or (self._actor.rights == Rights.ANY_USER and not self._users):
             return []
         edits = [*edits, *(copies := await self._of_copies(causes))]
-        chains, found = self._after(edits), []
+        chains = self._after(edits)
+        found = []
         edited = {before.id: after for before, after in edits if before is not None}
         for before, new in causes:
             if before is None and new is not None and _is_alert(new):
                 self._refuse_alert(new, Rights.ORDINARY, await chains.rights(new, awaits=False))
         for job in await _leading_to(store, self._project_id, [*causes, *copies]):
-            old, new = job.definition, edited.get(job.id, job.definition)
+            old = job.definition
+            new = edited.get(job.id, job.definition)
             if new is None:
                 continue
             was = await self._before.rights(old, awaits=False)
@@ -313,7 +322,9 @@ class _Change:
 
         A queued run that was requested for a time is checked when it starts.
         """
-        store, now_us, last = self._services.store, self._services.clock.now_us(), None
+        store = self._services.store
+        now_us = self._services.clock.now_us()
+        last = None
         where = RunFilter(job_id=it.job.id, states=UNFINISHED, future=False, now_us=now_us)
         while found := await store.list_runs(where, _RUNS_PAGE, last):
             pinged = {row[0] for row in await store.recall([scope_of(run.key) for run in found])}

@@ -9,7 +9,8 @@ from everbell.domain.records import Creator
 from everbell.domain.rights.access import Person
 from everbell.usecases.context import Actor, Services
 
-PROXY, PASSWORD = "proxy", "password"
+PROXY = "proxy"
+PASSWORD = "password"  # noqa: S105 - the name of a way to sign in
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -105,8 +105,10 @@ async def invite(
     if problems:
         raise ValidationError("the person can't be invited", problems=problems)
     project_id = None if project is None else (await projects.find(services, actor, project)).id
-    scopes, now_us = await _scopes(services, role, project_id), services.clock.now_us()
-    store, key = services.store, key_of(services, name)
+    scopes = await _scopes(services, role, project_id)
+    now_us = services.clock.now_us()
+    store = services.store
+    key = key_of(services, name)
     if (earlier := await store.find_credential(key)) and earlier.archived:
         await store.change_credential(replace(earlier, expires_us=0), earlier)
         await store.purge_credentials(now_us)

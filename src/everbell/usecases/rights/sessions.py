@@ -52,7 +52,8 @@ async def _add(
     services: Services, person: Actor, kind: CredentialKind, origin: Origin, until_us: int = 0
 ) -> str:
     """Store a session or a link with a person's rights, and return its token."""
-    now_us, secret = services.clock.now_us(), api_secret(services.entropy)
+    now_us = services.clock.now_us()
+    secret = api_secret(services.entropy)
     lasts_s = LINK_S if kind == "link" else services.settings.sign_in.hours * 3600
     new = Credential(
         id=0,
@@ -114,7 +115,8 @@ async def _person(services: Services, it: Credential) -> Actor | None:
         return None
     if not origin.key:
         return await _without_unsafe_exec(services, credentials.actor_of(services, it))
-    key, now_us = await services.store.get_credential(origin.key), services.clock.now_us()
+    key = await services.store.get_credential(origin.key)
+    now_us = services.clock.now_us()
     if not credentials.accepts(key, origin.secret_hash, now_us):
         return None
     key_actor = credentials.actor_of(services, key)

@@ -91,11 +91,15 @@ class RunEvents:
 
     async def _current(self) -> list[Run]:
         """Return the active and the newest runs, and those that were active until now."""
-        store, known, clock = self._services.store, self._states, self._services.clock
+        store = self._services.store
+        known = self._states
+        clock = self._services.clock
         from_us: int | None = self._polled_us - RECENT_US
-        now_us, now_s = clock.now_us(), clock.monotonic()
+        now_us = clock.now_us()
+        now_s = clock.monotonic()
         if now_s - self._swept_s >= SWEEP_S:
-            self._swept_s, from_us = now_s, None
+            self._swept_s = now_s
+            from_us = None
         active = await store.list_runs(
             RunFilter(states=UNFINISHED, future=False, now_us=now_us), WINDOW
         )

@@ -44,7 +44,8 @@ from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.runs.runs import new_retry
 
-PAGE, PAGE_BYTES = 500, 4_194_304
+PAGE = 500
+PAGE_BYTES = 4_194_304
 """The most work that one request changes, and the most input that it copies."""
 EXPIRED_JOBS = 100
 NAMED_MAX = 10
@@ -109,7 +110,8 @@ class Selection(NamedTuple):
 async def summary(services: Services, actor: Actor, selection: Selection) -> FailedCountOut:
     """Return the count with the first jobs that have expired work. Raises as ``count``."""
     actor.require("read")
-    store, where = services.store, await _filter(services, actor, selection)
+    store = services.store
+    where = await _filter(services, actor, selection)
     counted = await store.count_failed(where)
     amounts = dict(await store.list_expired(where, EXPIRED_JOBS)) if counted.expired else {}
     expired_jobs = tuple(
@@ -156,7 +158,8 @@ async def retry(
     Raises as ``count``.
     """
     actor.require("run")
-    store, where = services.store, await _filter(services, actor, selection)
+    store = services.store
+    where = await _filter(services, actor, selection)
     if cursor.after is None:
         await link_earlier_runs(store)
     page, following = await _page(store, where, cursor, PAGE, PAGE_BYTES)
@@ -173,7 +176,8 @@ async def retry(
         return Handled(len(chosen), following, left_out, retrying)
 
     # 2. Queue. Thousands of runs can share a slot, so each key gets a number.
-    now_us, unique = services.clock.now_us(), short_id(services.entropy)
+    now_us = services.clock.now_us()
+    unique = short_id(services.entropy)
     retries: dict[RunKey, NewRun] = {}
     for number, (job, work) in enumerate(chosen):
         key = retry_key(work.run.key, now_us, f"{unique[:8]}{number:03x}")
@@ -200,7 +204,8 @@ async def dismiss(
     Expired work goes with the last page, unless the selection has times or ids.
     """
     actor.require("write")
-    store, where = services.store, await _filter(services, actor, selection)
+    store = services.store
+    where = await _filter(services, actor, selection)
     page, following = await _page(store, where, cursor, PAGE)
     if dry_run:
         amount = 0 if following else (await store.count_failed(where)).expired
@@ -208,7 +213,8 @@ async def dismiss(
     await link_earlier_runs(store, [work.run.key for work in page])
     # First, because a request that is interrupted and repeated doesn't find dismissed work again.
     await _cancel_waiting_retries(services, actor, page)
-    dismissed, now_us = 0, services.clock.now_us()
+    dismissed = 0
+    now_us = services.clock.now_us()
     first_runs = (replace(work.run, key=work.key) for work in page)
     for audited, runs in _by_project(services, actor, "dismiss", first_runs):
         dismissed += await audited.dismiss_failed([run.key for run in runs], now_us)
@@ -254,7 +260,8 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     The times of the selection are those of slots here. Raises as ``count``.
     """
     actor.require("write")
-    store, where = services.store, await _filter(services, actor, selection)
+    store = services.store
+    where = await _filter(services, actor, selection)
     failed = RunFilter(
         project_ids=where.project_ids,
         job_ids=where.job_ids or (),
@@ -269,7 +276,8 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     listings = {
         run.key: listing_of(run, definitions.get(run.key.job_id), run.state) for run in page
     }
-    candidates, added = [run for run in page if listings[run.key] != "no"], 0
+    candidates = [run for run in page if listings[run.key] != "no"]
+    added = 0
     if any(map(never_ran, candidates)) and not await may_list_slots(store, services.clock.now_us()):
         candidates = [run for run in candidates if not never_ran(run)]
         services.warn(
@@ -328,7 +336,8 @@ async def _choose(
     of_job: dict[int, list[FailedWork]] = {}
     for work in works:
         of_job.setdefault(work.key.job_id, []).append(work)
-    chosen, left_out = list[tuple[Job, FailedWork]](), Counter[Obstacle]()
+    chosen = list[tuple[Job, FailedWork]]()
+    left_out = Counter[Obstacle]()
     for job in await store.get_jobs(list(of_job)):
         with_old_input = await _with_old_input(store, actor, job, of_job[job.id])
         if with_old_input and "old_input" in include:

@@ -55,13 +55,16 @@ class Splitter:
 
     def feed(self, chunk: OutputChunk) -> list[Line]:
         """Return the lines that end in a chunk."""
-        ended, offset = [], chunk.offset
+        ended = []
+        offset = chunk.offset
         if self.open is not None and "result" in {chunk.stream} - {self.open.stream}:
-            ended, self.open = [self.open], None
+            ended = [self.open]
+            self.open = None
         *parts, rest = chunk.data.split(b"\n")
         for part in parts:
             ended.append(self._with(chunk, offset, part))
-            offset, self.open = offset + len(part) + 1, None
+            offset = offset + len(part) + 1
+            self.open = None
         if rest:
             self.open = self._with(chunk, offset, rest)
         return ended
@@ -73,7 +76,8 @@ class Splitter:
         # A progress bar draws itself again after each carriage return; its last state matters.
         known = (line.end if line.cut else line.data) + part
         if start := last_drawn(known):
-            line, part = Line(*line[:3], b""), known[start:]
+            line = Line(*line[:3], b"")
+            part = known[start:]
         kept = part[: LINE_BYTES - len(line.data)]
         made = _CutLine(*line[:3], line.data + kept, line.cut + len(part) - len(kept))
         made.end = (line.end + part[len(kept) :])[-_END_BYTES:]
@@ -110,19 +114,25 @@ async def excerpt(
 
     ``most``: how many lines, and how many of their bytes.
     """
-    splitter, lines, skipped, later, size = Splitter(), list[Line](), 0, 0, 0
+    splitter = Splitter()
+    lines = list[Line]()
+    skipped = 0
+    later = 0
+    size = 0
     async for chunk in chunks(services, run, attempt):
         size = chunk.offset + len(chunk.data)
         ended = await services.offload.run(splitter.feed, chunk)
         lines += [it for it in ended if before is None or it.offset < before]
         later += sum(before is not None and it.offset >= before for it in ended)
-        skipped, lines = skipped + max(0, len(lines) - most[0]), lines[-most[0] :]
+        skipped = skipped + max(0, len(lines) - most[0])
+        lines = lines[-most[0] :]
     if splitter.open is not None and before is None:
         lines.append(splitter.open)
     total = skipped + len(lines) + later + (splitter.open is not None and before is not None)
     length = sum(len(line.data) for line in lines)
     while length > most[1] and len(lines) > 1:
-        length, skipped = length - len(lines.pop(0).data), skipped + 1
+        length = length - len(lines.pop(0).data)
+        skipped = skipped + 1
     return Excerpt(lines, skipped + 1, total, size, splitter.open.offset if splitter.open else size)
 
 

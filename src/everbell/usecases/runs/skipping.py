@@ -81,7 +81,8 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     slot_us = await services.offload.run(_wanted, job, schedule, request, rows, now_us)
     if slot_us in rows:
         return Skipped(job, rows[slot_us], await _replacement(services, rows[slot_us]))
-    key, instead = RunKey(slot_us, job.id), None
+    key = RunKey(slot_us, job.id)
+    instead = None
     if request.instead:
         at_us = max(request.at_us or 0, now_us)
         reason = f"instead of {key.id}" + (f": {request.reason}" if request.reason else "")

@@ -50,7 +50,8 @@ async def stop_runs(
 
 async def kill(services: Services, keys: Sequence[RunKey]) -> None:
     """End cancelled runs without the usual time to clean up."""
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     for key in keys:
         await store.remember(kill_scope(key), "", b"", now_us)
         with contextlib.suppress(NotFoundError):
@@ -60,8 +61,10 @@ async def kill(services: Services, keys: Sequence[RunKey]) -> None:
 
 async def _wait(services: Services, keys: Sequence[RunKey], timeout_s: float) -> list[RunKey]:
     """Wait until runs have ended; return those that haven't."""
-    clock, store = services.clock, services.store
-    end_s, left = clock.monotonic() + timeout_s, list(keys)
+    clock = services.clock
+    store = services.store
+    end_s = clock.monotonic() + timeout_s
+    left = list(keys)
     while left:
         with contextlib.suppress(NotFoundError):  # its job was deleted
             if (await store.get_run(left[-1])).state not in FINAL:

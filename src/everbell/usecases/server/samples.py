@@ -51,7 +51,8 @@ class Sample(NamedTuple):
 async def add(services: Services, actor: Actor, samples: Sequence[Sample]) -> None:
     """Store jobs and their runs until now. Raises as ``jobs.create``."""
     actor.require("admin")
-    now_us, stored = services.clock.now_us(), list[Job]()
+    now_us = services.clock.now_us()
+    stored = list[Job]()
     for it in samples:
         then = _Earlier(services.clock, int(it.age_h * HOUR_US) + now_us % (60 * US))
         stored += await jobs.create(dataclasses.replace(services, clock=then), actor, [it.draft])
@@ -86,7 +87,8 @@ def _is_within(hours: tuple[float, float], at_us: int, now_us: int) -> bool:
 
 async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -> None:
     """Decide and finish a job's slots as a node would, a day at a time."""
-    store, schedule = services.store, schedule_of(job)
+    store = services.store
+    schedule = schedule_of(job)
     if schedule is None or job.next_slot_us is None:
         return
     # Runs that would still be running are left to the real node.
@@ -101,7 +103,8 @@ async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -
 
     for (back_h, _), group in groupby(slots, part):
         *earlier, last_us = found = list(group)
-        at_us, marks = found[0], []
+        at_us = found[0]
+        marks = []
         claims = [Claim(slot, slot, "schedule", None) for slot in found]
         if back_h:
             at_us = now_us - int(back_h * HOUR_US)

@@ -160,7 +160,8 @@ def _with_defaults(job: Any, defaults: dict[str, Any]) -> Any:
     if "data" in job:
         fitting.pop("data", None)
     for name in _ACTIONS:
-        default, own = defaults.get(name), job.get(name)
+        default = defaults.get(name)
+        own = job.get(name)
         if isinstance(default, dict) and isinstance(own, dict):
             fitting[name] = _for_kind(default, str(own.get("kind", default.get("kind"))))
         elif isinstance(default, dict) and "kind" not in default:

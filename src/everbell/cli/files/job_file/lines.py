@@ -43,7 +43,8 @@ def _tokens(text: str) -> Iterator[tuple[str, int]]:
 def _keys(text: str, *, is_json: bool) -> Keys:
     if is_json:
         return (json.loads(text),)
-    keys, table = [], tomllib.loads(f"{text} = 0")
+    keys = []
+    table = tomllib.loads(f"{text} = 0")
     while table:
         ((key, table),) = table.items()
         keys.append(key)
@@ -55,7 +56,8 @@ class _Scanner:
 
     def __init__(self, text: str, file: str, *, is_json: bool) -> None:
         self.lines: Lines = {}
-        self._file, self._is_json = file, is_json
+        self._file = file
+        self._is_json = is_json
         self._rest = (one for one in _tokens(text) if not is_json or one[0] != "\n")
         self._next, self._line = next(self._rest, ("", 0))
 
@@ -81,7 +83,8 @@ class _Scanner:
             while self._next not in {",", "]", "}", "\n", ""}:
                 self._take()
             return
-        is_list, index = self._take() == "[", 0
+        is_list = self._take() == "["
+        index = 0
         while self._next not in {"]", "}", ""}:
             if self._next in {",", "\n"}:
                 self._take()
@@ -106,7 +109,8 @@ class _Scanner:
                 self._pair(table)
 
     def _header(self, last: dict[Keys, int]) -> Keys:
-        line, brackets = self._line, 0
+        line = self._line
+        brackets = 0
         while self._next == "[":
             brackets += len(self._take())
         *outer, name = self._key("]")

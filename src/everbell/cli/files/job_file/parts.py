@@ -35,7 +35,9 @@ def divide(jobs: Sequence[Any], project: object = None) -> list[list[int]]:
         more = sum(sizes[index] for index in group - part)
         if part and (len(part) + len(group - part) > PART_JOBS or used + more > PART_BYTES):
             parts.append(sorted(part))
-            part, used, more = set(), 0, sum(sizes[index] for index in group)
+            part = set()
+            used = 0
+            more = sum(sizes[index] for index in group)
         part |= group
         used += more
     return [*parts, sorted(part)]
@@ -48,7 +50,9 @@ def _group(
 
     Adds to ``checked`` each job that is in the group with all of its own references.
     """
-    group, waiting, used = {first}, deque([first]), sizes[first]
+    group = {first}
+    waiting = deque([first])
+    used = sizes[first]
     while waiting:
         index = waiting.popleft()
         new = sorted(related[index] - group)[: PART_JOBS - 1]

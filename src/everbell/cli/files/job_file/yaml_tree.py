@@ -19,7 +19,8 @@ from everbell.cli.messages import UsageError
 from everbell.shapes.job import JobIn
 
 _TAG = "tag:yaml.org,2002:"
-_TEXT, _ANY = types.StrType(), types.AnyType()
+_TEXT = types.StrType()
+_ANY = types.AnyType()
 _JOB = types.type_info(JobIn)
 _JOBS = types.ListType(_JOB)
 _FILE = {"jobs": _JOBS, "defaults": _JOB, "owner": _TEXT, "project": _TEXT}
@@ -70,20 +71,23 @@ def _item(kind: types.Type) -> types.Type:
 
 class _Reader:
     def __init__(self, text: str, file: str) -> None:
-        self.loader, self.file = yaml.SafeLoader(text), file
+        self.loader = yaml.SafeLoader(text)
+        self.file = file
         self.lines: Lines = {}
         self.warnings: dict[yaml.Node, str] = {}
 
     def value(self, node: yaml.Node, kind: types.Type | None, keys: Keys) -> Any:
         if node.tag == f"{_TAG}map" and isinstance(node, yaml.MappingNode):
-            pairs, table = self._pairs(node), {}
+            pairs = self._pairs(node)
+            table = {}
             tag = pairs["kind"][1].value if "kind" in pairs else None
             for key, (line, inner) in pairs.items():
                 self.lines[*keys, key] = line
                 table[key] = self.value(inner, _field(kind, key, tag), (*keys, key))
             return table
         if node.tag == f"{_TAG}seq" and isinstance(node, yaml.SequenceNode):
-            item, items = _item(kind or _JOBS), []
+            item = _item(kind or _JOBS)
+            items = []
             for index, inner in enumerate(node.value):
                 self.lines[*keys, str(index)] = inner.start_mark.line + 1
                 items.append(self.value(inner, item, (*keys, str(index))))
@@ -114,7 +118,9 @@ class _Reader:
         return merged | own
 
     def _unquoted(self, node: yaml.ScalarNode, kind: types.Type, keys: Keys) -> Any:
-        tag, typed, choices = node.tag.removeprefix(_TAG), node.value, _choices(kind)
+        tag = node.tag.removeprefix(_TAG)
+        typed = node.value
+        choices = _choices(kind)
         if tag in {"str", "value", "merge"}:
             return typed
         if tag == "null" and not (keys and keys[-1].isdigit()):
@@ -159,6 +165,7 @@ def read_yaml(text: str, file: str) -> tuple[Any, Lines, list[str]]:
         problem = getattr(error, "problem", None) or str(error).splitlines()[0]
         hint = "check the indentation; text such as `*/5 * * * *` needs quotes"
         if "another document" in problem:
-            problem, hint = "found a second document", "remove `---`, and list all jobs in `jobs`"
+            problem = "found a second document"
+            hint = "remove `---`, and list all jobs in `jobs`"
         raise UsageError(f"{file}{where}: not YAML: {problem}", hint=hint) from None
     return tree, reader.lines, list(reader.warnings.values())

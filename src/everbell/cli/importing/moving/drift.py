@@ -78,7 +78,8 @@ def misread_lines(original: Original) -> Iterator[Drift]:
     places = originals.places_of(original)
     indexes = {job: place.index for job, place in places.items() if place.index is not None}
     data = moved.switched_on(originals.content(original), indexes.values())
-    text, system = data.decode(errors="replace"), not files.is_spool(Path(original.path).parent)
+    text = data.decode(errors="replace")
+    system = not files.is_spool(Path(original.path).parent)
     crontab = parse_crontab(text, Source(name=original.path, timezone=local_zone(), system=system))
     different = different_lines(cron, crontab, text)
     reasons = {job: different.get(index + 1) for job, index in indexes.items()}

@@ -144,9 +144,11 @@ def _skip_delayed(api: Api, job: Mapping[str, Any]) -> None:
     """Skip the next run if it is a past slot with a random delay: the original had its own."""
     if not (job["jitter"] and job["schedule"] and job["next_run"]) or "@every" in job["schedule"]:
         return
-    now_us, jitter_us = SystemClock().now_us(), int(job["jitter"] * US)
+    now_us = SystemClock().now_us()
+    jitter_us = int(job["jitter"] * US)
     schedule = parse_schedule(job["schedule"], job["timezone"])
-    past_us, coming_us = schedule.next_us(now_us - jitter_us), schedule.next_us(now_us)
+    past_us = schedule.next_us(now_us - jitter_us)
+    coming_us = schedule.next_us(now_us)
     next_us = datetime.fromisoformat(job["next_run"]).timestamp() * US
     if past_us and past_us <= now_us and (coming_us is None or next_us < coming_us):
         api.call("jobs_skip_next", job["uuid"], body={})

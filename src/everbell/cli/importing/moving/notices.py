@@ -42,7 +42,8 @@ def show(
     remarks = [crontab_jobs.Remark("warning", text) for text in job_warnings]
     remarks += crontab_jobs.joined_remarks(plan.remarks)
     for notice in (*_of_single_lines(plan, sources), *notices):
-        message, hint = plain(notice.message), plain(notice.hint)
+        message = plain(notice.message)
+        hint = plain(notice.hint)
         level: Literal["note", "warning"] = "note" if notice.level == "note" else "warning"
         remarks.append(crontab_jobs.Remark(level, message, hint))
     say_remarks(*(remark for remark in remarks if remark.level == "warning"))

@@ -58,7 +58,10 @@ class Plan:
         self.timers: list[Timer] = []
         self.remarks: list[Remark] = []
         self.nodes = api.call("nodes_list")["data"]
-        self._api, self._found, self._host, self._project = api, found, host, project
+        self._api = api
+        self._found = found
+        self._host = host
+        self._project = project
         self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
         self._ids = {it["id"] for it in self._jobs.values()}
         self._renamed = under_new_host(self._jobs, host, self.nodes)
@@ -123,7 +126,8 @@ class Plan:
                 usable[timer] = imported
         known = {it: [self._earlier.name(job) for job in earlier[it]] for it in timers}
         fitted = import_systemd.fit_timers(usable, self._jobs, self.nodes, self._host, known=known)
-        batch, elsewhere = Batch(owner, [], [], []), self._elsewhere(owner)
+        batch = Batch(owner, [], [], [])
+        elsewhere = self._elsewhere(owner)
         for timer, bodies in fitted.items():
             name = bodies[0]["name"]
             why = "" if name in self._jobs else elsewhere.get(name, "")
@@ -184,7 +188,8 @@ class Plan:
         )
         self.remarks += fitted.remarks
         self.alerts |= {it["name"]: it for it in fitted.alerts}
-        each, found = iter(fitted.bodies), []
+        each = iter(fitted.bodies)
+        found = []
         for path, data, crontab in tables:
             lines = moved.lines_of(data)
             jobs = [self._earlier.moving(next(each), lines[it.line - 1]) for it in crontab.entries]

@@ -61,8 +61,11 @@ class Sources:
         self.tables: list[Table] = []
         self.links: dict[Timer, list[Path]] = {}
         self.stays: dict[str, str] = {}
-        self._include, self._exclude, self._seen = set(include), set(exclude), set[str]()
-        self._expired, self._closed = expired(now_us, passwords=True), expired(now_us)
+        self._include = set(include)
+        self._exclude = set(exclude)
+        self._seen = set[str]()
+        self._expired = expired(now_us, passwords=True)
+        self._closed = expired(now_us)
         earlier = record.load()
         done = {it.name for it in earlier}
         paths = _crontab_files()
@@ -104,7 +107,8 @@ class Sources:
         return Stays(PACKAGED) if is_packaged and not names & self._include else None
 
     def _table(self, path: Path, zone: str, now_us: int) -> Table | Stays:
-        system, cron = not files.is_spool(path.parent), self.cron
+        system = not files.is_spool(path.parent)
+        cron = self.cron
         if cron == "unknown":
             return Stays("the installed cron is unknown; --dialect names the one that it is like")
         if why := system and daemons.ignored_name(cron, path.name):
@@ -132,7 +136,8 @@ class Sources:
             dialect=daemons.dialect_of(cron),
             cron=cron,
         )
-        author, bad = "root" if system else path.name, daemons.bad_lines(cron, raw, system=system)
+        author = "root" if system else path.name
+        bad = daemons.bad_lines(cron, raw, system=system)
         for number in daemons.unread_lines(cron, data, system=system):
             bad[number] = f"comes too late: {daemons.COMMENTS_LIMIT}"
         different = meanings.different_lines(cron, found, text)
@@ -220,7 +225,8 @@ def _spellings(name: str, path: str) -> set[str]:
 
 
 def _crontab_files() -> list[Path]:
-    spool, cron_d = record.ROOT / "var/spool/cron", record.ROOT / "etc/cron.d"
+    spool = record.ROOT / "var/spool/cron"
+    cron_d = record.ROOT / "etc/cron.d"
     with reading(str(spool)):
         # A cron that has a directory below the spool reads only that one.
         inner = [it for it in sorted(spool.glob("*")) if files.is_spool(it)] or [spool]

@@ -54,7 +54,10 @@ class Watcher:
     """This machine's job. One that exists stays as people have edited or disabled it."""
 
     def __init__(self, api: Api, nodes: Sequence[Any], host: str, project: str | None) -> None:
-        self._api, self._nodes, self._host, self._project = api, nodes, host, project
+        self._api = api
+        self._nodes = nodes
+        self._host = host
+        self._project = project
         uuids = {original.watcher for original in record.load()}
         self._job = next(filter(None, (move.stored_job(api, uuid) for uuid in uuids)), None)
         self._obstacle = obstacle(move.runner_on(host, nodes))
@@ -84,7 +87,8 @@ class Watcher:
             except (Conflict, Forbidden, Invalid) as error:
                 _warn((error.fields[0] if error.fields else error).message)
         if self._job:
-            uuid, server = self._job["uuid"], move.server()
+            uuid = self._job["uuid"]
+            server = move.server()
             record.save(
                 [replace(old, watcher=uuid) if old.is_on(server) else old for old in record.load()]
             )
@@ -104,7 +108,9 @@ class Watcher:
         return f"move:{self._host}"
 
     def _create(self) -> dict[str, Any] | None:
-        argv, cwd, name = [str(service.own_program()), "doctor", "--moved"], "/", self._free_name()
+        argv = [str(service.own_program()), "doctor", "--moved"]
+        cwd = "/"
+        name = self._free_name()
         if self._api.is_local:
             loaded = state().load(notes=False)
             argv += ["--config", loaded.path] if loaded.path else []

@@ -200,7 +200,8 @@ class Command(BaseCommand):
 
     def hold(self, client: Client, options: dict[str, Any]) -> Any:
         """Hold a job, or all."""
-        name, reason = options["name"], options["reason"]
+        name = options["name"]
+        reason = options["reason"]
         if name:
             hold = client.jobs.hold(_job(client, name), reason=reason)
         else:
