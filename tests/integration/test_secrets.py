@@ -302,7 +302,7 @@ async def test_a_run_waits_for_a_database_that_is_unavailable(node, monkeypatch)
 
 @contextlib.contextmanager
 def other_key(node):
-    reader = node.engine.run_loop.attempts._preparation._secrets
+    reader = node.engine.parts.attempts._preparation._secrets
     reader._keys = (b"another key, sixteen or more",)
     yield
     reader._keys = (KEY,)

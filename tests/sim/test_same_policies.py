@@ -121,7 +121,7 @@ def test_a_slow_node_keeps_one_late_run_unless_the_job_wants_all(policy, late_ru
         job = await small.job("job", schedule="*/6 * * * * *", misfire=Misfire(policy=policy))
         await passes(10.5)
         for _ in range(5):
-            async with small.cluster.lives[0].engine.run_loop.deciding:
+            async with small.cluster.lives[0].engine.parts.deciding:
                 await passes(3)
             await passes(3)
         assert [run.state for run in await small.rows(job)].count("queued") == late_runs

@@ -140,7 +140,7 @@ def test_a_drained_node_starts_nothing_and_the_others_all_until_it_is_resumed() 
         assert world.lateness(since)[-1] < 0.05
         life = world.cluster.lives[1]
         assert life.engine.health()["drained"] == "new kernel"
-        assert not life.engine.run_loop.inflight.unstarted()
+        assert not life.engine.parts.inflight.unstarted()
         await world.store.resume("n1")
         await world.passes(4)
         since = world.loop.time()
@@ -200,7 +200,7 @@ def test_in_a_long_burst_nodes_decide_their_own_jobs_before_they_help(is_one_stu
         for life in world.cluster.lives.values():
             life.engine.run_loop._batch_size = 10
         if is_one_stuck:
-            await world.cluster.lives[0].engine.run_loop.deciding.acquire()
+            await world.cluster.lives[0].engine.parts.deciding.acquire()
         world.cluster.faults.latency_s = 0.1
         await world.add(600, "@yearly", BASE_US + 15 * US)
         with patch.object(world.store, "decide", wraps=world.store.decide) as decide:

@@ -20,6 +20,7 @@ from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.run_loop import RunLoop
+from everbell.engine.run_parts import RunParts
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.observer import Tracer
 from everbell.ports.store import (
@@ -183,8 +184,6 @@ class FakeExecutor:
 
 def make_heartbeat(store: Any, clock: Any, identity: Identity) -> Heartbeat:
     """Return the heartbeat of a node without runs."""
-    run_loop = Mock(claims=AsyncMock())
-    run_loop.inflight = Mock(running={}, unstarted=lambda: 0)
     made = Heartbeat(
         NodeClock(clock, 0.1),
         dependencies=Mock(
@@ -192,7 +191,11 @@ def make_heartbeat(store: Any, clock: Any, identity: Identity) -> Heartbeat:
         ),
         identity=identity,
         settings=NodeSettings(heartbeat=2.0, lease=6.0),
-        run_loop=run_loop,
+        claims=AsyncMock(),
+        inflight=Mock(running={}, unstarted=lambda: 0),
+        wake_loop=Mock(),
+        start_ready=Mock(),
+        abandon_runs=Mock(),
         placement=Mock(),
     )
     made.take_new_id()
@@ -228,19 +231,27 @@ class Bench:
             secret_key=b"k",
             tracer=tracer,
         )
-        self.run_loop = RunLoop(
-            self.clock,
-            settings=Settings(
+        shared = {
+            "settings": Settings(
                 engine=Engine(max_workers=workers, max_crashes=3),
                 callbacks=Callbacks(max_connections=workers),
                 execution=Execution(process_timeout=60.0),
             ),
-            dependencies=dependencies,
-            notifier=PeerNotifier(self.clock, Transports(), lambda: None),
-            events=self,
+            "dependencies": dependencies,
+            "notifier": PeerNotifier(self.clock, Transports(), lambda: None),
+            "events": self,
+            "labels": (),
+        }
+        self.parts = RunParts(
+            self.clock,
+            on_due=lambda due: self.run_loop.on_due(due),
+            on_room=lambda: self.run_loop.on_room(),
+            wake_loop=lambda: self.run_loop.wake(),
+            **shared,
         )
-        self.finisher, self.inflight = self.run_loop.finisher, self.run_loop.inflight
-        self.claims = self.run_loop.claims
+        self.run_loop = RunLoop(self.clock, parts=self.parts, **shared)
+        self.finisher, self.inflight = self.parts.finisher, self.parts.inflight
+        self.claims = self.parts.claims
         self.finisher.start(self.on_failure)
 
     def start(self, runs: Sequence[Run]) -> None:

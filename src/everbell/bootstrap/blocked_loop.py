@@ -123,7 +123,7 @@ class _Keeper:
     async def _return_unstarted(self, store: Store) -> bool:
         """Give other nodes the runs that haven't started; return whether that is done."""
         heartbeat = self._engine.heartbeat
-        inflight = self._engine.run_loop.inflight
+        inflight = self._engine.parts.inflight
         if not heartbeat.needs_new_heartbeat() or (sent := heartbeat.last_sent) is None:
             return False
         runs = [*inflight.select("waiting", "ready"), *inflight.preparing()]
@@ -138,7 +138,7 @@ class _Keeper:
         """Return the job that is running on the loop, and the line of its last async function."""
         who = "code outside of async jobs"
         task = asyncio.current_task(self._loop)
-        for key, attempt in self._engine.run_loop.inflight.running.copy().items():
+        for key, attempt in self._engine.parts.inflight.running.copy().items():
             entry = self._engine.catalog.latest(key.job_id)
             if task is not None and attempt.task is task:
                 who = f"job {entry.job.name if entry else key.job_id}"

@@ -107,8 +107,8 @@ async def _names_of_jobs(
 def _reading(engine: NodeEngine, app: Starlette) -> Reading:
     """Return the node's current readings for ``/metrics``."""
     states = engine.health()
-    inflight = engine.run_loop.inflight
-    destinations = engine.run_loop.admission.destinations.values()
+    inflight = engine.parts.inflight
+    destinations = engine.parts.admission.destinations.values()
     return Reading(
         live=sum(not attempt.only_waits for attempt in inflight.running.values()),
         waiting=inflight.count("ready"),

@@ -33,7 +33,7 @@ async def refuse_shared_user(settings: Settings, store: Store) -> None:
 
     ``execution.project_uids`` may be missing on one node, or have been removed.
     """
-    if settings.execution.project_uids or "worker" not in settings.node.roles:
+    if settings.execution.project_uids or not settings.node.is_worker:
         return
     if names := await with_exec(store):
         more = f" and {len(names) - 1} more" if len(names) > 1 else ""

@@ -165,7 +165,7 @@ async def _serve_on(
         if settings.python.allow or (program is not None and program.functions is not None):
             until_closed.enter_context(lease_kept(engine, loaded))
         try:
-            if is_first and "worker" in settings.node.roles:
+            if is_first and settings.node.is_worker:
                 await _start_boot_jobs(services, engine.labels, Path(loaded.directory))
 
             def up() -> None:
@@ -224,7 +224,7 @@ async def _step_aside(
     until_closed.enter_context(marked(directory))
     if start.member is not None:
         start.member.reports.detach()
-    running = engine.run_loop.inflight.running
+    running = engine.parts.inflight.running
     log.info("stepped aside for a restart; runs to finish: %d", len(running))
     ends = (engine.finish_runs(), stop.wait(), engine.failed.wait())
     tasks: list[asyncio.Task[object]] = [asyncio.create_task(end) for end in ends]
@@ -259,7 +259,7 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
         message = f"execution.user is {execution.user!r}, so {exposed}"
         raise ConfigError(message, hint="set it to a user that owns no files, or leave it empty")
     await refuse_shared_user(settings, store)
-    if "worker" not in settings.node.roles:
+    if not settings.node.is_worker:
         return
     if execution.user:
         users.named_user(execution.user)

@@ -182,6 +182,16 @@ class NodeSettings(Record, frozen=True):
     max_clock_offset: Seconds = 0.1
     """A node whose clock differs more than this from the database's takes no new work."""
 
+    @property
+    def is_scheduler(self) -> bool:
+        """Whether the node decides slots."""
+        return "scheduler" in self.roles
+
+    @property
+    def is_worker(self) -> bool:
+        """Whether the node executes runs."""
+        return "worker" in self.roles
+
 
 class Agents(Record, frozen=True):
     """Agents: processes on other machines that run commands for this server."""

@@ -95,8 +95,7 @@ class Forwarder:
     async def _free_workers(self) -> int:
         """Return how many tasks can start at once."""
         assert self._app.node is not None
-        run_loop = self._app.node.engine.run_loop
-        return max(min(run_loop.room(), run_loop.inflight.ready.room().free_workers), 0)
+        return self._app.node.engine.free_workers()
 
     def _forward(self, free: int) -> int:
         """Pass on what is due, and return the number of requests."""

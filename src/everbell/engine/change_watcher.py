@@ -13,10 +13,14 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable
 
 from everbell.domain.job import US
 from everbell.domain.runs.run_rules import Moment
-from everbell.engine.run_loop import RunLoop
+from everbell.engine.catalog import Catalog
+from everbell.engine.claims import Claims
+from everbell.engine.inflight import InFlight
+from everbell.engine.lingering import LingeringWork
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore
@@ -39,17 +43,27 @@ class ChangeWatcher(Service):
     name = "watcher"
     period_s = 0.1
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: Clock,
         store: ClusterStore,
-        run_loop: RunLoop,
         *,
+        catalog: Catalog,
+        claims: Claims,
+        inflight: InFlight,
+        lingering: LingeringWork,
+        wake_loop: Callable[[], None],
+        start_ready: Callable[[], None],
         has_wakeups: bool,
     ) -> None:
         super().__init__(clock)
         self._store = store
-        self._run_loop = run_loop
+        self._catalog = catalog
+        self._claims = claims
+        self._inflight = inflight
+        self._lingering = lingering
+        self._wake_loop = wake_loop
+        self._start_ready = start_ready
         self._has_wakeups = has_wakeups
         self.counter: int | None = None
         self._must_verify = False
@@ -85,20 +99,20 @@ class ChangeWatcher(Service):
         """Poll once; return the seconds until the next poll."""
         polled = Moment(self.clock.now_us(), int(self.clock.monotonic() * US))
         counter = await self._store.change_counter()
-        claims = self._run_loop.claims
-        inflight = self._run_loop.inflight
+        claims = self._claims
+        inflight = self._inflight
         has_changed = self.counter is not None and counter != self.counter
         if has_changed:
             # The change may be a request to stop work that has outlived its run.
-            self._run_loop.lingering.wake()
+            self._lingering.wake()
         if has_changed or self._must_verify:
             await self._verify_claims()
         elif claims.has_unreturned():
             await claims.return_given_up()
-            self._run_loop.wake()
+            self._wake_loop()
         if counter != self.counter:  # also at the first poll
             # A project may have replaced its signing secret.
-            await self._run_loop.catalog.read_salts()
+            await self._catalog.read_salts()
         self.counter = counter
         if self._is_distrusted:
             # ``distrust`` was called while this poll waited for the database, so no verification
@@ -106,7 +120,7 @@ class ChangeWatcher(Service):
             return 0.0
         self._polled_s = polled.monotonic_us / US
         inflight.on_polled(polled)
-        self._run_loop.start_ready()
+        self._start_ready()
         self._is_idle = self._has_wakeups and not inflight.unstarted() and not inflight.running
         return IDLE_S if self._is_idle else self.period_s
 
@@ -115,8 +129,8 @@ class ChangeWatcher(Service):
         self._must_verify = False
         self._is_distrusted = False
         try:
-            self._run_loop.wake()
-            await self._run_loop.claims.verify()
+            self._wake_loop()
+            await self._claims.verify()
         except BaseException:
             self._must_verify = True
             raise

@@ -7,13 +7,16 @@ time is set back; every scheduler and worker then corrects the database with thi
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Callable
 
 from everbell.domain.job import US
 from everbell.domain.ledger.rewind import LEASE_MAX_US, lease_is_ahead, rewind
 from everbell.domain.records import LIVING, Node
+from everbell.engine.claims import Claims
+from everbell.engine.finisher import Finisher
 from everbell.engine.node_clock import NodeClock
-from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.store import Store
 
@@ -41,14 +44,20 @@ class ClockCorrection(Service):
         self,
         clock: NodeClock,
         store: Store,
-        run_loop: RunLoop,
         *,
+        claims: Claims,
+        deciding: asyncio.Lock,
+        finisher: Finisher,
+        poll_now: Callable[[], None],
         heartbeat_s: float,
         lease_s: float,
     ) -> None:
         super().__init__(clock)
         self._store = store
-        self._run_loop = run_loop
+        self._claims = claims
+        self._deciding = deciding
+        self._finisher = finisher
+        self._poll_now = poll_now
         # Less often if heartbeats are rare: the test kit simulates weeks of virtual time.
         self._pause_s = max(CHECK_S, heartbeat_s / 10)
         self._handled_set_backs = 0
@@ -69,12 +78,12 @@ class ClockCorrection(Service):
             if self._lease_ends_s:
                 await self._watch_leases()
             return self._pause_s
-        async with self._run_loop.deciding, self._run_loop.claims.claiming:
+        async with self._deciding, self._claims.claiming:
             pass  # claims by the wrong time have arrived now, however slow the database is
         now_us = self.clock.now_us()
-        await self._run_loop.claims.return_early(now_us)
+        await self._claims.return_early(now_us)
         # Results that are still to be stored may queue runs for wrong times.
-        await self._run_loop.finisher.flush()
+        await self._finisher.flush()
         has_found_jobs = await self._rewind_batch(now_us)
         if has_found_jobs:
             return 0.0
@@ -86,7 +95,7 @@ class ClockCorrection(Service):
             )
         self._handled_set_backs = times_set_back
         self._corrected_jobs = 0
-        self._run_loop.poll_now()
+        self._poll_now()
         return self._pause_s
 
     async def _rewind_batch(self, now_us: int) -> bool:

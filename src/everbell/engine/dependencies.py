@@ -137,7 +137,7 @@ def look_ahead_us(settings: Settings) -> int:
     Nodes that only schedule queue slots when they are due, because edits don't affect queued
     runs.
     """
-    return int(settings.engine.look_ahead * US) if "worker" in settings.node.roles else 0
+    return int(settings.engine.look_ahead * US) if settings.node.is_worker else 0
 
 
 def planner_options(settings: Settings, started_us: int) -> PlannerOptions:
@@ -147,6 +147,6 @@ def planner_options(settings: Settings, started_us: int) -> PlannerOptions:
     return PlannerOptions(
         look_ahead_us=look_ahead_us(settings),
         grace_us=int(grace_s * US),
-        waits=None if "worker" in settings.node.roles else Wait.NODE,
+        waits=None if settings.node.is_worker else Wait.NODE,
         up_since_us=started_us if has_default_grace else None,
     )

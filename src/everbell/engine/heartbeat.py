@@ -23,11 +23,12 @@ from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Record
 from everbell.domain.records import FINISHING_ROLE, Node
 from everbell.domain.runs.waiting import Wait
+from everbell.engine.claims import Claims
 from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.inflight import InFlight
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_times import PeerTimes
 from everbell.engine.placement import Placement
-from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.engine.waits import extend_after_outage, note_finishing
 from everbell.ports.cluster import UNSEEN_MAX_S
@@ -93,14 +94,18 @@ class Heartbeat(Service):
     name = "heartbeat"
     clock: NodeClock
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: NodeClock,
         *,
         dependencies: NodeDependencies,
         identity: Identity,
         settings: NodeSettings,
-        run_loop: RunLoop,
+        claims: Claims,
+        inflight: InFlight,
+        wake_loop: Callable[[], None],
+        start_ready: Callable[[], None],
+        abandon_runs: Callable[[], None],
         placement: Placement,
     ) -> None:
         super().__init__(clock)
@@ -112,7 +117,11 @@ class Heartbeat(Service):
         self._settings = settings
         self._margin_s = min(settings.heartbeat, settings.lease / 4)
         """How long before its end this node stops relying on its lease."""
-        self._run_loop = run_loop
+        self._claims = claims
+        self._inflight = inflight
+        self._wake_loop = wake_loop
+        self._start_ready = start_ready
+        self._abandon_runs = abandon_runs
         self._placement = placement
         # After an outage, nodes check leases as soon as the database is back: renew before that.
         self.retry_max_s = min(settings.heartbeat / 2, self.retry_max_s)
@@ -281,7 +290,7 @@ class Heartbeat(Service):
         # 2. Rely on the new lease. After a gap, check the claims first: some may be gone.
         self.clock.compare(sent_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
-            await self._run_loop.claims.verify()
+            await self._claims.verify()
             self.reliable_from_s = self.clock.monotonic() + self._settings.lease
         self._renewed_s = sent_s + extra_s
         self._stored_us = now_us + int(extra_s * US)
@@ -294,14 +303,14 @@ class Heartbeat(Service):
         self._check_drain(reply.drained)
         if self.drained or self.is_finishing:
             await self._return_unstarted()
-        self._run_loop.start_ready()
+        self._start_ready()
         return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat + extra_s
 
     async def _store_before_heartbeat(self, now_us: int) -> None:
         """Store what other nodes must know before they see the next heartbeat."""
         # After a gap, this heartbeat may be the first of any node, and so end an outage.
         follows_gap = now_us - self._stored_us > self._settings.lease * US
-        if follows_gap and (self._run_loop.is_scheduler or self._run_loop.is_worker):
+        if follows_gap and (self._settings.is_scheduler or self._settings.is_worker):
             await extend_after_outage(self._store, self._settings, now_us)
         has_sent_finishing = self.last_sent is not None and self.last_sent.is_finishing
         if self.is_finishing and not has_sent_finishing:
@@ -312,15 +321,15 @@ class Heartbeat(Service):
         log.error("this node was declared dead while it could not renew its lease; it rejoins")
         # End the lease: claims made before the database knows the new id would have no live node.
         self._renewed_s = self.clock.monotonic() - self._settings.lease
-        self._run_loop.abandon()
+        self._abandon_runs()
         self.take_new_id()
-        self._run_loop.wake()
+        self._wake_loop()
         self.on_nodes_seen(await self._store.current_nodes())
 
     async def _return_unstarted(self) -> None:
         try:
-            await self._run_loop.claims.verify()
-            await self._run_loop.claims.return_all()
+            await self._claims.verify()
+            await self._claims.return_all()
         except StoreError as error:
             log.warning("could not return claims, retrying at the next heartbeat: %s", error)
 
@@ -362,7 +371,7 @@ class Heartbeat(Service):
         lag_us = self.clock.lag_us()
         now_us = self.clock.now_us() + lag_us
         lease_us = int((self._settings.lease + extra_s) * US)
-        inflight = self._run_loop.inflight
+        inflight = self._inflight
         state, reason = self._state_and_reason()
         total_bytes, free_bytes = self._load.memory_bytes()
         offset_s = self.clock.offset_s

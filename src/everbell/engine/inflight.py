@@ -134,10 +134,12 @@ class InFlight:
         self._clock = clock
         self._on_due = on_due
         self._on_unverified = on_unverified
+        # The table. Its phases are the truth; the containers below only find runs quickly.
         self._runs: dict[RunKey, LocalRun] = {}
         self._counts: dict[Phase, int] = dict.fromkeys(
             ("waiting", "ready", "running", "ending", "returning", "gone"), 0
         )
+        # Attempts whose task hasn't ended, even if their claim has left the table.
         self.running: dict[RunKey, Attempt] = {}
         self.ready = WorkerQueue(clock, admission, on_room)
         self.waiting_retries = 0
@@ -146,6 +148,7 @@ class InFlight:
         # Runs that were dropped or replaced stay in these lists, and are ignored.
         self._waiting: dict[int, list[LocalRun]] = {}
         self._due_times: list[int] = []
+        # Due runs that wait for the next poll for changes. Their phase is still ``waiting``.
         self._unverified: list[LocalRun] = []
         self._timer: asyncio.TimerHandle | None = None
 
@@ -187,9 +190,12 @@ class InFlight:
         ]
 
     def _is_preparing(self, local: LocalRun) -> bool:
-        attempt = self.running[local.run.key] if local.phase == "running" else None
+        """Return whether a run is admitted, but can still be dropped before its action starts."""
+        if local.phase != "running":
+            return False
+        attempt = self.running[local.run.key]
         # A cancelled attempt never starts, and stores its own end.
-        return attempt is not None and attempt.started_us is None and not attempt.cancel.is_set()
+        return attempt.started_us is None and not attempt.cancel.is_set()
 
     def tokens(self) -> dict[RunKey, int]:
         """Return the token of each claim; 0 for claims that are about to leave this node."""

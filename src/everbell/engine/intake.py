@@ -7,7 +7,9 @@ in the database.
 
 from __future__ import annotations
 
-from everbell.engine.run_loop import RunLoop
+from collections.abc import Awaitable, Callable, Sequence
+
+from everbell.domain.run import RunKey
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 from everbell.ports.queue import ReadyQueue
@@ -29,23 +31,26 @@ class Intake(Service):
         self,
         clock: Clock,
         queue: ReadyQueue,
-        run_loop: RunLoop,
+        *,
+        room: Callable[[], int],
+        claim_offered: Callable[[Sequence[RunKey]], Awaitable[None]],
     ) -> None:
         super().__init__(clock)
         self._queue = queue
-        self._run_loop = run_loop
+        self._room = room
+        self._claim_offered = claim_offered
 
     async def step(self) -> float:
         """Take one batch of offers."""
-        offers_wanted = self._run_loop.room()
+        offers_wanted = self._room()
         if offers_wanted <= 0:
             return FULL_S
         offers = await self._queue.take(offers_wanted, TAKE_S)
         if offers:
             keys = [key for offer in offers for key in offer.keys]
-            if self._run_loop.room() > 0:
+            if self._room() > 0:
                 # Confirm only after the claim: what a dying node took is offered to another one.
-                await self._run_loop.claim_offered(keys)
+                await self._claim_offered(keys)
             else:
                 # The capacity was used up while this waited: another node may have some.
                 await self._queue.offer(keys)

@@ -52,16 +52,20 @@ class LostClaims:
         self._search_at_s = math.inf
         """When the next search after a lost reply is due; infinite if none is planned."""
         self._search_pauses_s: Iterator[float] = iter(())
-        self.planned_us = 0
-        """When this node last planned slots. The run loop sets it."""
+        self._planned_us = 0
+        """When this node last planned slots."""
         self._unconfirmed_plan_us = 0
-        """The latest ``planned_us`` of decisions whose reply was lost; 0 = there are none."""
+        """The latest ``_planned_us`` of decisions whose reply was lost; 0 = there are none."""
+
+    def on_planned(self, now_us: int) -> None:
+        """Note the time with which this node plans the decisions that it stores next."""
+        self._planned_us = now_us
 
     def expect(self) -> None:
         """Note that a reply of the database was lost: it may have given this node claims."""
         self._search_at_s = -math.inf
         self._search_pauses_s = iter(SEARCH_PAUSES_S)
-        self._unconfirmed_plan_us = max(self._unconfirmed_plan_us, self.planned_us)
+        self._unconfirmed_plan_us = max(self._unconfirmed_plan_us, self._planned_us)
 
     def are_expected(self) -> bool:
         """Return whether a lost reply may still turn out to have given this node a claim."""

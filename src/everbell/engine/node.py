@@ -36,6 +36,7 @@ from everbell.engine.dependencies import NodeDependencies, look_ahead_us
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.holds import HoldEnds
 from everbell.engine.intake import Intake
+from everbell.engine.lanes import LocalRun
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.placement import Placement
@@ -45,6 +46,7 @@ from everbell.engine.reporter import Reporter
 from everbell.engine.rest import Rest
 from everbell.engine.retention import Retention
 from everbell.engine.run_loop import RunLoop
+from everbell.engine.run_parts import RunParts
 from everbell.engine.service import Service
 from everbell.ports.observer import Change
 from everbell.ports.registry import ProcessInfo
@@ -80,63 +82,141 @@ class NodeEngine:
         self.failure = ""
         self._is_running = False
         self._cluster_warnings: dict[str, str] = {}
-        store = dependencies.store
-        transports = dependencies.transports
         self.labels = identity.labels
-        heartbeat_s = settings.node.heartbeat
-        clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
-        self.clock = clock
-        # Services that handle runs.
-        self.notifier = PeerNotifier(clock, transports, self._registry_entry, heartbeat_s)
-        self.run_loop = RunLoop(
-            clock,
-            settings=settings,
-            dependencies=dependencies,
+        self.clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
+        self._build_run_loop()
+        self._build_run_services()
+        self._build_membership(identity)
+        self._build_cluster_services()
+        self.rest = self._new_rest()
+        for wakeups in dependencies.transports.wakeups:
+            wakeups.listen(self._on_notified)
+
+    def _build_run_loop(self) -> None:
+        """Build the run loop, and the parts that it shares with other services."""
+        transports = self.dependencies.transports
+        heartbeat_s = self.settings.node.heartbeat
+        self.notifier = PeerNotifier(self.clock, transports, self._registry_entry, heartbeat_s)
+        self.parts = RunParts(
+            self.clock,
+            settings=self.settings,
+            dependencies=self.dependencies,
             notifier=self.notifier,
             events=self,
-            labels=identity.labels,
+            labels=self.labels,
+            on_due=self._on_due,
+            on_room=self._on_room,
+            wake_loop=self._wake_loop,
         )
-        self.catalog = self.run_loop.catalog
-        self._catalog_cleanup = CatalogCleanup(clock, self.catalog)
-        self.finisher = self.run_loop.finisher
+        self.catalog = self.parts.catalog
+        self.finisher = self.parts.finisher
+        self.run_loop = RunLoop(
+            self.clock,
+            settings=self.settings,
+            dependencies=self.dependencies,
+            parts=self.parts,
+            notifier=self.notifier,
+            events=self,
+            labels=self.labels,
+        )
+
+    def _build_run_services(self) -> None:
+        """Build the other services that handle this node's runs."""
+        clock = self.clock
+        parts = self.parts
+        store = self.dependencies.store
+        transports = self.dependencies.transports
+        self._catalog_cleanup = CatalogCleanup(clock, parts.catalog)
         self.watcher = ChangeWatcher(
-            clock, store, self.run_loop, has_wakeups=bool(transports.wakeups)
-        )
-        self.reporter = Reporter(clock, store, self.run_loop)
-        self.reconciler = Reconciler(clock, self.run_loop)
-        # Services that keep the node in its cluster.
-        self.placement = Placement(
             clock,
-            store=store,
-            run_loop=self.run_loop,
-            behind_us=look_ahead_us(settings) + BEHIND_US,
-            handover_s=heartbeat_s,
+            store,
+            catalog=parts.catalog,
+            claims=parts.claims,
+            inflight=parts.inflight,
+            lingering=parts.lingering,
+            wake_loop=self.run_loop.wake,
+            start_ready=self.run_loop.start_ready,
+            has_wakeups=bool(transports.wakeups),
+        )
+        self.reporter = Reporter(
+            clock,
+            store,
+            attempts=parts.attempts,
+            blocked_lanes=parts.blocked_lanes,
+            claims=parts.claims,
+            inflight=parts.inflight,
+            node_id=lambda: self.node_id,
+        )
+        self.reconciler = Reconciler(clock, claims=parts.claims, deciding=parts.deciding)
+        self.intake: Intake | None = None
+        if transports.ready is not None and self.settings.node.is_worker:
+            self.intake = Intake(
+                clock,
+                transports.ready,
+                room=self.run_loop.room,
+                claim_offered=self.run_loop.claim_offered,
+            )
+
+    def _build_membership(self, identity: Identity) -> None:
+        """Build the services that keep this node in its cluster."""
+        self.placement = Placement(
+            self.clock,
+            store=self.dependencies.store,
+            loads=self.parts.loads,
+            node_id=lambda: self.node_id,
+            is_scheduler=self.settings.node.is_scheduler,
+            on_share=self.run_loop.set_share,
+            behind_us=look_ahead_us(self.settings) + BEHIND_US,
+            handover_s=self.settings.node.heartbeat,
             on_nodes_seen=self._on_nodes_seen,
         )
         self.heartbeat = Heartbeat(
-            clock,
-            dependencies=dependencies,
+            self.clock,
+            dependencies=self.dependencies,
             identity=identity,
-            settings=settings.node,
-            run_loop=self.run_loop,
+            settings=self.settings.node,
+            claims=self.parts.claims,
+            inflight=self.parts.inflight,
+            wake_loop=self.run_loop.wake,
+            start_ready=self.run_loop.start_ready,
+            abandon_runs=self.run_loop.abandon,
             placement=self.placement,
         )
-        self.agents = AgentSessions(store, self.heartbeat, settings, self._on_agents_seen)
-        results = AgentResults(clock, settings, dependencies, self.run_loop, self.on_released)
+
+    def _build_cluster_services(self) -> None:
+        """Build the services for agents and for the whole cluster, which every node has."""
+        clock = self.clock
+        parts = self.parts
+        settings = self.settings
+        dependencies = self.dependencies
+        store = dependencies.store
+        self.agents = AgentSessions(store, self.heartbeat, settings, parts.decided.on_agents_seen)
+        results = AgentResults(
+            clock,
+            settings,
+            dependencies,
+            catalog=parts.catalog,
+            needs=parts.needs,
+            successors=parts.successors,
+            on_released=self.on_released,
+        )
         self.dispatcher = Dispatcher(
             clock,
             settings=settings,
             dependencies=dependencies,
             sessions=self.agents,
-            run_loop=self.run_loop,
+            catalog=parts.catalog,
             results=results,
         )
-        self.intake: Intake | None = None
-        if transports.ready is not None and self.run_loop.is_worker:
-            self.intake = Intake(clock, transports.ready, self.run_loop)
-        # Services for the whole cluster, which every node runs.
         self.clock_correction = ClockCorrection(
-            clock, store, self.run_loop, heartbeat_s=heartbeat_s, lease_s=settings.node.lease
+            clock,
+            store,
+            claims=parts.claims,
+            deciding=parts.deciding,
+            finisher=parts.finisher,
+            poll_now=self.run_loop.poll_now,
+            heartbeat_s=settings.node.heartbeat,
+            lease_s=settings.node.lease,
         )
         self.recovery = Recovery(
             clock,
@@ -157,9 +237,6 @@ class NodeEngine:
         )
         # Encrypts the API responses that releases before 1.3 stored as plain text.
         self._answer_encryption = AnswerEncryption(clock, dependencies)
-        self.rest = self._new_rest()
-        for wakeups in transports.wakeups:
-            wakeups.listen(self._on_notified)
 
     def _new_rest(self) -> Rest:
         """Return the service that pauses this node's polls while it has nothing to do."""
@@ -170,7 +247,7 @@ class NodeEngine:
             self.reconciler,
             self.clock_correction,
             self.holds,
-            self.run_loop.needs,
+            self.parts.needs,
         ]
         # Times that the user has chosen also apply at rest.
         node = self.settings.node
@@ -183,16 +260,27 @@ class NodeEngine:
         def is_working() -> bool:
             return self.may_claim() and all(service.healthy for service in polling)
 
-        store = self.dependencies.store
-        writes = self.dependencies.transports.writes
         return Rest(
-            self.clock, store, writes, self.run_loop, is_working=is_working, polling=polling
+            self.clock,
+            self.dependencies.store,
+            self.dependencies.transports.writes,
+            claims=self.parts.claims,
+            node_id=lambda: self.node_id,
+            next_due_us=self.run_loop.next_due_us,
+            is_working=is_working,
+            polling=polling,
         )
 
     @property
     def node_id(self) -> str:
         """The id of this node, new at each start."""
         return self.heartbeat.node_id
+
+    def free_workers(self) -> int:
+        """Return how many more runs that need a worker this node would claim now."""
+        offers_wanted = self.run_loop.room()
+        capacity = self.parts.inflight.ready.room()
+        return max(min(offers_wanted, capacity.free_workers), 0)
 
     def services(self) -> tuple[Service, ...]:
         """Return the services in the order in which they start."""
@@ -204,19 +292,19 @@ class NodeEngine:
             self._answer_encryption,
             self._catalog_cleanup,
         ]
-        if self.run_loop.is_scheduler or self.run_loop.is_worker:
+        if self.settings.node.is_scheduler or self.settings.node.is_worker:
             services += (
                 self.finisher,
-                self.run_loop.successors,
-                self.run_loop.preloader,
+                self.parts.successors,
+                self.parts.preloader,
                 self.clock_correction,
                 self.reporter,
                 self.recovery,
                 self.watcher,
                 self.run_loop,
-                self.run_loop.quarantine,
-                self.run_loop.needs,
-                self.run_loop.lingering,
+                self.parts.quarantine,
+                self.parts.needs,
+                self.parts.lingering,
                 self.reconciler,
                 self.holds,
                 self.retention,
@@ -234,7 +322,7 @@ class NodeEngine:
         self.heartbeat.join(nodes)
         await self._resume_clock(nodes)
         await self._send_first_heartbeat()
-        await self.run_loop.earlier_jobs.load()
+        await self.parts.earlier_jobs.load()
         await self.catalog.start()
         if self.recovery in self.services():
             await self.recovery.catch_up()
@@ -281,14 +369,14 @@ class NodeEngine:
         """
         await self._return_unstarted()
         # These would decide for the whole cluster, with settings that a restart has replaced.
-        for service in (self.retention, self.holds, self.run_loop.quarantine):
+        for service in (self.retention, self.holds, self.parts.quarantine):
             await service.stop()
         await self.run_loop.wait_until_idle()
 
     async def stop(self, grace_s: float | None = None) -> None:
         """Claim nothing new, let runs end for ``grace_s``, return the rest, and leave."""
         store = self.dependencies.store
-        claims = self.run_loop.claims
+        claims = self.parts.claims
         # 1. Claim and start nothing more.
         self._is_running = False
         self.heartbeat.announce_stop()
@@ -316,7 +404,7 @@ class NodeEngine:
 
     async def _return_unstarted(self) -> None:
         """Start nothing more. Return claims, also pending ones, and runs that only wait."""
-        claims = self.run_loop.claims
+        claims = self.parts.claims
         await self.rest.stop()
         if self.intake is not None:
             await self.intake.stop()
@@ -331,7 +419,7 @@ class NodeEngine:
         except StoreError as error:
             claims.give_up_unstarted()
             log.warning("could not return claims; other nodes take them over later: %s", error)
-        attempts = self.run_loop.inflight.running
+        attempts = self.parts.inflight.running
         waiting_keys = [key for key, attempt in attempts.items() if attempt.only_waits]
         claims.cancel(waiting_keys, "node_stopped")
 
@@ -341,9 +429,9 @@ class NodeEngine:
             async with asyncio.timeout(grace_s):
                 await self.run_loop.wait_until_idle()
         except TimeoutError:
-            running = list(self.run_loop.inflight.running)
+            running = list(self.parts.inflight.running)
             log.warning("stopping runs that did not end in time: %d", len(running))
-            self.run_loop.claims.cancel(running, "node_stopped")
+            self.parts.claims.cancel(running, "node_stopped")
             try:
                 async with asyncio.timeout(self.settings.execution.kill_grace + KILLED_S):
                     await self.run_loop.wait_until_idle()
@@ -359,8 +447,8 @@ class NodeEngine:
         if change.nodes:
             self.heartbeat.wake()
         if change.cancelled:
-            self.run_loop.claims.cancel(change.cancelled)
-        inflight = self.run_loop.inflight
+            self.parts.claims.cancel(change.cancelled)
+        inflight = self.parts.inflight
         has_due_runs = inflight.count("ready") or inflight.preparing()
         if change.cancelled or change.pauses_retries or has_due_runs:
             # Runs may have to be killed, and those that wait for a worker may have been held,
@@ -371,7 +459,7 @@ class NodeEngine:
             if change.work:
                 self.on_queued()
                 self.run_loop.poll_now()
-                self.run_loop.needs.poll_soon()
+                self.parts.needs.poll_soon()
 
     # RunEvents: questions and events of the run loop ------------------------------------------
 
@@ -402,7 +490,7 @@ class NodeEngine:
         """This node has claimed runs: stay awake, watch for cancellations, and read the alerts."""
         self.rest.interrupt()
         self.watcher.on_claimed()
-        self.run_loop.successors.on_claimed()
+        self.parts.successors.on_claimed()
 
     def on_queued(self) -> None:
         """Runs were queued: wake the agents that wait for work."""
@@ -441,6 +529,15 @@ class NodeEngine:
 
     # Callbacks of the other services ------------------------------------------------------------
 
+    def _on_due(self, due: list[LocalRun]) -> None:
+        self.run_loop.on_due(due)
+
+    def _on_room(self) -> None:
+        self.run_loop.on_room()
+
+    def _wake_loop(self) -> None:
+        self.run_loop.wake()
+
     def _on_death(self) -> None:
         """Decide the slots that the dead node would have decided."""
         self.placement.wake()
@@ -450,10 +547,7 @@ class NodeEngine:
         """Check what another node has changed."""
         self.watcher.wake()
         self.run_loop.poll_now()
-        self.run_loop.needs.poll_soon()
-
-    def _on_agents_seen(self, agents: Sequence[Node]) -> None:
-        self.run_loop.decided.on_agents_seen(agents)
+        self.parts.needs.poll_soon()
 
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Pass the nodes to the services, and log once if the live nodes disagree on something."""
@@ -461,7 +555,7 @@ class NodeEngine:
         self.rest.on_nodes_seen(nodes)
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
-        self.run_loop.decided.on_nodes_seen(nodes, self.clock.now_us())
+        self.parts.decided.on_nodes_seen(nodes, self.clock.now_us())
         own_node = next((node for node in nodes if node.id == self.node_id), None)
         if own_node is None:
             return

@@ -22,7 +22,7 @@ from everbell.domain.cluster.placement import SHARDS, NodeCapacity, places
 from everbell.domain.job import US, Record
 from everbell.domain.records import Node
 from everbell.engine.assigner import REPORT_S, Assigner
-from everbell.engine.run_loop import RunLoop
+from everbell.engine.loads import Loads
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import Share
@@ -57,20 +57,25 @@ class Placement(Service):
 
     name = "placement"
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: Clock,
         *,
         store: Store,
-        run_loop: RunLoop,
+        loads: Loads,
+        node_id: Callable[[], str],
+        is_scheduler: bool,
+        on_share: Callable[[Share | None], None],
         behind_us: int,
         handover_s: float,
         on_nodes_seen: Callable[[Sequence[Node]], None],
     ) -> None:
         super().__init__(clock)
         self._store = store
-        self._run_loop = run_loop
-        self._loads = run_loop.loads
+        self._node_id = node_id
+        self._is_scheduler = is_scheduler
+        self._on_share = on_share
+        self._loads = loads
         self._behind_us = behind_us
         self._handover_s = handover_s
         self._on_nodes_seen = on_nodes_seen
@@ -96,11 +101,11 @@ class Placement(Service):
         self._end_handover_if_due()
         nodes = await self._store.current_nodes()
         self._on_nodes_seen(nodes)
-        if not self._run_loop.is_scheduler:
+        if not self._is_scheduler:
             return self.period_s
 
         now_us = self.clock.now_us()
-        own_id = self._run_loop.node_id
+        own_id = self._node_id()
         scheduler_ids = _schedulers_oldest_first(nodes, now_us)
         if len(scheduler_ids) <= 1:
             self._assigner.cancel_rebalancing()
@@ -173,16 +178,16 @@ class Placement(Service):
         self._handed_over = (self._handed_over | old_shards) - new_shards
         self._handover_ends_s = self.clock.monotonic() + self._handover_s
         if share is None:
-            self._run_loop.set_share(None)
+            self._on_share(None)
         else:
             decided_shards = tuple(sorted(new_shards | self._handed_over))
-            self._run_loop.set_share(replace(share, shards=decided_shards))
+            self._on_share(replace(share, shards=decided_shards))
 
     def _end_handover_if_due(self) -> None:
         if self._handed_over and self.clock.monotonic() >= self._handover_ends_s:
             self._loads.disown(self._handed_over)
             self._handed_over = set()
-            self._run_loop.set_share(self.share)
+            self._on_share(self.share)
 
     # The loads --------------------------------------------------------------------------------
 

@@ -70,10 +70,8 @@ class _TraversalPace:
 class QueuedRuns:
     """Claims queued runs: manual, chained, returned or taken over. Methods raise StoreError.
 
-    ``is_requested`` makes the next search include all due runs, even those that no other node has
-    offered. ``expected_us`` is when the next queued run that this node knows of is due; no other
-    node offers that run. ``has_more`` says that the next search should follow at once: the last one
-    filled a batch, left lanes out, or didn't reach the end of a long queue.
+    ``has_more`` says that the next search should follow at once: the last one filled a batch, left
+    lanes out, or didn't reach the end of a long queue.
     """
 
     def __init__(
@@ -95,11 +93,23 @@ class QueuedRuns:
         self._sweep_us = int(settings.redis.sweep * US)
         self.is_requested = False
         self.has_more = False
-        self.expected_us = NEVER_US
+        self._expected_us = NEVER_US
         self._left_out: set[Lane] = set()
         """Lanes that have filled whole batches, and get no runs in the next one."""
         self._left_out_at_us = 0
         self._pace = _TraversalPace(clock)
+
+    def request_full_search(self) -> None:
+        """Make the next search include all due runs, even those that no other node has offered."""
+        self.is_requested = True
+
+    def drop_request(self) -> None:
+        """Forget a requested search, on a node that claims no runs."""
+        self.is_requested = False
+
+    def expect_run(self, due_us: int) -> None:
+        """Note when the next queued run is due. No other node will offer that run."""
+        self._expected_us = due_us
 
     def space(self) -> int:
         """Return how many more runs may wait on this node. Retries that aren't due don't count."""
@@ -119,13 +129,13 @@ class QueuedRuns:
         """Claim due runs from the queue, and return them.
 
         A node that receives offers claims only runs that have been due for ``redis.sweep``, because
-        their offers seem lost. It claims all due runs if ``is_requested`` is set, or if
-        ``expected_us`` has passed.
+        their offers seem lost. It claims all due runs after ``request_full_search``, or once the
+        time of ``expect_run`` has passed.
         """
         room = self._room()
         for lane in self._left_out:
             room.ration(lane, 0)
-        takes_all = self.is_requested or self.expected_us <= now_us
+        takes_all = self.is_requested or self._expected_us <= now_us
         self.is_requested = False  # now, so that a request during the claim isn't lost
         due_by_us = now_us
         if receives_offers and not takes_all:
@@ -136,8 +146,8 @@ class QueuedRuns:
             if takes_all:
                 self.is_requested = True
             raise
-        if self.expected_us <= now_us:
-            self.expected_us = NEVER_US  # this search has included the expected run
+        if self._expected_us <= now_us:
+            self._expected_us = NEVER_US  # this search has included the expected run
 
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size

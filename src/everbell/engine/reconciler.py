@@ -5,7 +5,9 @@ Every scheduler and worker runs this service. ``lost_claims.py`` does the compar
 
 from __future__ import annotations
 
-from everbell.engine.run_loop import RunLoop
+import asyncio
+
+from everbell.engine.claims import Claims
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 
@@ -20,18 +22,18 @@ class Reconciler(Service):
     name = "reconciler"
     period_s = 10.0
 
-    def __init__(self, clock: Clock, run_loop: RunLoop) -> None:
+    def __init__(self, clock: Clock, *, claims: Claims, deciding: asyncio.Lock) -> None:
         super().__init__(clock)
-        self._run_loop = run_loop
+        self._claims = claims
+        self._deciding = deciding
         self._is_first = True
 
     async def step(self) -> float:
         """Compare once. A node that has just started has nothing to compare."""
         if not self._is_first:
-            claims = self._run_loop.claims
             # Drops a waiting retry if the database has gone back to an earlier attempt.
-            await claims.verify()
-            async with self._run_loop.deciding:  # a claim whose reply is pending isn't lost
-                await claims.lost.find(is_routine=True)
+            await self._claims.verify()
+            async with self._deciding:  # a claim whose reply is pending isn't lost
+                await self._claims.lost.find(is_routine=True)
         self._is_first = False
         return self.period_s

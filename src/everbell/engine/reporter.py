@@ -9,12 +9,14 @@ Every scheduler and worker runs this service. It sleeps while the node has no ru
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from everbell.domain.job import US
 from everbell.domain.run import Run
-from everbell.engine.inflight import Attempt
-from everbell.engine.run_loop import RunLoop
+from everbell.engine.attempt import AttemptRunner
+from everbell.engine.blocked_lanes import BlockedLanes
+from everbell.engine.claims import Claims
+from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
@@ -36,14 +38,24 @@ class Reporter(Service):
     name = "reporter"
     period_s = 0.2
 
-    def __init__(self, clock: Clock, store: Store, run_loop: RunLoop) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        store: Store,
+        *,
+        attempts: AttemptRunner,
+        blocked_lanes: BlockedLanes,
+        claims: Claims,
+        inflight: InFlight,
+        node_id: Callable[[], str],
+    ) -> None:
         super().__init__(clock)
         self._store = store
-        self._attempts = run_loop.attempts
-        self._inflight = run_loop.inflight
-        self._claims = run_loop.claims
-        self._run_loop = run_loop
-        self._blocked_lanes = run_loop.blocked_lanes
+        self._attempts = attempts
+        self._inflight = inflight
+        self._claims = claims
+        self._node_id = node_id
+        self._blocked_lanes = blocked_lanes
         self._idle_steps = 0
 
     async def step(self) -> float:
@@ -57,7 +69,7 @@ class Reporter(Service):
         await self._mark_long_runs(running, now_us)
         await self._store_waits_of_long_runs(running, now_us)
         await self._claims.return_late()
-        await self._blocked_lanes.update(self._run_loop.node_id)
+        await self._blocked_lanes.update(self._node_id())
         is_active = running or self._inflight.count("ready") or self._blocked_lanes.has_any()
         self._idle_steps = 0 if is_active else self._idle_steps + 1
         return IDLE_S if self._idle_steps >= IDLE_STEPS else self.period_s

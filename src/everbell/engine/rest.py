@@ -7,13 +7,13 @@ heartbeat continues, less often and with a longer lease, which ends with the res
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from everbell.domain.job import US
 from everbell.domain.records import LIVING, Node
 from everbell.domain.run import ACTIVE
+from everbell.engine.claims import Claims
 from everbell.engine.node_clock import NodeClock
-from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service, Wakeup
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.wakeups import Writes
@@ -45,15 +45,19 @@ class Rest(Service):
         clock: NodeClock,
         store: Store,
         writes: Writes | None,
-        run_loop: RunLoop,
         *,
+        claims: Claims,
+        node_id: Callable[[], str],
+        next_due_us: Callable[[int], Awaitable[int | None]],
         is_working: Callable[[], bool],
         polling: Sequence[Service],
     ) -> None:
         super().__init__(clock)
         self._store = store
         self._writes = writes
-        self._run_loop = run_loop
+        self._claims = claims
+        self._node_id = node_id
+        self._next_due_us = next_due_us
         self._is_working = is_working
         self._polling = polling
         self._is_alone = False
@@ -72,7 +76,7 @@ class Rest(Service):
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Note whether other nodes or agents are alive."""
-        own_id = self._run_loop.node_id
+        own_id = self._node_id()
         self._is_alone = all(node.id == own_id or node.state not in LIVING for node in nodes)
 
     def interrupt(self) -> None:
@@ -124,14 +128,14 @@ class Rest(Service):
     def _is_idle(self) -> bool:
         # ``difference`` describes how the machine's clock differs from the node's time; "" = none.
         clocks_agree = not self.clock.difference()
-        has_no_runs = self._run_loop.claims.is_settled()
+        has_no_runs = self._claims.is_settled()
         return self._is_alone and clocks_agree and has_no_runs and self._is_working()
 
     async def _next_work_us(self) -> int:
         """Return when the next run is due or a hold ends; 0 = something needs polls now."""
         store = self._store
         now_us = self.clock.now_us()
-        due_us = await self._run_loop.next_due_us(now_us + LONGEST_US)
+        due_us = await self._next_due_us(now_us + LONGEST_US)
         if due_us is not None and due_us - EARLY_US <= now_us:
             return 0
         self.on_nodes_seen(await store.current_nodes())

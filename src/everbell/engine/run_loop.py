@@ -30,7 +30,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, Job, Record
@@ -40,31 +39,18 @@ from everbell.domain.ledger.pauses import pause_s
 from everbell.domain.ledger.planner import Plan
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
-from everbell.engine.admission import new_admission
-from everbell.engine.attempt import AttemptRunner
-from everbell.engine.blocked_lanes import BlockedLanes
-from everbell.engine.catalog import Catalog
-from everbell.engine.claims import Claims
-from everbell.engine.decided_jobs import DecidedJobs
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.due_jobs import DueJobReader
-from everbell.engine.earlier_jobs import EarlierJobs
-from everbell.engine.finisher import Finisher
-from everbell.engine.inflight import Attempt, InFlight
+from everbell.engine.inflight import Attempt
 from everbell.engine.lanes import LocalRun
 from everbell.engine.late_slots import with_late_runs, with_listed_marks, with_stranded_runs
-from everbell.engine.lingering import LingeringWork
-from everbell.engine.loads import Loads
 from everbell.engine.missed_slots import report_missed
-from everbell.engine.needs import WaitingRuns
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
-from everbell.engine.preloader import Preloader
-from everbell.engine.quarantine import Quarantine
 from everbell.engine.queued_runs import QueuedRuns
+from everbell.engine.run_parts import RunParts
 from everbell.engine.service import Service, until_available
 from everbell.engine.slot_planner import SlotPlanner
-from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.ports.store import Finish, Finished, Share
@@ -112,6 +98,7 @@ class RunLoop(Service):
         *,
         settings: Settings,
         dependencies: NodeDependencies,
+        parts: RunParts,
         notifier: PeerNotifier,
         events: RunEvents,
         labels: tuple[str, ...] = (),
@@ -123,104 +110,71 @@ class RunLoop(Service):
         self._observer = dependencies.observer
         self._notifier = notifier
         self._events = events
-        self.earlier_jobs = EarlierJobs(store)
-        self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
-        self.preloader = Preloader(clock, store, self.catalog)
-        self.loads = Loads(clock)
-        self.successors = Successors(clock, store)
-        self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
-        self.finisher = Finisher(clock, store, self.loads, self._observer)
-        self.is_scheduler = "scheduler" in settings.node.roles
-        self.is_worker = "worker" in settings.node.roles
-        self.quarantine = Quarantine(
-            clock, store, self.catalog, events, is_scheduler=self.is_scheduler, on_ended=self.wake
-        )
-        self._labels = labels if self.is_worker else None
-        self.decided = DecidedJobs(settings.node.roles, labels, self.wake)
-        planning = planner_options(settings, clock.now_us())
-        self._look_ahead_us = planning.look_ahead_us
+        self._is_scheduler = settings.node.is_scheduler
+        self._is_worker = settings.node.is_worker
         self._batch_size = settings.engine.batch_size
         self._poll_s = settings.engine.poll
+        planning = planner_options(settings, clock.now_us())
+        self._look_ahead_us = planning.look_ahead_us
+
+        # Parts that other services use too.
+        self._attempts = parts.attempts
+        self._blocked_lanes = parts.blocked_lanes
+        self._catalog = parts.catalog
+        self._claims = parts.claims
+        self._decided = parts.decided
+        self._deciding = parts.deciding
+        self._finisher = parts.finisher
+        self._inflight = parts.inflight
+        self._lingering = parts.lingering
+        self._loads = parts.loads
+        self._needs = parts.needs
+        self._preloader = parts.preloader
+        self._successors = parts.successors
+
+        # Parts of this loop alone.
+        worker_labels = labels if self._is_worker else None
         self._due_jobs = DueJobReader(
             clock,
             store,
-            catalog=self.catalog,
-            loads=self.loads,
-            finisher=self.finisher,
+            catalog=parts.catalog,
+            loads=parts.loads,
+            finisher=parts.finisher,
             look_ahead_us=self._look_ahead_us,
-        )
-        self.admission = new_admission(
-            settings,
-            is_contested=lambda: self.catalog.has_several_projects,
-            stuck_threads=lambda: len(self.lingering.threads()),
-        )
-        self.inflight = InFlight(
-            clock,
-            self.admission,
-            on_due=self._on_due,
-            on_unverified=events.on_unverified,
-            on_room=self._on_room,
         )
         self._planner = SlotPlanner(
             planning,
-            catalog=self.catalog,
-            inflight=self.inflight,
-            finisher=self.finisher,
-            quarantine=self.quarantine,
-            decided=self.decided,
+            catalog=parts.catalog,
+            inflight=parts.inflight,
+            finisher=parts.finisher,
+            quarantine=parts.quarantine,
+            decided=parts.decided,
             events=events,
-            labels=self._labels,
+            labels=worker_labels,
         )
-        self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
         self._queued = QueuedRuns(
             clock,
             store,
             settings=settings,
-            catalog=self.catalog,
-            inflight=self.inflight,
-            labels=self._labels,
+            catalog=parts.catalog,
+            inflight=parts.inflight,
+            labels=worker_labels,
         )
-        self.attempts = AttemptRunner(
-            clock,
-            dependencies=dependencies,
-            defaults=job_defaults(settings),
-            catalog=self.catalog,
-            finisher=self.finisher,
-            inflight=self.inflight,
-            events=events,
-            labels=labels,
-        )
-        self.claims = Claims(
-            clock,
-            store,
-            self.inflight,
-            self.finisher,
-            events=events,
-            catalog=self.catalog,
-            on_returned=notifier.notify,
-        )
-        self.lingering = LingeringWork(clock, dependencies, self.inflight, self.claims, events)
+        self._pacer = Pacer(clock, self.start_ready)
+
         self._share: Share | None = None
         self._can_start = True
-        self._pacer = Pacer(clock, self.start_ready)
-        self.deciding = asyncio.Lock()
-        """Held while this loop decides slots or claims runs, until the database has answered."""
         self._nothing_runs = asyncio.Event()
         self._nothing_runs.set()
-        self._mode = Mode.STARTING if self.is_worker else Mode.WORKING
+        self._mode = Mode.STARTING if self._is_worker else Mode.WORKING
         self._has_overdue = False
         """Whether due work was left after the last pass. A run that ends may make room for it."""
         self._begun_us = 0
         """When the current pass began."""
 
-    @property
-    def node_id(self) -> str:
-        """The id with which this node claims runs."""
-        return self._events.node_id
-
     def poll_now(self) -> None:
         """Look for work at once, including queued runs that no other node offered."""
-        self._queued.is_requested = True
+        self._queued.request_full_search()
         self.wake()
 
     def set_share(self, share: Share | None) -> None:
@@ -229,7 +183,7 @@ class RunLoop(Service):
         self.wake()
 
     def _decided_share(self) -> Share | None:
-        return self._share if self.decided.has_unbound else ONLY_BOUND
+        return self._share if self._decided.has_unbound else ONLY_BOUND
 
     # The loop --------------------------------------------------------------------------------
 
@@ -238,25 +192,25 @@ class RunLoop(Service):
         try:
             return await self._pass()
         except StoreUnknownOutcome:
-            self.claims.lost.expect()
+            self._claims.lost.expect()
             raise
 
     async def _pass(self) -> float:
         """Do the kind of pass that the node's state and roles ask for; return the next pause."""
         self._begun_us = self.clock.now_us()
         may_claim = self._may_claim()
-        node_id = self.node_id
-        if not (may_claim or (self.is_worker and self._events.may_claim_alerts())):
+        node_id = self._events.node_id
+        if not (may_claim or (self._is_worker and self._events.may_claim_alerts())):
             return self._poll_s
-        if self.claims.lost.is_search_due():
-            await self.claims.lost.find()
+        if self._claims.lost.is_search_due():
+            await self._claims.lost.find()
         if not may_claim:
             return await self._overloaded_pass(node_id)
         if self._mode is Mode.IDLE and not self._queued.is_requested:
             seconds = await self._pause(NO_PROGRESS)  # which also chooses the mode again
             if self._mode is Mode.IDLE:
                 return seconds
-        if not self.is_worker:
+        if not self._is_worker:
             return await self._scheduler_pass(node_id)
         if self._mode is Mode.STARTING:
             return await self._starting_pass(node_id)
@@ -265,14 +219,14 @@ class RunLoop(Service):
     async def _overloaded_pass(self, node_id: str) -> float:
         """Claim only alerts, so that an overloaded node can still report its problem."""
         self._events.on_active()  # the reporter stores which load is too high
-        async with self.deciding:
+        async with self._deciding:
             alerts = await self._queued.take_alerts(node_id, self.clock.now_us())
             self._accept(node_id, alerts)
         return 0.0 if self._queued.has_more else self._poll_s
 
     async def _scheduler_pass(self, node_id: str) -> float:
         """Queue the due slots for other nodes, because this node isn't a worker."""
-        self._queued.is_requested = False
+        self._queued.drop_request()
         progress = await self._decide(node_id, self._batch_size)
         return await self._pause(progress)
 
@@ -283,17 +237,17 @@ class RunLoop(Service):
         run that is taken over only now.
         """
         progress = await self._decide(node_id, self._queued.space())
-        labels = self.decided.labels
+        labels = self._decided.labels
         next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
         has_overdue_slots = next_us is not None and next_us <= self.clock.now_us()
         if not (progress.has_stored and has_overdue_slots):
             self._mode = Mode.WORKING
-        self._queued.is_requested = True
+        self._queued.request_full_search()
         return 0.0
 
     async def _worker_pass(self, node_id: str) -> float:
         """Claim queued runs, and then due slots. This is the usual pass."""
-        async with self.deciding:
+        async with self._deciding:
             receives_offers = self._notifier.receives_offers
             taken = await self._queued.take(
                 node_id, self.clock.now_us(), receives_offers=receives_offers
@@ -307,19 +261,19 @@ class RunLoop(Service):
 
     def _claims_ahead(self) -> bool:
         """Return whether slots are decided before they are due, to wait here for their time."""
-        return self.is_worker and self._mode is not Mode.STARTING
+        return self._is_worker and self._mode is not Mode.STARTING
 
     async def _decide(self, node_id: str, free: int) -> Progress:
         """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them."""
-        if not self.is_scheduler:
+        if not self._is_scheduler:
             return NO_PROGRESS
-        async with self.deciding:
+        async with self._deciding:
             due = await self._read_due_jobs()
             if not due:
                 return NO_PROGRESS
-            await self.catalog.load([(job.id, job.version) for job in due])
-            due = await self.needs.discount_waiting(due)
-            due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
+            await self._catalog.load([(job.id, job.version) for job in due])
+            due = await self._needs.discount_waiting(due)
+            due = await with_late_runs(self._store, self._catalog, due, self.clock.now_us())
             if self._mode is Mode.STARTING:
                 due = await with_stranded_runs(self._store, due, self.clock.now_us())
             plans = self._plan_jobs(due, free)
@@ -335,7 +289,7 @@ class RunLoop(Service):
             has_stored = bool(decisions) and await self._store_decisions(node_id, decisions)
         for job, job_plan in plans:
             if job_plan.replace:
-                await self.claims.cancel_older_runs(job.id, self._batch_size)
+                await self._claims.cancel_older_runs(job.id, self._batch_size)
         return Progress(has_stored=has_stored, blocked_until_us=min(waits_us, default=None))
 
     # 1. Due ----------------------------------------------------------------------------------
@@ -346,20 +300,20 @@ class RunLoop(Service):
         if self._claims_ahead():
             until_us += self._look_ahead_us
         share = self._decided_share()
-        return await self._due_jobs.read(until_us, self._batch_size, share, self.decided.labels)
+        return await self._due_jobs.read(until_us, self._batch_size, share, self._decided.labels)
 
     # 2. Plan ---------------------------------------------------------------------------------
 
     def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
         now_us = self.clock.now_us()
-        self.claims.lost.planned_us = now_us
+        self._claims.lost.on_planned(now_us)
         return self._planner.plan_jobs(due, now_us, free=free, claims_ahead=self._claims_ahead())
 
     # 3. Claim --------------------------------------------------------------------------------
 
     async def _store_decisions(self, node_id: str, decisions: list[Decision]) -> bool:
         """Store decisions and accept the runs that this node won; return whether it progressed."""
-        decisions = await with_listed_marks(self._store, self.catalog, decisions, self._begun_us)
+        decisions = await with_listed_marks(self._store, self._catalog, decisions, self._begun_us)
         answers = await self._store.decide(node_id, decisions, self.clock.now_us())
         if self._observer is not None:
             self._observer.decided(decisions, answers)
@@ -373,8 +327,8 @@ class RunLoop(Service):
             elif answer.outcome == "overlaps":
                 self._planner.avoid_ranges(decision.job_id)
                 has_overlaps = True
-        self.loads.decided(stored)
-        self.needs.on_decided(stored)
+        self._loads.decided(stored)
+        self._needs.on_decided(stored)
         self._accept(node_id, claimed)
         queued = [
             RunKey(mark.slot_us, decision.job_id)
@@ -389,21 +343,21 @@ class RunLoop(Service):
     def _announce_queued(self, queued: list[RunKey]) -> None:
         """Wake the agents and nodes that may take the slots which this node has queued."""
         self._events.on_queued()
-        if self.is_worker:
+        if self._is_worker:
             self.poll_now()  # no other node offers what was queued here
-        if not self.is_worker or self.inflight.ready.crowded:
+        if not self._is_worker or self._inflight.ready.crowded:
             self._notifier.offer(queued)
-        if any(key.job_id in self.catalog.foreign for key in queued):
+        if any(key.job_id in self._catalog.foreign for key in queued):
             self._notifier.notify()  # an offer could reach a node that can't run it either
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
         """Claim queued runs that another node offered."""
-        async with self.claims.claiming:
-            node_id = self.node_id
+        async with self._claims.claiming:
+            node_id = self._events.node_id
             try:
                 runs = await self._queued.take_offered(node_id, self.clock.now_us(), keys)
             except StoreUnknownOutcome:
-                self.claims.lost.expect()
+                self._claims.lost.expect()
                 self.wake()
                 raise
             self._accept(node_id, runs)
@@ -415,24 +369,26 @@ class RunLoop(Service):
 
         Return False, and drop them, if that node was declared dead meanwhile.
         """
-        if node_id != self.node_id:
+        if node_id != self._events.node_id:
             log.warning("dropped %d claims: the node was declared dead meanwhile", len(runs))
             return False
         if runs:
             self._events.on_claimed()
-        self.inflight.add(runs)
+        self._inflight.add(runs)
         if self._observer is not None:
             self._observer.claimed(runs)
         return True
 
-    def _on_due(self, due: Iterable[LocalRun]) -> None:
+    def on_due(self, due: Iterable[LocalRun]) -> None:
+        """Queue runs whose time has come, and start those for which the limits have room."""
         for local in due:
-            self.inflight.wait_for_admission(local, self.catalog.steps(local.run))
+            self._inflight.wait_for_admission(local, self._catalog.steps(local.run))
         self.start_ready()
-        if self.inflight.count("ready"):
+        if self._inflight.count("ready"):
             self._events.on_active()  # the reporter says what they wait for, and returns them
 
-    def _on_room(self) -> None:
+    def on_room(self) -> None:
+        """Start and claim more runs, because time has made room under a limit."""
         self._start_soon()
         if self._has_overdue:
             self.poll_now()
@@ -441,14 +397,14 @@ class RunLoop(Service):
 
     def start_ready(self) -> None:
         """Start due runs while their limits have room and the lease holds."""
-        inflight = self.inflight
+        inflight = self._inflight
         if not self._can_start or not inflight.count("ready") or self._pacer.must_wait():
             return
         if not self._events.may_start():
             return
         callbacks_left = self._pacer.group_size()
         loop = asyncio.get_running_loop()
-        may_be_late = self.blocked_lanes.has_any()
+        may_be_late = self._blocked_lanes.has_any()
         while admitted := inflight.ready.start_next(inflight.running):
             local = admitted.local
             has_new_wait = may_be_late and self._note_wait(local)
@@ -471,14 +427,14 @@ class RunLoop(Service):
         """
         if self.clock.now_us() - local.run.due_us <= LATE_US:
             return False
-        wait = self.blocked_lanes.wait_of(local.lane)
+        wait = self._blocked_lanes.wait_of(local.lane)
         if wait is None or wait.code == local.run.waited_for:
             return False
         local.run = replace(local.run, waited_for=wait.code)
         return True
 
     def _start_soon(self) -> None:
-        if self.inflight.count("ready"):
+        if self._inflight.count("ready"):
             self._pacer.start_soon()
 
     async def _execute(self, attempt: Attempt) -> None:
@@ -487,28 +443,28 @@ class RunLoop(Service):
         run = attempt.run
         LOG_SUBJECT.set(run)
         try:
-            cached = self.catalog.known(run.key.job_id, run.version, run.project_id)
-            job, project = cached or await until_available(self.clock, run, self.catalog.read)(run)
-            is_foreign = run.key.job_id in self.catalog.foreign
-            must_wait = job is not None and await self.attempts.must_wait(run, job)
-            may_continue = await self.attempts.may_continue(attempt)
+            cached = self._catalog.known(run.key.job_id, run.version, run.project_id)
+            job, project = cached or await until_available(self.clock, run, self._catalog.read)(run)
+            is_foreign = run.key.job_id in self._catalog.foreign
+            must_wait = job is not None and await self._attempts.must_wait(run, job)
+            may_continue = await self._attempts.may_continue(attempt)
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
             elif must_wait or is_foreign or not is_readable(job):
-                self.inflight.give_up([run])  # for later, or for another node
+                self._inflight.give_up([run])  # for later, or for another node
                 self._events.on_unverified()
                 return
             else:
-                outcome = await self.attempts.perform(attempt, job, project)
+                outcome = await self._attempts.perform(attempt, job, project)
             if attempt.is_dropped and attempt.started_us is None:
                 return  # it was stopped, returned or taken over while it waited for the database
             if attempt.stop_reason == "fenced":
                 return
             if outcome is None:
-                self.claims.wait_again(attempt)
+                self._claims.wait_again(attempt)
                 return
             await self._finish(attempt, outcome, job)
         except asyncio.CancelledError:
@@ -523,8 +479,8 @@ class RunLoop(Service):
     def _end_attempt(self, attempt: Attempt) -> None:
         """Remove an attempt that has ended, and give back its permit."""
         attempt.end_trace(attempt.stop_reason or "cancelled", "", self.clock)
-        self.inflight.end(attempt)
-        if not self.inflight.running:
+        self._inflight.end(attempt)
+        if not self._inflight.running:
             self._nothing_runs.set()
 
     # 6. Finish --------------------------------------------------------------------------------
@@ -532,41 +488,41 @@ class RunLoop(Service):
     async def _finish(self, attempt: Attempt, outcome: Outcome, job: Job | None) -> None:
         """Decide what an outcome means for the run, and pass the result to the finisher."""
         if outcome.lingers and job is not None:
-            await self.lingering.keep(attempt, job)
+            await self._lingering.keep(attempt, job)
         if attempt.redaction is not None:
             outcome = attempt.redaction.outcome(outcome)
         now_us = self.clock.now_us()
         run = attempt.run
-        settlement = self.attempts.settle(attempt, outcome, job, now_us)
+        settlement = self._attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
-        if is_followed and job is not None and self.successors.may_follow(run, job, settlement):
-            find_successors = until_available(self.clock, run, self.successors.find)
+        if is_followed and job is not None and self._successors.may_follow(run, job, settlement):
+            find_successors = until_available(self.clock, run, self._successors.find)
             started_run = replace(run, started_us=outcome.started_us or attempt.started_us)
-            with self.finisher.expecting(run):
+            with self._finisher.expecting(run):
                 then = await find_successors(
                     started_run, job, settlement, now_us, attempt.sink.total_bytes
                 )
             if attempt.stop_reason == "fenced":
                 return
         attempt.end_trace(settlement.state, outcome.error, self.clock)
-        self.attempts.store_output(attempt, last=True)
-        finish = self.attempts.result(attempt, outcome, settlement, then, now_us)
-        self.inflight.move(attempt.local, "ending")
-        self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
+        self._attempts.store_output(attempt, last=True)
+        finish = self._attempts.result(attempt, outcome, settlement, then, now_us)
+        self._inflight.move(attempt.local, "ending")
+        self._finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 
     def _on_stored(self, local: LocalRun, finish: Finish, answer: Finished) -> None:
         """Continue after the database has stored, or refused, the result of an attempt."""
-        self.inflight.move(local, "gone")
-        self.needs.on_ended(local.run.key)
+        self._inflight.move(local, "gone")
+        self._needs.on_ended(local.run.key)
         if finish.then:
             self.poll_now()
             if self.room() <= 0:
                 self._notifier.notify()
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
-            lingers = self.lingering.is_running(local.run)
-            self.claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
+            lingers = self._lingering.is_running(local.run)
+            self._claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 
@@ -578,14 +534,14 @@ class RunLoop(Service):
 
     def room(self) -> int:
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
-        return self._queued.offers_wanted() if self.is_worker and self._may_claim() else 0
+        return self._queued.offers_wanted() if self._is_worker and self._may_claim() else 0
 
     async def next_due_us(self, until_us: int) -> int | None:
         """Return when this node's next slot, or next queued run up to a time, is due; or None."""
         return await self._store.next_due_us(
             self._decided_share(),
-            queued=self.is_worker,
-            labels=self.decided.labels,
+            queued=self._is_worker,
+            labels=self._decided.labels,
             queued_until_us=until_us,
         )
 
@@ -600,10 +556,10 @@ class RunLoop(Service):
         self._mode = Mode.IDLE if is_idle else Mode.WORKING
         if next_us is None:
             return self._poll_s
-        if self.is_scheduler:
-            self.preloader.expect(next_us, self._decided_share(), self.decided.labels)
+        if self._is_scheduler:
+            self._preloader.expect(next_us, self._decided_share(), self._decided.labels)
         if next_us > self._begun_us:
-            self._queued.expected_us = next_us
+            self._queued.expect_run(next_us)
         seconds = pause_s(
             now_us,
             next_us,
@@ -628,8 +584,8 @@ class RunLoop(Service):
 
     def abandon(self) -> None:
         """Forget all runs and kill their attempts: other nodes have taken them over."""
-        self.inflight.clear()
-        for attempt in list(self.inflight.running.values()):
+        self._inflight.clear()
+        for attempt in list(self._inflight.running.values()):
             attempt.stop_reason = "fenced"
             if attempt.task is not None:
                 attempt.task.cancel()

@@ -339,8 +339,8 @@ class Time:
         engine = NodeEngine(_SETTINGS, self._dependencies, identity)
         # No other node writes to this store: services that poll for others can sleep.
         idle = (engine.reporter, engine.watcher, engine.placement, engine.retention, engine.holds)
-        loop = engine.run_loop
-        for service in (*idle, engine.reconciler, loop.quarantine, loop.needs):
+        parts = engine.parts
+        for service in (*idle, engine.reconciler, parts.quarantine, parts.needs):
             service.poll_every(RARELY_S)
         return engine
 

@@ -157,13 +157,13 @@ def test_a_running_run_that_its_node_has_forgotten_is_lost_and_not_repeated(stop
         await small.start(job)
         await passes(1)
         [row] = await small.rows(job)
-        inflight = life.engine.run_loop.inflight
+        inflight = life.engine.parts.inflight
         inflight.move(inflight.get(row.key), "gone")
         if stops:
             await small.cluster.stop(life, 5)
             small.boot()
         else:
-            life.engine.run_loop.claims.lost.expect()
+            life.engine.parts.claims.lost.expect()
         [row] = await small.ended(job, seconds=15)
         assert row.state == "lost"
         assert len(small.calls) == 1

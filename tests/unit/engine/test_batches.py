@@ -17,7 +17,7 @@ MANY = 1_500
 @pytest.mark.slow
 def test_a_thousand_due_jobs_are_decided_in_one_pass_and_all_in_the_end():
     async def tell(small: Small) -> None:
-        loads = small.boot().engine.run_loop.loads
+        loads = small.boot().engine.parts.loads
         passed: list[int] = []
         decided = loads.decided
 

@@ -418,7 +418,7 @@ def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_back()
         await passes(0.5)
         run = await small.start(job)
         await passes(0.5)
-        assert [one.id for one in engine.run_loop.inflight.select("ready")] == [run.id]
+        assert [one.id for one in engine.parts.inflight.select("ready")] == [run.id]
         real, tries = engine.dependencies.store.hand_back, []
 
         async def away(claims, now_us):

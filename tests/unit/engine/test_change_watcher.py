@@ -17,10 +17,17 @@ from support.engine_bench import (
 
 
 def watcher(store) -> ChangeWatcher:
-    run_loop = Mock(claims=AsyncMock(has_unreturned=lambda: False), catalog=AsyncMock())
-    run_loop.inflight.running = {}
-    run_loop.inflight.unstarted = lambda: 0
-    return ChangeWatcher(SimClock(BASE_US), store, run_loop, has_wakeups=True)
+    return ChangeWatcher(
+        SimClock(BASE_US),
+        store,
+        catalog=AsyncMock(),
+        claims=AsyncMock(has_unreturned=lambda: False),
+        inflight=Mock(running={}, unstarted=lambda: 0),
+        lingering=Mock(),
+        wake_loop=Mock(),
+        start_ready=Mock(),
+        has_wakeups=True,
+    )
 
 
 def test_the_watcher_looks_again_until_what_changed_was_acted_on():
@@ -39,7 +46,7 @@ def test_the_watcher_looks_again_until_what_changed_was_acted_on():
                 raise StoreUnavailable("away")
 
         one = watcher(store)
-        one._run_loop.claims.verify = act
+        one._claims.verify = act
         await one.step()
         assert acts == []
         store.count = 5
@@ -66,7 +73,7 @@ def test_a_watcher_dozes_while_nothing_can_be_cancelled_and_attends_at_once():
     async def story():
         store, busy = Counting(), []
         one = watcher(store)
-        one._run_loop.inflight.unstarted = lambda: len(busy)
+        one._inflight.unstarted = lambda: len(busy)
         one.start(lambda *_: None)
         await passes(5.2)  # just before the next poll
         assert store.looks == 7
@@ -87,10 +94,10 @@ def test_a_poll_that_began_before_a_start_was_refused_allows_no_more_starts():
     async def story():
         one = watcher(AsyncMock())
         one.verify_soon()
-        one._run_loop.claims.verify.side_effect = one.distrust
+        one._claims.verify.side_effect = one.distrust
         await one.step()
         assert not one.is_fresh()
-        one._run_loop.claims.verify.side_effect = None
+        one._claims.verify.side_effect = None
         await one.step()
         assert one.is_fresh()
 

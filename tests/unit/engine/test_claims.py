@@ -141,7 +141,7 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
         assert bench.executor.started == store.finished == bench.broken == []
         assert store.handed == ([run] if change == "disabled" else [])
         assert bench.inflight.tokens() == {}
-        assert bench.run_loop.admission.capacity.taken(run.project_id) == 0
+        assert bench.parts.admission.capacity.taken(run.project_id) == 0
 
     virtually(story())
 
@@ -178,10 +178,10 @@ def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_st
 
         engine = small.cluster.lives[0].engine
         engine.catalog.has_secrets = lambda _: True
-        engine.run_loop.attempts._preparation._secrets.fill = slowly
+        engine.parts.attempts._preparation._secrets.fill = slowly
         job = await small.job("a", schedule="@every 1m")
         await passes(61)
-        assert engine.run_loop.inflight.running
+        assert engine.parts.inflight.running
         await jobs.change(
             small.services,
             LOCAL,
@@ -203,7 +203,7 @@ def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arr
 
         engine = small.cluster.lives[0].engine
         engine.catalog.has_secrets = lambda _: True
-        engine.run_loop.attempts._preparation._secrets.fill = slowly
+        engine.parts.attempts._preparation._secrets.fill = slowly
         await small.job("a", schedule="@every 1m")
         await passes(70)
         return small.given

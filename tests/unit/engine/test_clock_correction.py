@@ -29,12 +29,15 @@ LATER = NOW + 3600 * SEC
 RIGHT = NOW + 1800 * SEC
 
 
-def run_loop(flush=None):
+def run_parts(flush=None):
     """Return the parts that hold runs; there are none."""
     finisher = Mock(flush=flush or AsyncMock())
-    return Mock(
-        claims=AsyncMock(claiming=asyncio.Lock()), finisher=finisher, deciding=asyncio.Lock()
-    )
+    return {
+        "claims": AsyncMock(claiming=asyncio.Lock()),
+        "deciding": asyncio.Lock(),
+        "finisher": finisher,
+        "poll_now": Mock(),
+    }
 
 
 def missed(until_us):
@@ -74,7 +77,7 @@ async def test_a_job_is_not_taken_back_behind_what_another_node_decided_by_the_r
     job = await add_job(store, schedule="@every 1s")
     await store.decide("n", [decision(job, marks=(missed(LATER),), next_us=LATER + SEC)], LATER)
     clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
-    correction = ClockCorrection(clock, store, run_loop(), heartbeat_s=2, lease_s=6)
+    correction = ClockCorrection(clock, store, **run_parts(), heartbeat_s=2, lease_s=6)
     await correction.step()
     assert (await store.get_job(job.id)).next_slot_us == RIGHT
 
@@ -85,28 +88,28 @@ async def test_runs_that_an_unfinished_request_queues_by_the_wrong_time_are_corr
     follower = new_run(job, "then1", trigger="chain", due=LATER)
     flush = partial(store.enqueue, follower, LATER)
     clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
-    correction = ClockCorrection(clock, store, run_loop(flush), heartbeat_s=2, lease_s=6)
+    correction = ClockCorrection(clock, store, **run_parts(flush), heartbeat_s=2, lease_s=6)
     await correction.step()
     assert (await store.get_run(follower.key)).due_us == RIGHT
 
 
 @pytest.mark.parametrize("operation", ["decide", "take_queued"])
 async def test_claims_are_returned_only_after_those_on_their_way_have_arrived(operation):
-    loop = run_loop()
+    parts = run_parts()
     clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
-    correction = ClockCorrection(clock, MemoryStore(), loop, heartbeat_s=2, lease_s=6)
-    async with loop.deciding if operation == "decide" else loop.claims.claiming:
+    correction = ClockCorrection(clock, MemoryStore(), **parts, heartbeat_s=2, lease_s=6)
+    async with parts["deciding"] if operation == "decide" else parts["claims"].claiming:
         step = asyncio.create_task(correction.step())
         await asyncio.sleep(0)
-        loop.claims.return_early.assert_not_called()
+        parts["claims"].return_early.assert_not_called()
     await step
-    loop.claims.return_early.assert_awaited_once_with(RIGHT)
+    parts["claims"].return_early.assert_awaited_once_with(RIGHT)
 
 
 async def test_a_lease_that_is_ahead_ends_only_if_its_node_stops_renewing_it():
     store = MemoryStore()
     clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
-    correction = ClockCorrection(clock, store, run_loop(), heartbeat_s=2, lease_s=6)
+    correction = ClockCorrection(clock, store, **run_parts(), heartbeat_s=2, lease_s=6)
     await store.heartbeat(node("silent", lease=LATER + 6 * SEC, heartbeat_us=LATER))
     for second, dead in ((1, []), (4, []), (7, ["silent"]), (10, [])):
         clock.monotonic.return_value = second
@@ -138,7 +141,7 @@ def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_cor
         engine, later_us = small.cluster.lives[0].engine, job.next_slot_us + 3600 * US
         wrong = decision(job, claims=(claim(later_us),), next_us=later_us + 10 * US)
         await small.services.store.decide(engine.node_id, [wrong], later_us)
-        engine.run_loop.claims.lost.expect()
+        engine.parts.claims.lost.expect()
         await passes(25)
         return await small.rows(job)
 

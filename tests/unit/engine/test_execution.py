@@ -169,7 +169,7 @@ def test_output_is_stored_with_offsets_in_order():
         bench.start([make_run()])
         await passes(0.5)
         for live in bench.inflight.running.values():
-            bench.run_loop.attempts.store_output(live)
+            bench.parts.attempts.store_output(live)
         await passes(5)
         return chunks
 
@@ -193,7 +193,15 @@ def test_an_executor_that_outlives_its_timeout_by_far_is_abandoned():
         definition = msgspec.structs.replace(job.definition, timeout_s=2.0)
         job = msgspec.structs.replace(job, definition=definition)
         bench = Bench(FakeStore(job), FakeExecutor(lasts_s=1000))
-        reporter = Reporter(bench.clock, FakeStore(job), bench.run_loop)
+        reporter = Reporter(
+            bench.clock,
+            FakeStore(job),
+            attempts=bench.parts.attempts,
+            blocked_lanes=bench.parts.blocked_lanes,
+            claims=bench.claims,
+            inflight=bench.inflight,
+            node_id=lambda: bench.node_id,
+        )
         bench.start([make_run()])
         await passes(2 + OVERRUN_GRACE_S - 1)
         await reporter.step()

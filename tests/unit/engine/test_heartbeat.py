@@ -103,7 +103,7 @@ def test_a_lease_that_was_lost_counts_again_only_after_the_claims_were_looked_at
         async def verify():
             seen.append(one.lease_holds())
 
-        one._run_loop.claims.verify = verify
+        one._claims.verify = verify
         await one.step()
         assert seen == []
         await passes(20)
@@ -121,7 +121,7 @@ def test_a_fenced_node_says_so_and_rejoins_at_once():
         before = one.node_id
         store.alive = False
         assert await one.step() == 0.0
-        assert one._run_loop.abandon.called
+        assert one._abandon_runs.called
         assert one.node_id != before
 
     virtually(story())
@@ -165,7 +165,7 @@ async def test_a_drained_node_says_so_and_hands_back_at_each_beat(machine: HandC
     async def drain() -> None:
         handed.append(1)
 
-    one._run_loop.claims.return_all = drain
+    one._claims.return_all = drain
     await one.step()
     assert (store.seen[-1].state, one.drained, handed) == ("up", "", [])
     store.reply = HeartbeatReply(accepted=True, drained="new kernel", schema=7)

@@ -48,8 +48,8 @@ def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
         await small.start(job)
         for _ in range(30):  # as if other processes kept changing something
             life.engine.watcher.verify_soon()
-            life.engine.run_loop.lingering.wake()
-            life.engine.run_loop.claims.lost.expect()
+            life.engine.parts.lingering.wake()
+            life.engine.parts.claims.lost.expect()
             await passes(0.1)
         [run] = await small.ended(job)
         assert (run.state, run.attempt) == ("succeeded", 2), slow_point
@@ -84,7 +84,7 @@ def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_that_it_s
             await small.start(waiting_job)
             await passes(0.01)
         await passes(0.2)
-        assert life.engine.run_loop.inflight.count("ready") == 1
+        assert life.engine.parts.inflight.count("ready") == 1
         life.store._point = at_point
         await holds.add(small.services, LOCAL, "job", "a")
         [run] = await small.ended(job)

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.engine.dependencies import Transports
@@ -130,8 +128,7 @@ def intake(queue: Queue, room: int) -> tuple[Intake, list[RunKey]]:
     async def claim(keys):
         claimed.extend(keys)
 
-    run_loop = Mock(room=lambda: room, claim_offered=claim)
-    one = Intake(SimClock(BASE_US), queue, run_loop)
+    one = Intake(SimClock(BASE_US), queue, room=lambda: room, claim_offered=claim)
     one.start(failed)
     return one, claimed
 
@@ -155,7 +152,7 @@ def test_what_comes_when_there_is_no_room_any_more_is_offered_to_others():
         queue = Queue()
         one, claimed = intake(queue, 7)
         rooms = [7, 0]
-        one._run_loop.room = lambda: rooms.pop(0) if len(rooms) > 1 else rooms[0]
+        one._room = lambda: rooms.pop(0) if len(rooms) > 1 else rooms[0]
         queue.offered = [tuple(KEYS)]
         await passes(3)
         assert (claimed, queue.offered, queue.done_ids) == ([], [tuple(KEYS)], ["1"])
@@ -184,7 +181,7 @@ def test_an_offer_whose_claim_failed_is_not_done():
         async def away(_keys):
             raise StoreUnavailable("away")
 
-        one._run_loop.claim_offered = away
+        one._claim_offered = away
         queue.offered = [tuple(KEYS)]
         await passes(3)
         assert queue.done_ids == []

@@ -79,7 +79,10 @@ class Cluster:
         made = Placement(
             self.clock,
             store=self.store,
-            run_loop=Mock(node_id=node_id, is_scheduler=True, loads=self.loads[node_id]),
+            loads=self.loads[node_id],
+            node_id=lambda: node_id,
+            is_scheduler=True,
+            on_share=Mock(),
             behind_us=750_000,
             handover_s=2.0,
             on_nodes_seen=self.seen.append,
@@ -208,7 +211,7 @@ async def test_a_node_decides_shards_that_it_lost_until_the_last_handover_ends(
     a = await cluster.start("a")
     await cluster.start("b")
     await cluster.steps(5)
-    set_share, had = a._run_loop.set_share, a.share
+    set_share, had = a._on_share, a.share
     for node_id in "cd":
         await cluster.start(node_id)
         await cluster.steps(1)
@@ -350,6 +353,6 @@ async def test_of_two_that_deal_at_once_one_wins_and_both_follow(cluster: Cluste
 async def test_each_node_sees_the_others_even_if_it_schedules_nothing(cluster: Cluster) -> None:
     one = await cluster.start("a")
     await cluster.steps(1)
-    one._run_loop.is_scheduler = False
+    one._is_scheduler = False
     await cluster.steps(1)
     assert [len(nodes) for nodes in cluster.seen] == [1, 1]

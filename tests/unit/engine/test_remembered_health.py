@@ -62,7 +62,7 @@ class Watched:
         key = await self.enqueue(key or RunKey(self.now(), self.job.id, "m"), trigger)
         [run] = await self.store.take_queued("other", self.now(), 1, [key])
         failures = {"succeeded": "reset", "lost": "keep"}.get(state, "count")
-        successors = self.small.cluster.lives[0].engine.run_loop.successors
+        successors = self.small.cluster.lives[0].engine.parts.successors
         end = Settlement(state=state, failures=failures)
         for message in await successors.find(run, self.job, end, self.now()):
             await self.store.enqueue(message, self.now())

@@ -146,7 +146,10 @@ class Field(Record, frozen=True):
         Such a list can get a new choice by default. If none would be left, a person chose them, and
         all stay.
         """
-        return tuple(it for it in values if self.choices.get(it, FORMAT) <= known) or values
+        return (
+            tuple(choice for choice in values if self.choices.get(choice, FORMAT) <= known)
+            or values
+        )
 
 
 @cache
@@ -155,17 +158,17 @@ def fields_of(kind: type[Record]) -> tuple[Field, ...]:
     formats = {name: n for n, added in enumerate(_FIELDS) for name in added.get(kind, "").split()}
     return tuple(
         Field(
-            name=it.name,
-            key=it.encode_name,
-            default=it.default_factory() if callable(it.default_factory) else it.default,
-            format=formats.get(it.name, FORMAT),
+            name=field.name,
+            key=field.encode_name,
+            default=field.default_factory() if callable(field.default_factory) else field.default,
+            format=formats.get(field.name, FORMAT),
             choices={
                 value: n
                 for n, added in enumerate(_VALUES)
-                for value in added.get((kind, it.name), "").split()
+                for value in added.get((kind, field.name), "").split()
             },
         )
-        for it in msgspec.structs.fields(kind)
+        for field in msgspec.structs.fields(kind)
     )
 
 
@@ -207,10 +210,10 @@ def new_for_agent(definition: Definition, known: int) -> str:
         return ""
     known = max(known, FIRST_AGENT_FORMAT)
     fields = (
-        it
-        for it in fields_of(Definition)
-        if it.name in {"action", "check"} or it.format > FIRST_AGENT_FORMAT
-        if it.name not in {*job.INTERNAL, "on_day_off"}  # nodes start followers, and plan slots
+        field
+        for field in fields_of(Definition)
+        if field.name in {"action", "check"} or field.format > FIRST_AGENT_FORMAT
+        if field.name not in {*job.INTERNAL, "on_day_off"}  # nodes start followers, and plan slots
     )
     return next(_new_fields(definition, fields, "", known), "")
 
@@ -230,7 +233,7 @@ def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) 
                 continue
             inner = fields_of(type(item))
             tag = item.__struct_config__.tag
-            if tag and all(it.format > known for it in inner):
+            if tag and all(inner_field.format > known for inner_field in inner):
                 yield f"the kind `{tag}`"
             else:
                 yield from _new_fields(item, inner, f"{name}.", known)
@@ -260,7 +263,7 @@ def with_hidden_choices(wanted: R, stored: R, known: int) -> R:
             changes[field.name] = with_hidden_choices(new, old, known)
         elif field.choices and isinstance(new, tuple):
             seen = field.known_choices(old, known)
-            hidden = (it for it in old if it not in seen and it not in new)
+            hidden = (element for element in old if element not in seen and element not in new)
             changes[field.name] = old if new == seen else (*new, *hidden)
     return msgspec.structs.replace(wanted, **changes)
 

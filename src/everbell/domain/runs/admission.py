@@ -69,6 +69,8 @@ def steps_of(job: Job, uses_thread: Callable[[Action], bool]) -> Steps:
         if kind.sends_messages or kind.runs_elsewhere:
             return Step(lane=lane)
         target = target_of(action)
+        # A check and its action may call different destinations, but share one lane. So each of
+        # them counts its connection for its own destination.
         connection = lane if definition.check is None else callback_lane(job.project_id, target)
         if not isinstance(action, HttpAction):
             return Step(lane=lane, connection=connection)
@@ -223,8 +225,8 @@ class Admission:
 
     def _free_threads(self) -> int:
         # Python can't kill a thread. New ones replace those that are stuck, up to twice the limit.
-        most = self._limits.threads
-        return min(most, 2 * most - self._stuck_threads()) - self._busy_threads
+        threads_max = self._limits.threads
+        return min(threads_max, 2 * threads_max - self._stuck_threads()) - self._busy_threads
 
     def _destination_refusal(self, step: Step, now_s: float) -> Refusal | None:
         destination = self._destination(step, now_s)

@@ -109,5 +109,5 @@ def link_key(parent: RunKey, job_id: int, unique: str) -> RunKey:
 
 def links(key: RunKey) -> int:
     """Return how many runs precede this one in its chain."""
-    found = _LINK.match(key.trigger_id)
-    return int(found[1]) if found else 0
+    link = _LINK.match(key.trigger_id)
+    return int(link[1]) if link else 0

@@ -124,6 +124,8 @@ def listing_of(run: Run, definition: Definition | None, state: State) -> Listing
 
     That is work which no other run of the job makes good. The next slot of a recurring job does
     the same work again, and so does the next manual run without input.
+
+    The answer ``with_input`` means "only if the run has an input", which the store looks up.
     """
     if never_ran(run):
         return "yes" if definition is not None and lists_its_slot(definition) else "no"
@@ -131,11 +133,14 @@ def listing_of(run: Run, definition: Definition | None, state: State) -> Listing
         return "no"
     if definition is not None and not _does_work(definition):
         return "no"
-    if is_of_slot(run.key) or is_replacement(run.key):
-        if definition is not None and definition.is_one_time:
-            return "yes"
-        return "with_input" if run.key.trigger_id else "no"
-    return "yes" if comes_from_later(run.key) else "with_input"
+    is_work_of_slot = is_of_slot(run.key) or is_replacement(run.key)
+    if not is_work_of_slot:
+        # A request for a certain time is a piece of work of its own, even without input.
+        return "yes" if comes_from_later(run.key) else "with_input"
+    if definition is not None and definition.is_one_time:
+        return "yes"  # there is no next slot
+    was_requested = bool(run.key.trigger_id)  # only a request can bring an input
+    return "with_input" if was_requested else "no"
 
 
 def lists_its_slot(definition: Definition) -> bool:

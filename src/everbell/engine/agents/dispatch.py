@@ -30,9 +30,9 @@ from everbell.engine.agents.hints import AgentHints, is_for, runs_for_labels
 from everbell.engine.agents.orders import ORDERS_MAX, OrderWriter
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
+from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.node_clock import NodeClock
-from everbell.engine.run_loop import RunLoop
 from everbell.ports.agents import FRESH_S, MAX_REPORTS, MAX_WAIT_S, Claim, Orders, Stop, Sync
 from everbell.ports.store import RunFilter
 
@@ -69,14 +69,14 @@ class Dispatcher:
         settings: Settings,
         dependencies: NodeDependencies,
         sessions: AgentSessions,
-        run_loop: RunLoop,
+        catalog: Catalog,
         results: AgentResults,
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
         self._observer = dependencies.observer
         self._sessions = sessions
-        self._catalog = run_loop.catalog
+        self._catalog = catalog
         self._results = results
         self._orders = OrderWriter(clock, settings, dependencies, self._catalog, results)
         self._max_project_runs = settings.engine.max_project_runs

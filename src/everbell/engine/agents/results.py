@@ -19,9 +19,11 @@ from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
+from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.needs import WaitingRuns
 from everbell.engine.result_writer import ResultWriter, storable_result
-from everbell.engine.run_loop import RunLoop
+from everbell.engine.successors import Successors
 from everbell.ports.agents import Report, Result
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, Finished, OutputChunk
@@ -56,7 +58,10 @@ class AgentResults:
         clock: Clock,
         settings: Settings,
         dependencies: NodeDependencies,
-        run_loop: RunLoop,
+        *,
+        catalog: Catalog,
+        needs: WaitingRuns,
+        successors: Successors,
         on_released: Callable[[], None],
     ) -> None:
         self._clock = clock
@@ -64,9 +69,9 @@ class AgentResults:
         self._writer = ResultWriter(dependencies.store)
         self._observer = dependencies.observer
         self._budget = dependencies.output_budget
-        self._catalog = run_loop.catalog
-        self._needs = run_loop.needs
-        self._successors = run_loop.successors
+        self._catalog = catalog
+        self._needs = needs
+        self._successors = successors
         self._defaults = job_defaults(settings)
         self._max_bytes = settings.execution.output_bytes
         self._on_released = on_released

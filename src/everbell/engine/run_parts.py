@@ -1,0 +1,108 @@
+"""Builds the parts that the run loop shares with the other services of a node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from everbell.config.schema import Settings
+from everbell.core.defaults import job_defaults
+from everbell.engine.admission import new_admission
+from everbell.engine.attempt import AttemptRunner
+from everbell.engine.blocked_lanes import BlockedLanes
+from everbell.engine.catalog import Catalog
+from everbell.engine.claims import Claims
+from everbell.engine.decided_jobs import DecidedJobs
+from everbell.engine.dependencies import NodeDependencies, RunEvents
+from everbell.engine.earlier_jobs import EarlierJobs
+from everbell.engine.finisher import Finisher
+from everbell.engine.inflight import InFlight
+from everbell.engine.lanes import LocalRun
+from everbell.engine.lingering import LingeringWork
+from everbell.engine.loads import Loads
+from everbell.engine.needs import WaitingRuns
+from everbell.engine.peer_notifier import PeerNotifier
+from everbell.engine.preloader import Preloader
+from everbell.engine.quarantine import Quarantine
+from everbell.engine.successors import Successors
+from everbell.ports.clock import Clock
+
+
+class RunParts:
+    """The jobs and runs that a node has in hand, and the parts that work on them.
+
+    Only the run loop gets all of them. Every other service gets the parts that it uses.
+    ``on_due``, ``on_room`` and ``wake_loop`` call the run loop, which is built afterwards.
+    """
+
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
+        self,
+        clock: Clock,
+        *,
+        settings: Settings,
+        dependencies: NodeDependencies,
+        notifier: PeerNotifier,
+        events: RunEvents,
+        labels: tuple[str, ...],
+        on_due: Callable[[list[LocalRun]], None],
+        on_room: Callable[[], None],
+        wake_loop: Callable[[], None],
+    ) -> None:
+        store = dependencies.store
+
+        # Jobs.
+        self.earlier_jobs = EarlierJobs(store)
+        self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
+        self.preloader = Preloader(clock, store, self.catalog)
+        self.quarantine = Quarantine(
+            clock,
+            store,
+            self.catalog,
+            events,
+            is_scheduler=settings.node.is_scheduler,
+            on_ended=wake_loop,
+        )
+        self.decided = DecidedJobs(settings.node.roles, labels, wake_loop)
+
+        # Results, and what follows from them.
+        self.loads = Loads(clock)
+        self.finisher = Finisher(clock, store, self.loads, dependencies.observer)
+        self.successors = Successors(clock, store)
+        self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
+
+        # Claimed runs.
+        self.deciding = asyncio.Lock()
+        """Held while the run loop decides slots or claims runs, until the database has answered."""
+        self.admission = new_admission(
+            settings,
+            is_contested=lambda: self.catalog.has_several_projects,
+            stuck_threads=lambda: len(self.lingering.threads()),
+        )
+        self.inflight = InFlight(
+            clock,
+            self.admission,
+            on_due=on_due,
+            on_unverified=events.on_unverified,
+            on_room=on_room,
+        )
+        self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
+        self.attempts = AttemptRunner(
+            clock,
+            dependencies=dependencies,
+            defaults=job_defaults(settings),
+            catalog=self.catalog,
+            finisher=self.finisher,
+            inflight=self.inflight,
+            events=events,
+            labels=labels,
+        )
+        self.claims = Claims(
+            clock,
+            store,
+            self.inflight,
+            self.finisher,
+            events=events,
+            catalog=self.catalog,
+            on_returned=notifier.notify,
+        )
+        self.lingering = LingeringWork(clock, dependencies, self.inflight, self.claims, events)
