@@ -76,20 +76,20 @@ def shown_fields(definition: Definition, created_at: str) -> dict[str, Any]:
     )
 
 
-def job_schema(own: Mapping[str, Any]) -> dict[str, Any]:
+def job_schema(own_schemas: Mapping[str, Any]) -> dict[str, Any]:
     """Return the JSON schema of a job with other schedulers' names.
 
-    ``own`` contains the schemas of Everbell's own fields.
+    ``own_schemas`` contains the schemas of Everbell's own fields.
     """
-    kept = ("name", "description", "timezone", "repeat", "data", "tags")
+    shared_names = ("name", "description", "timezone", "repeat", "data", "tags")
     return {
         "description": "A job with other schedulers' field names; needs a callback or a script.",
         "type": "object",
         "deprecated": True,
         "properties": {
-            **{name: own[name] for name in kept},
+            **{name: own_schemas[name] for name in shared_names},
             **{
-                name: field.schema or own.get(field.ours) or {"description": field.note}
+                name: field.schema or own_schemas.get(field.ours) or {"description": field.note}
                 for name, field in JOB_FIELDS.items()
             },
         },

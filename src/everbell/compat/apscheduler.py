@@ -144,7 +144,7 @@ def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _cron(trigger: Any, _next_run: datetime | None) -> dict[str, Any]:
-    fields = {one.name: str(one) for one in trigger.fields}
+    fields = {field.name: str(field) for field in trigger.fields}
     if fields["week"] != "*":
         raise NotImported("a cron expression can't name weeks of the year")
     day = fields["day"]
@@ -168,7 +168,8 @@ def _cron(trigger: Any, _next_run: datetime | None) -> dict[str, Any]:
 
 def _weekdays(trigger: Any) -> set[int]:
     """Return the weekdays of a cron trigger, 0 = Sunday. APScheduler's weeks begin on Monday."""
-    (field,) = (one for one in trigger.fields if one.name == "day_of_week")
+    (field,) = (field for field in trigger.fields if field.name == "day_of_week")
+    # Any seven days in a row have each weekday once.
     days = [datetime(2024, 1, number, tzinfo=trigger.timezone) for number in range(1, 8)]
     matches = {day.isoweekday() % 7 for day in days if field.get_next_value(day) == day.weekday()}
     if not matches:
@@ -195,13 +196,13 @@ _SCHEDULES: dict[str, Callable[[Any, datetime | None], dict[str, Any]]] = {
 
 
 def _bounds(trigger: Any) -> dict[str, Any]:
-    found = {
+    fields = {
         "timezone": str(trigger.timezone),
         "start_at": _iso(trigger.start_date),
         "end_at": _iso(trigger.end_date),
         "jitter": trigger.jitter,
     }
-    return {name: value for name, value in found.items() if value is not None}
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def _iso(at: datetime | None) -> str | None:

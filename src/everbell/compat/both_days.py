@@ -53,17 +53,21 @@ def expand(text: str, low: int, high: int) -> list[int]:
 
     Raises NotImported for an invalid field.
     """
-    found: set[int] = set()
+    matching: set[int] = set()
     for part in text.replace(" ", "").lower().split(","):
         span, _, step = part.partition("/")
         first, _, last = span.partition("-")
-        start = low if span == "*" else _number(first)
-        end = high if span == "*" else _number(last) if last else start
+        if span == "*":
+            start = low
+            end = high
+        else:
+            start = _number(first)
+            end = _number(last or first)
         values = list(range(start, end + 1))
         if end < start:
             values = [*range(start, high + 1), *range(low, end + 1)]
-        found.update(values[:: int(step or 1)])
-    return sorted(found)
+        matching.update(values[:: int(step or 1)])
+    return sorted(matching)
 
 
 def plain_field(text: str, low: int, high: int) -> str:

@@ -54,7 +54,9 @@ def read_holidays(text: str, today: date) -> Holidays:
         try:
             calendars = _parse(text)
             notes = _drop_working_days(calendars)
-            return _expand([recurring_ical_events.of(it) for it in calendars], today, notes)
+            return _expand(
+                [recurring_ical_events.of(calendar) for calendar in calendars], today, notes
+            )
         except CalendarError:
             raise
         # The libraries report damaged values with all of these.
@@ -110,8 +112,10 @@ def _problem(event: Any) -> str:
     if zone and isinstance(start.dt, datetime) and start.dt.tzinfo is None:
         return f"has the unknown time zone {zone[:60]!r}"
     rules = event.get("RRULE", [])
-    for rule in rules if isinstance(rules, list) else [rules]:
-        has_times = any(len(rule.get(f"BY{it}", ())) > 1 for it in ("HOUR", "MINUTE", "SECOND"))
+    if not isinstance(rules, list):
+        rules = [rules]
+    for rule in rules:
+        has_times = any(len(rule.get(f"BY{unit}", ())) > 1 for unit in ("HOUR", "MINUTE", "SECOND"))
         if has_times or {"HOURLY", "MINUTELY", "SECONDLY"}.intersection(rule.get("FREQ", ())):
             return "repeats more often than daily"
         if min(rule.get("INTERVAL", [1])) < 1:
@@ -145,23 +149,23 @@ def _expand(queries: list[Any], today: date, notes: list[str]) -> Holidays:
     moments: list[str] = []
     coming: dict[date, str] = {}
     for year in range(today.year - 1, today.year + YEARS_AHEAD + 1):
-        more: dict[str, date] = {}
+        year_last_days: dict[str, date] = {}
         for event in (event for query in queries for event in query.at(year)):
             if str(event.get("STATUS", "")).upper() == "CANCELLED":
                 continue
-            if found := _exclusion(event):
-                entry, first, last = found
-                more[entry] = last
+            if exclusion := _exclusion(event):
+                entry, first, last = exclusion
+                year_last_days[entry] = last
                 coming = dict.fromkeys(_coming(first, last, today), _name(event)) | coming
             else:
                 moments.append(_name(event))
-        if len(last_days | more) > MAX_EXCLUSIONS:
+        if len(last_days | year_last_days) > MAX_EXCLUSIONS:
             if year <= today.year + 1:
                 problem = f"has more than {MAX_EXCLUSIONS} dates until the end of next year"
                 raise CalendarError(f"{problem}, the limit for a job")
             notes.append(f"dates from {year} on are left out: a job holds {MAX_EXCLUSIONS}")
             break
-        last_days |= more
+        last_days |= year_last_days
     if moments:
         notes.append(f"events without a duration, such as {moments[0]}, exclude nothing")
     if not last_days:
@@ -171,8 +175,9 @@ def _expand(queries: list[Any], today: date, notes: list[str]) -> Holidays:
 
 def _coming(first: date, last: date, today: date) -> list[date]:
     """Return those of the days from ``first`` to ``last`` that are within a year from today."""
-    numbers = range(max((first - today).days, 0), min((last - today).days + 1, COMING_DAYS))
-    return [today + number * _DAY for number in numbers]
+    start = max((first - today).days, 0)
+    end = min((last - today).days + 1, COMING_DAYS)
+    return [today + offset * _DAY for offset in range(start, end)]
 
 
 def _exclusion(event: Any) -> tuple[str, date, date] | None:

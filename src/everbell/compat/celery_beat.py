@@ -70,7 +70,9 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
     if task["every"] is not None:
         interval = timedelta(**{task["period"]: task["every"]})
         # The first run is at the start time, and ours is one interval after the anchor.
-        anchor = task["last_run_at"] or (task["start_time"] and task["start_time"] - interval)
+        anchor = task["last_run_at"]
+        if not anchor and task["start_time"]:
+            anchor = task["start_time"] - interval
         return {"schedule": every(interval), "anchor_at": _iso(anchor)}
     if task["minute"] is None:
         raise NotImported("it has no schedule")
@@ -104,9 +106,9 @@ def call(task: Mapping[str, Any]) -> list[Any]:
 
 def routing(task: Mapping[str, Any]) -> dict[str, Any]:
     """Return how the task reaches its workers, as options of ``send_task``."""
-    found = {name: task[name] for name in _ROUTING if task[name] is not None}
+    options = {name: task[name] for name in _ROUTING if task[name] is not None}
     headers = json.loads(task["headers"] or "{}")
-    return {**found, "headers": headers} if headers else found
+    return {**options, "headers": headers} if headers else options
 
 
 def expiry(task: Mapping[str, Any]) -> dict[str, Any]:

@@ -65,21 +65,28 @@ def read_labels(listed: ContainerList) -> list[Labeled | Refused]:
     """Return what the labels of a machine's containers have become. Names may repeat."""
     version = listed.ofelia
     users = defaultdict[tuple[str, str], list[str]](list)
-    for it in filter(ofelia.is_enabled, listed.containers):
-        for group in _groups(it, version)[0]:
-            users[_ofelia_key(it, group, version)].append(it.target)
-    found = [item for it in listed.containers for item in _read(it, version, users)]
-    has_ofelia = [it for it in listed.containers if any(map(_is_ofelias, it.labels))]
-    if not version and (count := len(has_ofelia)):
+    for container in filter(ofelia.is_enabled, listed.containers):
+        groups, _ = _groups(container, version)
+        for group in groups:
+            users[_ofelia_key(container, group, version)].append(container.target)
+    outcomes = [
+        outcome for container in listed.containers for outcome in _read(container, version, users)
+    ]
+    with_ofelia = [
+        container for container in listed.containers if any(map(_is_ofelias, container.labels))
+    ]
+    if with_ofelia and not version:
+        count = len(with_ofelia)
         many = "1 container has" if count == 1 else f"{count} containers have"
         problem = Problem(f"{many} Ofelia's labels, which create no jobs", ofelia.CHOICE_HINT)
-        found.append(Refused("", "", problem))
-    return found
+        outcomes.append(Refused("", "", problem))
+    return outcomes
 
 
 def asks_for(container: Container, action: ContainerAction, version: OfeliaVersion) -> bool:
     """Return whether a container's own labels ask for exactly this action, on any schedule."""
-    for group, keys in _groups(container, version)[0].items():
+    groups, _ = _groups(container, version)
+    for group, keys in groups.items():
         with contextlib.suppress(ValueError, msgspec.ValidationError):
             if msgspec.convert(_action(container, group, keys, version), ContainerAction) == action:
                 return True
@@ -112,7 +119,10 @@ def _groups(container: Container, version: OfeliaVersion) -> tuple[_Groups, list
 
 
 def _some(names: list[str] | tuple[str, ...]) -> str:
-    return f"{', '.join(names[:5]) + ', ...' * (len(names) > 5):.500}"
+    text = ", ".join(names[:5])
+    if len(names) > 5:
+        text += ", ..."
+    return text[:500]
 
 
 def _read(
@@ -121,7 +131,7 @@ def _read(
     """``users``: the targets of each job that Ofelia takes for one."""
     target = container.target
     groups, strays = _groups(container, version)
-    yield from (Refused("", target, it) for it in _unused(container, strays))
+    yield from (Refused("", target, problem) for problem in _unused(container, strays))
     obstacle = _obstacle(container, len(groups))
     for group, keys in groups.items():
         name = f"{target.replace('/', '-')}-{group.rpartition('.')[2]}"
@@ -136,7 +146,8 @@ def _read(
                 raise ValueError('has no effect without the label ofelia.enabled: "true"')
             body = {"name": name, **_body(_fields(container, group, keys, version), action)}
             sharing = users.get(_ofelia_key(container, group, version), [])
-            notes = tuple(_notes(place, group, keys, [it for it in sharing if it != target]))
+            other_targets = [other for other in sharing if other != target]
+            notes = tuple(_notes(place, group, keys, other_targets))
             yield Labeled(name, target, place, body, notes)
         except ValueError as error:
             yield Refused("" if is_off else name, target, Problem(f"{place}: {error}"))
@@ -145,12 +156,12 @@ def _read(
 def _unused(container: Container, strays: list[str]) -> Iterator[Problem]:
     """Yield the labels of a container or its service that belong to no job."""
     target = container.target
-    for label in (it for it in strays if not _is_ofelias(it)):
+    for label in (stray for stray in strays if not _is_ofelias(stray)):
         hint = "write it like everbell.NAME.schedule, without a dot in NAME"
         yield Problem(f"{target}: the label {label:.100} is not valid", hint)
     if settings := list(filter(_is_ofelias, strays)):
         yield Problem(f"{target}: these labels have no effect: {_some(settings)}", "remove them")
-    if inherited := [it for it in container.inherited if it not in ofelia.MARKS]:
+    if inherited := [label for label in container.inherited if label not in ofelia.MARKS]:
         hint = "to use one, give the container another name or value than its image has"
         yield Problem(f"{target}: labels of its image are ignored: {_some(inherited)}", hint)
     if container.overruled:
@@ -205,7 +216,9 @@ def _action(
             raise ValueError("`command` has a quote that isn't closed") from None
         if not action["argv"]:
             raise ValueError("`command` is empty; to start the container, remove that label")
-    return action | ({"user": keys["user"]} if "user" in keys else {})
+    if "user" in keys:
+        action["user"] = keys["user"]
+    return action
 
 
 def _fields(
@@ -244,14 +257,14 @@ def _body(fields: dict[str, str], action: dict[str, Any]) -> dict[str, Any]:
 
 def _expect(fields: dict[str, Any]) -> dict[str, Any]:
     """Return a job's ``expect``. Each line of a text is a rule. Raises ValueError."""
-    found: dict[str, Any] = {}
+    expect: dict[str, Any] = {}
     if "ok-codes" in fields:
         if not re.fullmatch(r"\s*[0-9]{1,3}(\s*,\s*[0-9]{1,3})*\s*", fields["ok-codes"]):
             raise ValueError("`ok-codes` is not a list of exit codes, such as 0, 24")
-        found["codes"] = [int(code) for code in fields["ok-codes"].split(",")]
+        expect["codes"] = [int(code) for code in fields["ok-codes"].split(",")]
     if "min-duration" in fields:
-        found["min_duration"] = fields["min-duration"].strip()
+        expect["min_duration"] = fields["min-duration"].strip()
     for key, rule in (("expect-text", "text"), ("fail-on-text", "no_text")):
         if key in fields:
-            found[rule] = [line for line in fields[key].splitlines() if line.strip()]
-    return found
+            expect[rule] = [line for line in fields[key].splitlines() if line.strip()]
+    return expect

@@ -32,16 +32,16 @@ FLAGS = {
 _ADDRESSES = (("PGHOST", "PGPORT", "5432"), ("REDISHOST", "REDISPORT", "6379"))
 
 
-def settings_from_flags(given: Mapping[str, str]) -> dict[str, str]:
+def settings_from_flags(flags: Mapping[str, str]) -> dict[str, str]:
     """Return our settings, as text, for the flags that are given. Raises ConfigError."""
-    if empty := next((name for name, text in given.items() if not text), ""):
+    if empty := next((name for name, text in flags.items() if not text), ""):
         raise _refused(f"--{empty} is empty", "give it a value, or leave it out")
-    settings = {FLAGS[name][0]: text for name, text in given.items()}
+    settings = {FLAGS[name][0]: text for name, text in flags.items()}
     for host_flag, port_flag, default_port in _ADDRESSES:
-        if host_flag not in given and port_flag not in given:
+        if host_flag not in flags and port_flag not in flags:
             continue
-        host = given.get(host_flag, "127.0.0.1")
-        port = given.get(port_flag, default_port)
+        host = flags.get(host_flag, "127.0.0.1")
+        port = flags.get(port_flag, default_port)
         if not (port.isascii() and port.isdigit() and 0 < int(port[:9]) <= MAX_PORT):
             raise _refused(
                 f"--{port_flag} is not a port: `{port[:80]}`", f"a number up to {MAX_PORT}"

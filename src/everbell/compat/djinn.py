@@ -42,15 +42,17 @@ class _Parser:
         end = 0
         line = 1
         while end < len(text):
-            found = _TOKEN.match(text, end)
-            if found is None:
+            match = _TOKEN.match(text, end)
+            if match is None:
                 self.fail(line, 'a string has no closing "')
-            if not found[0].isspace() and not found[0].startswith("#"):
-                quoted = None if found[1] is None else re.sub(r"\\(.)", r"\1", found[1])
-                quoted = quoted and expand(quoted, env)
-                self.tokens.append(_Token(found[0], quoted, line))
-            line += found[0].count("\n")
-            end = found.end()
+            if not match[0].isspace() and not match[0].startswith("#"):
+                quoted = match[1]
+                if quoted:
+                    unescaped = re.sub(r"\\(.)", r"\1", quoted)
+                    quoted = expand(unescaped, env)
+                self.tokens.append(_Token(match[0], quoted, line))
+            line += match[0].count("\n")
+            end = match.end()
         self.last = _Token("", None, line)
 
     def fail(self, line: int, message: str) -> NoReturn:
@@ -65,7 +67,8 @@ class _Parser:
     def block(self, path: tuple[str, ...]) -> dict[str, Any]:
         """Return the entries up to the end of the file, or of the block at ``path``."""
         tree: dict[str, Any] = {}
-        while (name := self.next()).word != ("}" if path else ""):
+        closing = "}" if path else ""
+        while (name := self.next()).word != closing:
             if name.word.startswith(";"):  # it may separate entries on one line
                 name = name._replace(word=name.word.lstrip(";"))
                 if not name.word:
@@ -96,13 +99,13 @@ class _Parser:
 
     def files(self, line: int) -> list[str]:
         """Return the file names after ``include``: one, several, or a list."""
-        found: list[str] = []
-        while not found or self.has_more(line):
+        names: list[str] = []
+        while not names or self.has_more(line):
             value = self.value(("include",), line)
             if not value or not isinstance(value, str | list):
                 self.fail(line, "`include` needs the name of a file")
-            found += value if isinstance(value, list) else [value]
-        return found
+            names += value if isinstance(value, list) else [value]
+        return names
 
     def value(self, key: tuple[str, ...], line: int) -> Any:
         """Return the value that begins on the line of its name."""
@@ -121,15 +124,15 @@ class _Parser:
 
     def items(self, key: tuple[str, ...], line: int) -> list[str]:
         """Return the quoted texts of a list, which may span lines."""
-        found: list[str] = []
+        texts: list[str] = []
         while (token := self.next()).word != "]":
             if token.text is not None:
-                found.append(token.text)
+                texts.append(token.text)
             elif token.word != "," and not _NAME.match(token.word):
                 self.fail(line, f"`{'.'.join(key)}` needs quoted strings and a closing ]")
             elif token.word != ",":
-                found.append(token.word)
-        return found
+                texts.append(token.word)
+        return texts
 
 
 def parse_conf(

@@ -40,9 +40,9 @@ def files_of_task(program: str, home: Path) -> tuple[Path, ...]:
     return path, path.with_name(f"{path.stem}_run.bin"), *logs.glob("*.log*")
 
 
-def database_url(given: str | None, settings: Mapping[str, str], home: Path) -> str:
-    """Return the path or URL of keiji's database: ``given``, or the one in its settings."""
-    source = given or settings.get("DB_URL", "default")
+def database_url(argument: str | None, settings: Mapping[str, str], home: Path) -> str:
+    """Return the path or URL of keiji's database: ``argument``, or the one in its settings."""
+    source = argument or settings.get("DB_URL", "default")
     return str(home / DATABASE) if source == "default" else source
 
 
@@ -82,15 +82,16 @@ def job_body(task: Mapping[str, Any], timezone: str) -> dict[str, Any]:
 
 def _schedule(text: str) -> str:
     """Convert ``units:minutes,interval:5`` or ``day:Monday,time:10:00PM``, in any order."""
-    given = dict(part.partition(":")[::2] for part in text.split(","))
-    units = given.get("units")
-    interval = given.get("interval", "")
+    parts = (part.partition(":") for part in text.split(","))
+    fields = {name: value for name, _, value in parts}
+    units = fields.get("units")
+    interval = fields.get("interval", "")
     if units in {"seconds", "minutes", "hours"} and interval.isdigit():
         return f"@every {interval}{units[0]}"
-    time = _TIME.fullmatch(given.get("time", ""))
-    if time is None or "day" not in given:
+    time = _TIME.fullmatch(fields.get("time", ""))
+    if time is None or "day" not in fields:
         raise ValueError(f"unknown schedule {text!r:.100}")
     hour = int(time[1])
     if time[3]:
         hour = hour % 12 + (12 if time[3].upper() == "PM" else 0)
-    return f"{int(time[2])} {hour} * * {given['day'][:3].lower()}"
+    return f"{int(time[2])} {hour} * * {fields['day'][:3].lower()}"

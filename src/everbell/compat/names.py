@@ -52,12 +52,12 @@ def translate(
     body: Mapping[str, Any], fields: Mapping[str, JobField], pointer: str = ""
 ) -> Translated:
     """Return a job's body in our names. Raises ValidationError with every problem."""
-    own: dict[str, Any] = {}
-    given: dict[str, str] = {}
+    translated: dict[str, Any] = {}
+    caller_names: dict[str, str] = {}
     notes: list[str] = []
     problems: list[FieldProblem] = []
     # Parts of a field come last: the field itself may be given too.
-    for name in sorted(body, key=lambda one: one in fields and "/" in fields[one].ours):
+    for name in sorted(body, key=lambda name: name in fields and "/" in fields[name].ours):
         field = fields.get(name, JobField(name))
         try:
             value = None if body[name] is None else field.read(body[name])
@@ -65,31 +65,32 @@ def translate(
             problems.append(FieldProblem(f"{pointer}/{name}", str(error)))
             continue
         if not field.ours:
-            notes += [f"{name} is ignored: {field.note}"] if field.note else []
+            if field.note:
+                notes.append(f"{name} is ignored: {field.note}")
             continue
         outer, _, inner = field.ours.partition("/")
-        whole = (own.get(outer) or {}) if inner else own
+        parent = (translated.get(outer) or {}) if inner else translated
         key = inner or outer
-        other = given.get(field.ours) or given.get(outer, outer)
-        if not isinstance(whole, dict) or (value is not None and _is_set(whole, key, body)):
+        other = caller_names.get(field.ours) or caller_names.get(outer, outer)
+        if not isinstance(parent, dict) or (value is not None and _is_set(parent, key, body)):
             problems += [
                 FieldProblem(
-                    f"{pointer}/{one}",
-                    f"can't be given together with `{two}`: both set `{outer}`",
+                    f"{pointer}/{refused}",
+                    f"can't be given together with `{rival}`: both set `{outer}`",
                     hint="give only one of them; set the other to null",
                 )
-                for one, two in ((other, name), (name, other))
-                if one in fields
+                for refused, rival in ((other, name), (name, other))
+                if refused in fields
             ]
-        elif value is not None or key not in whole:
-            own[outer] = {**whole, inner: value} if inner else value
-            given[field.ours] = name
+        elif value is not None or key not in parent:
+            translated[outer] = {**parent, inner: value} if inner else value
+            caller_names[field.ours] = name
     if problems:
         first = problems[0]
         message = f"{first.pointer} {first.message}"
         raise ValidationError(message, hint=first.hint, problems=tuple(problems))
-    renamed = {ours: name for ours, name in given.items() if ours != name}
-    return Translated(own, renamed, tuple(notes))
+    renamed = {ours: name for ours, name in caller_names.items() if ours != name}
+    return Translated(translated, renamed, tuple(notes))
 
 
 def _is_set(whole: Mapping[str, Any], key: str, body: Mapping[str, Any]) -> bool:

@@ -73,13 +73,16 @@ def to_program(
         raise ValueError(f"another container is not supported; on {other}, {_OWN_LABELS}")
     if kind == "job-run":
         return {}
-    if not (argv := ofelia_words.split(keys.get("command", ""))):
+    argv = ofelia_words.split(keys.get("command", ""))
+    if not argv:
         raise ValueError("`command` is missing")
-    found: dict[str, Any] = {"argv": argv, "env": _variables(keys.get("environment"))}
+    action: dict[str, Any] = {"argv": argv, "env": _variables(keys.get("environment"))}
     user = keys.get("user") or ("nobody" if version == "netresearch" else "root")
     if (version, user) != ("netresearch", "default"):
-        found["user"] = user
-    return found | ({"cwd": keys["working-dir"]} if keys.get("working-dir") else {})
+        action["user"] = user
+    if keys.get("working-dir"):
+        action["cwd"] = keys["working-dir"]
+    return action
 
 
 def to_fields(
@@ -90,14 +93,15 @@ def to_fields(
     Raises ValueError if that version didn't run the job, or ran it differently.
     """
     if version != "netresearch":
-        if "container" not in keys if _is_service(container) else kind == "job-run":
+        is_run_here = "container" in keys if _is_service(container) else kind != "job-run"
+        if not is_run_here:
             raise ValueError(f"Ofelia {version} doesn't run this job here; {_OWN_LABELS}")
         if kind == "job-exec" and keys.get("working-dir"):
             raise ValueError(f"Ofelia {version} ignores `working-dir`; remove it")
-    found = {"overlap": "skip" if _is_true(keys, "no-overlap") else "allow"}
+    fields = {"overlap": "skip" if _is_true(keys, "no-overlap") else "allow"}
     if "schedule" in keys:
-        found |= ofelia_schedules.translate(keys["schedule"], version)
-    return found
+        fields |= ofelia_schedules.translate(keys["schedule"], version)
+    return fields
 
 
 def ignored(kind: str, keys: Mapping[str, str]) -> Iterator[str]:

@@ -49,7 +49,8 @@ def translate(text: str, version: OfeliaVersion) -> dict[str, str]:
     if len(text) > MAX_SCHEDULE:
         raise ValueError(f"`schedule` has more than {MAX_SCHEDULE} characters")
     zone = {}
-    if version != "0.3" and (match := _ZONE.fullmatch(text)):
+    match = _ZONE.fullmatch(text) if version != "0.3" else None
+    if match:
         zone = {"timezone": match[1]}
         text = match[2].strip()
     if text.startswith("@every "):
@@ -81,15 +82,17 @@ def _cron(text: str, version: OfeliaVersion) -> str:
         words = [*words, "*"] if version == "0.3" else ["0", *words]
     if len(words) != 6:
         raise _unreadable(text, version)
-    *times, day, month, weekday = (_field(*it, version) for it in zip(_KINDS, words, strict=True))
+    fields = [_field(kind, word, version) for kind, word in zip(_KINDS, words, strict=True)]
+    *times, day, month, weekday = fields
     needs_both = version == "netresearch" or day.is_star or weekday.is_star
     days, weekdays = _days(day, weekday, needs_both=needs_both)
-    return " ".join((*(it.text for it in times), days, month.text, weekdays, *years))
+    return " ".join((*(field.text for field in times), days, month.text, weekdays, *years))
 
 
 def _days(day: _Field, weekday: _Field, *, needs_both: bool) -> tuple[str, str]:
     """Return both fields for days. In Everbell, both must match if one begins with a star."""
-    if needs_both == any(it.text.startswith(("*", "?")) for it in (day, weekday)):
+    everbell_needs_both = any(field.text.startswith(("*", "?")) for field in (day, weekday))
+    if needs_both == everbell_needs_both:
         return day.text, weekday.text
     if not needs_both:
         return _listed(day.values), _listed(weekday.values)
@@ -98,9 +101,11 @@ def _days(day: _Field, weekday: _Field, *, needs_both: bool) -> tuple[str, str]:
     if len(day.values) == 31:
         return "*", weekday.text
     weeks = [number for number, days in enumerate(_WEEKS, 1) if days <= day.values]
-    is_whole_weeks = day.values == {it for number in weeks for it in _WEEKS[number - 1]}
+    is_whole_weeks = day.values == {value for number in weeks for value in _WEEKS[number - 1]}
     if is_whole_weeks and day.is_plain and weekday.is_plain:
-        return "*", ",".join(f"{it}#{week}" for it in sorted(weekday.values) for week in weeks)
+        return "*", ",".join(
+            f"{value}#{week}" for value in sorted(weekday.values) for week in weeks
+        )
     raise ValueError(
         "`schedule` needs both the day of the month and the weekday to match, which is only"
         " supported for whole weeks, such as 1-7"
@@ -117,16 +122,21 @@ def _field(kind: Kind, word: str, version: OfeliaVersion) -> _Field:
             by_month.append(part.replace("#l", "l").upper())
             continue
         match = _RANGE.fullmatch(part)
-        if match is None or not (found := _values(kind, match, version)):
+        if match is None:
             raise _unreadable(word, version)
-        values |= {it % 7 for it in found} if kind is WEEKDAY else found
-        is_star |= not match[1] and (version == "0.3" or int(match[3] or 1) == 1)
+        range_values = _values(kind, match, version)
+        if not range_values:
+            raise _unreadable(word, version)
+        if kind is WEEKDAY:
+            range_values = {value % 7 for value in range_values}  # 7 is Sunday too
+        values |= range_values
+        first, _, step = match.groups()
+        if not first and (version == "0.3" or int(step or 1) == 1):
+            is_star = True
     text = ",".join(filter(None, (_listed(values), *by_month)))
     with contextlib.suppress(ScheduleError):
-        if (
-            set(OwnParser(kind, word, whole=word, position=0, hash_key="").parse().values())
-            == values
-        ):
+        parser = OwnParser(kind, word, whole=word, position=0, hash_key="")
+        if set(parser.parse().values()) == values:
             text = word
     return _Field(text, values, is_star, not by_month)
 
@@ -135,13 +145,12 @@ def _values(kind: Kind, match: re.Match[str], version: OfeliaVersion) -> set[int
     """Return the values of one range; none if Ofelia refuses it."""
     is_fork = version == "netresearch"
     high = 6 if kind is WEEKDAY and not is_fork else kind.high
-    first, last = (
-        default if it is None else int(it) if it.isdigit() else kind.names.get(it, -1)
-        for it, default in ((match[1], kind.low), (match[2], high))
-    )
-    if match[1] and not match[2] and not match[3]:
+    first_text, last_text, step_text = match.groups()
+    first = _number(kind, first_text) if first_text else kind.low
+    last = _number(kind, last_text) if last_text else high
+    if first_text and not last_text and not step_text:
         last = first
-    step = int(match[3] or 1)
+    step = int(step_text or 1)
     every = range(kind.low, high + 1)
     if first not in every or last not in every or not step:
         return set()
@@ -149,6 +158,11 @@ def _values(kind: Kind, match: re.Match[str], version: OfeliaVersion) -> set[int
     if is_fork and first > last:
         span = [*range(first, high + 1), *range(kind.low, last + 1)]
     return set() if is_fork and step >= max(len(span), 2) else set(span[::step])
+
+
+def _number(kind: Kind, text: str) -> int:
+    """Return the value of a number or a name; -1, which no field allows, for an unknown name."""
+    return int(text) if text.isdigit() else kind.names.get(text, -1)
 
 
 def _listed(values: set[int]) -> str:

@@ -12,7 +12,9 @@ from everbell.domain.job import OUTPUT_TAG
 
 
 def _addresses(value: Any) -> Any:
-    return [value] if isinstance(value, str) and value else value or []
+    if not value:
+        return []
+    return [value] if isinstance(value, str) else value
 
 
 SETTINGS = {
@@ -25,13 +27,13 @@ SETTINGS = {
 
 def read_settings(settings: object) -> dict[str, Any]:
     """Return pgeu-system's Django settings under Everbell's names. Raises ConfigError."""
-    found: dict[str, Any] = {}
-    for name, one in SETTINGS.items():
+    values: dict[str, Any] = {}
+    for name, setting in SETTINGS.items():
         if value := getattr(settings, name, None):
             if not isinstance(value, str | list | tuple):
                 raise ConfigError(f"the setting {name} must be a mail address, not {value!r}")
-            found |= dict.fromkeys(one.ours, one.read(value))
-    return found
+            values |= dict.fromkeys(setting.ours, setting.read(value))
+    return values
 
 
 def _times(value: Any) -> str:
@@ -75,8 +77,8 @@ def changes(job: Mapping[str, Any], row: Mapping[str, Any]) -> dict[str, Any]:
         "override": override(row),
         "tags": [*tags, OUTPUT_TAG] if row["notifyonsuccess"] else tags,
     }
-    now = {"enabled": job["enabled"], "override": job["override"], "tags": list(job["tags"])}
-    return {name: value for name, value in wanted.items() if value != now[name]}
+    current = {"enabled": job["enabled"], "override": job["override"], "tags": list(job["tags"])}
+    return {name: value for name, value in wanted.items() if value != current[name]}
 
 
 def override(row: Mapping[str, Any]) -> str | None:
@@ -90,5 +92,5 @@ def schedule(interval: timedelta | None, times: Collection[time] | None) -> str 
         minutes, seconds = divmod(round(interval.total_seconds()), 60)
         return f"interval {minutes // 60:02}:{minutes % 60:02}:{seconds:02}"
     if times:
-        return f"times {','.join(f'{one:%H:%M:%S}' for one in times)}"
+        return f"times {','.join(f'{at:%H:%M:%S}' for at in times)}"
     return None

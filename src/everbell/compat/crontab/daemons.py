@@ -60,15 +60,20 @@ def ignored_file(cron: Cron, path: Path, *, system: bool) -> str:
             return "its name has a dot"
         return "it doesn't belong to root" if status.st_uid else ""
     mode = stat.S_IMODE(status.st_mode)
-    if status.st_uid not in {0, account.pw_uid if account else 0} or (system and mode & 0o022):
+    user_uid = account.pw_uid if account else 0
+    others_can_write = mode & (stat.S_IWGRP | stat.S_IWOTH)
+    if status.st_uid not in {0, user_uid} or (system and others_can_write):
         return f"a user other than {'root' if system else path.name} can write it"
     if cron == "cronie":
+        # The owner must be able to read. Beyond that, only the bits of 0644 are allowed.
         is_wrong = mode & 0o7533 != 0o400
         is_link = not system and status.st_nlink > 1
     else:
         is_wrong = not system and mode != 0o600
         is_link = status.st_nlink > 1 or (path.is_symlink() and (not system or link.st_uid > 0))
-    return f"its mode is {mode:04o}" if is_wrong else "it is a link" if is_link else ""
+    if is_wrong:
+        return f"its mode is {mode:04o}"
+    return "it is a link" if is_link else ""
 
 
 def ignored_text(cron: Cron, text: str, *, system: bool) -> str:
@@ -107,20 +112,19 @@ def unread_lines(cron: Cron, data: bytes, *, system: bool) -> list[int]:
 def bad_lines(cron: Cron, text: str, *, system: bool) -> dict[int, str]:
     """Return what is wrong with each line that cron refuses, by its number."""
     lines = text.split("\n")
-    found = {}
+    faults = {}
     for number, raw in enumerate(lines, 1):
         line = raw.lstrip(" \t")
         if not line or line.startswith("#"):
             continue
-        if cron == "busybox" and any(
-            part.endswith("\\") for part in lines[max(number - 2, 0) : number]
-        ):
-            found[number] = "is joined to another line by a backslash"
+        previous = lines[number - 2] if number > 1 else ""
+        if cron == "busybox" and (previous.endswith("\\") or raw.endswith("\\")):
+            faults[number] = "is joined to another line by a backslash"
         elif number == len(lines) and cron != "busybox":
-            found[number] = "has no newline at its end"
+            faults[number] = "has no newline at its end"
         elif why := _bad_line(cron, line, system=system):
-            found[number] = why
-    return found
+            faults[number] = why
+    return faults
 
 
 def _bad_line(cron: Cron, line: str, *, system: bool) -> str:
@@ -131,14 +135,15 @@ def _bad_line(cron: Cron, line: str, *, system: bool) -> str:
     if cronie:
         line = line.removeprefix("-").lstrip()
     times = 1 if line.startswith("@") else len(_FIELDS)
-    words = re.split(r"[ \t]+", line, maxsplit=times + system)
-    if len(words) <= times + system:
+    command_at = times + 1 if system else times
+    words = re.split(r"[ \t]+", line, maxsplit=command_at)
+    if len(words) <= command_at:
         return "is not a complete crontab line"
     if times == 1:
         is_valid = words[0][1:] in _WORDS
     else:
         pairs = zip(words, _FIELDS, strict=False)
-        is_valid = all((cronie and "~" in it) or _is_field(it, *rule) for it, rule in pairs)
+        is_valid = all((cronie and "~" in word) or _is_field(word, *rule) for word, rule in pairs)
     if not is_valid:
         return "has times that cron can't read"
     if system and _account(words[times]) is None:
@@ -152,15 +157,18 @@ def _is_field(field: str, low: int, high: int, names: tuple[str, ...]) -> bool:
         return low <= int(word[:9]) <= high if word.isdigit() else word.lower() in names
 
     for part in field.split(","):
-        if (found := _RANGE.match(part)) is None:
+        match = _RANGE.match(part)
+        if match is None:
             return False
-        first, last, step = found.groups()
-        if not all(is_value(it) for it in (first, last) if it):
+        first, last, step = match.groups()
+        if not all(is_value(word) for word in (first, last) if word):
             return False
-        if step is not None and ((first and not last) or not step.isdigit() or not step.strip("0")):
+        is_single_value = first and not last
+        if step is not None and (is_single_value or not step.isdigit() or not step.strip("0")):
             return False
-        if rest := part[found.end() :]:  # cron skips it, and the other parts
-            return rest[0] != "-" or not first or bool(last)
+        if rest := part[match.end() :]:  # cron skips it, and the other parts
+            is_open_range = is_single_value and rest.startswith("-")
+            return not is_open_range
     return True
 
 

@@ -41,55 +41,58 @@ def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Findi
     """Return the findings about one line; clock changes before ``now_us`` are left out."""
     command = entry.command
     if schedule is None:
-        what = "@reboot runs when the node first starts after a boot, from the next boot on"
-        found = [_note("reboot", what, "start the node at boot: `everbell service install`")]
+        text = "@reboot runs when the node first starts after a boot, from the next boot on"
+        findings = [_note("reboot", text, "start the node at boot: `everbell service install`")]
     else:
-        found = [_note("schedule", warning) for warning in schedule.lint(now_us)]
+        findings = [_note("schedule", warning) for warning in schedule.lint(now_us)]
     if _HASHED.search(entry.schedule):
-        what = "H and ~ choose one fixed time; cronie chooses a new one for ~ at each start"
-        found.append(_note("hashed", what, "`everbell job next NAME` shows the time"))
+        text = "H and ~ choose one fixed time; cronie chooses a new one for ~ at each start"
+        findings.append(_note("hashed", text, "`everbell job next NAME` shows the time"))
     if _LAST.search(entry.schedule):
-        what = "Debian's cron doesn't support L, W and # and ignores this line"
-        found.append(_note("extension", what, "check that the command should run"))
+        text = "Debian's cron doesn't support L, W and # and ignores this line"
+        findings.append(_note("extension", text, "check that the command should run"))
     if entry.stdin is not None:
         lines = entry.stdin.count("\n")
-        what = f"the text after % is standard input ({lines} line{'s' if lines > 1 else ''})"
-        found.append(_note("stdin", what, "write \\% for a percent sign"))
+        text = f"the text after % is standard input ({lines} line{'s' if lines > 1 else ''})"
+        findings.append(_note("stdin", text, "write \\% for a percent sign"))
     if entry.stdin is not None and read_line(command).is_unclosed:
-        what = "cron ends the command at the first %, inside quotes or brackets, so it will fail"
+        text = "cron ends the command at the first %, inside quotes or brackets, so it will fail"
         hint = "write \\%, or add --dialect busybox if your cron passes % to the shell"
-        found.append(Finding(level="warning", code="cut", message=what, hint=hint))
+        findings.append(Finding(level="warning", code="cut", message=text, hint=hint))
     if _SYSTEMD_OFF.search(command) or _NEGATED.search(command):
-        what = "does nothing on a machine with systemd, where a timer of the package does this work"
-        found.append(_note("systemd", what, "`systemctl list-timers` shows it"))
+        text = "does nothing on a machine with systemd, where a timer of the package does this work"
+        findings.append(_note("systemd", text, "`systemctl list-timers` shows it"))
     if "run-parts" in command:
-        what = "run-parts starts several scripts in one run, with one output and one result"
-        found.append(_note("run_parts", what, "to see each result, create a job for each script"))
+        text = "run-parts starts several scripts in one run, with one output and one result"
+        findings.append(
+            _note("run_parts", text, "to see each result, create a job for each script")
+        )
     if "anacron" in command:
-        what = "anacron does this work if it is installed; Everbell itself runs missed jobs late"
-        found.append(_note("anacron", what))
+        text = "anacron does this work if it is installed; Everbell itself runs missed jobs late"
+        findings.append(_note("anacron", text))
     if "sudo " in command:
-        found.append(_note("sudo", "sudo can't ask for a password here, as under cron"))
-    return [structs.replace(one, line=entry.line) for one in found]
+        findings.append(_note("sudo", "sudo can't ask for a password here, as under cron"))
+    return [structs.replace(finding, line=entry.line) for finding in findings]
 
 
 def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:
     """Return the findings about a whole file; none if it has no entries."""
     if not entries:
         return []
-    found = [_note("zone", f"times are in {source.timezone}", "to change it: --tz")]
+    findings = [_note("zone", f"times are in {source.timezone}", "to change it: --tz")]
     if {entry.timezone for entry in entries} - {"UTC", "Etc/UTC"}:
-        what = "when clocks change, a skipped time runs right after the change and a repeated time"
-        what += " runs once, as with Debian's cron; other crons skip or repeat it"
+        text = "when clocks change, a skipped time runs right after the change and a repeated time"
+        text += " runs once, as with Debian's cron; other crons skip or repeat it"
         shown = "`everbell schedule explain TEXT --tz ZONE` shows it"
-        found.append(_note("clock_changes", what, shown))
-    to = sorted({entry.env.get("MAILTO", "") for entry in entries} - {""})
-    whom = f" to {', '.join(to)[:100]}" if to else ""
-    what = f"cron mails the output{whom}; Everbell stores it with the run"
-    what += ", and the import creates an alert that mails it" if to else ""
+        findings.append(_note("clock_changes", text, shown))
+    recipients = sorted({entry.env.get("MAILTO", "") for entry in entries} - {""})
+    whom = f" to {', '.join(recipients)[:100]}" if recipients else ""
+    text = f"cron mails the output{whom}; Everbell stores it with the run"
+    if recipients:
+        text += ", and the import creates an alert that mails it"
     is_all_mailed = all("MAILTO" in entry.env for entry in entries)
     hint = "`everbell run logs --job NAME` shows it" if is_all_mailed else MAIL_HINT
-    found.append(_note("mail", what, hint))
-    what = "as under cron, a run never starts twice, so these jobs are not retried"
-    found.append(_note("delivery", what, "to allow retries: --delivery at-least-once"))
-    return [*found, MISSED, OVERLAP]
+    findings.append(_note("mail", text, hint))
+    text = "as under cron, a run never starts twice, so these jobs are not retried"
+    findings.append(_note("delivery", text, "to allow retries: --delivery at-least-once"))
+    return [*findings, MISSED, OVERLAP]

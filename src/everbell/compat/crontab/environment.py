@@ -40,45 +40,52 @@ def cron_environment() -> CronEnvironment:
     files = []
     unread = []
     for words in (*_pam_env("cron"), *_pam_env("crond")):
-        options = dict(word.partition("=")[::2] for word in words)
+        parts = (word.partition("=") for word in words)
+        options = {name: value for name, _, value in parts}
         rules = options.get("conffile", "/etc/security/pam_env.conf")
-        unread += [rules] if any(_statements(rules)) else []
+        if any(_statements(rules)):
+            unread.append(rules)
+        if options.get("readenv") == "0":
+            continue
         file = options.get("envfile", "/etc/environment")
-        if options.get("readenv") != "0" and (found := _variables(file)):
-            variables |= found
+        if file_variables := _variables(file):
+            variables |= file_variables
             files.append(file)
     if not _inherits_path():
         variables["PATH"] = CRONIE_PATH if has_crond() else CRON_PATH
     variables.setdefault("PATH", _INHERITED_PATH)
-    kept = {name: value for name, value in variables.items() if name not in _SET_BY_CRON}
-    return CronEnvironment(kept, tuple(dict.fromkeys(files)), tuple(dict.fromkeys(unread)))
+    inherited = {name: value for name, value in variables.items() if name not in _SET_BY_CRON}
+    return CronEnvironment(inherited, tuple(dict.fromkeys(files)), tuple(dict.fromkeys(unread)))
 
 
 def has_crond() -> bool:
     """Return whether this machine's cron has the name of cronie's program."""
-    return any((ROOT / it / "crond").is_file() for it in ("usr/sbin", "usr/bin"))
+    return any((ROOT / folder / "crond").is_file() for folder in ("usr/sbin", "usr/bin"))
 
 
 def _pam_env(service: str, depth: int = 0) -> Iterator[list[str]]:
     """Yield the options of each ``pam_env`` of a service."""
     for line in _statements(f"etc/pam.d/{service}"):
         if included := _INCLUDE.match(line):
-            yield from _pam_env(included[1], depth + 1) if depth < 5 else ()
+            if depth < 5:  # files can include each other
+                yield from _pam_env(included[1], depth + 1)
         elif "pam_env.so" in line:
             yield line.partition("pam_env.so")[2].split()
 
 
 def _variables(file: str) -> dict[str, str]:
     """Read a file as ``pam_env`` does: nothing is expanded, and ``#`` always begins a comment."""
-    found = filter(None, map(_VARIABLE.match, _statements(file)))
-    return {it[1]: re.sub(r"""\A["']|["']\s*\Z""", "", it[2]).rstrip() for it in found}
+    matches = filter(None, map(_VARIABLE.match, _statements(file)))
+    return {match[1]: re.sub(r"""\A["']|["']\s*\Z""", "", match[2]).rstrip() for match in matches}
 
 
 def _inherits_path() -> bool:
     """Return whether cron is started with ``-P``, as on Ubuntu."""
     for name in ("cron.service", "crond.service", "cronie.service"):
-        units = [f"{it}/{name}" for it in _UNITS if (ROOT / it / name).is_file()][:1]
-        drop_ins = [str(it.relative_to(ROOT)) for it in ROOT.glob(f"{_UNITS[0]}/{name}.d/*.conf")]
+        units = [f"{folder}/{name}" for folder in _UNITS if (ROOT / folder / name).is_file()][:1]
+        drop_ins = [
+            str(path.relative_to(ROOT)) for path in ROOT.glob(f"{_UNITS[0]}/{name}.d/*.conf")
+        ]
         lines = [line for file in (*units, *sorted(drop_ins)) for line in _statements(file)]
         commands = [line for line in lines if line.startswith("ExecStart=")]
         if commands and _KEEPS_PATH.search(commands[-1]):

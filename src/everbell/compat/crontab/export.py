@@ -57,24 +57,26 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
     """Return a user's crontab that runs the jobs; comments name those that cron can't run."""
     lines = [*HEAD]
     zone = ""
-    for job in sorted(jobs, key=lambda one: str(one.get("timezone", "UTC"))):
+    for job in sorted(jobs, key=lambda job: str(job.get("timezone", "UTC"))):
         why = refusal(job)
         if why:
             lines += ["", f"# omitted: {plain(job['name'])}: {plain(why)}"]
             continue
-        if (own := str(job.get("timezone", "UTC"))) != zone:
-            zone = own
+        job_zone = str(job.get("timezone", "UTC"))
+        if job_zone != zone:
+            zone = job_zone
             lines += [
                 "",
                 "# For cronie; Debian's cron uses the time zone of the machine.",
-                f"CRON_TZ={own}",
+                f"CRON_TZ={job_zone}",
             ]
         lines += ["", f"# {plain(job['name'])}"]
         lines += [f"# {plain(line)}" for line in str(job.get("description", "")).splitlines()]
         lines += losses(job)
-        if "\\\\" in command_of(job["action"])[0]:
+        command, stdin = command_of(job["action"])
+        if "\\\\" in command:
             lines.append("# For cronie; Debian's cron needs four backslashes for two.")
-        lines.append(f"{schedule_of(job)} {command_line(*command_of(job['action']))}")
+        lines.append(f"{schedule_of(job)} {command_line(command, stdin)}")
     return "\n".join(lines) + "\n"
 
 
@@ -86,7 +88,7 @@ def losses(job: Mapping[str, Any]) -> list[str]:
 
 def plain(name: str) -> str:
     """Return a text that stays in its comment."""
-    return "".join(one if one.isprintable() else " " for one in name)
+    return "".join(character if character.isprintable() else " " for character in name)
 
 
 def schedule_of(job: Mapping[str, Any]) -> str:
@@ -145,12 +147,12 @@ def _command_refusal(action: Mapping[str, Any]) -> str:
     text, stdin = command_of(action)
     if "\n" in text:
         return "its command has several lines"
-    if not text.strip() or _CONTROL.search(command_line(text, stdin)):
+    line = command_line(text, stdin)
+    if not text.strip() or _CONTROL.search(line):
         return "its command is empty or has control characters"
-    if split_percent(command_line(text, stdin)) != (
-        text,
-        stdin and stdin.removesuffix("\n") + "\n",
-    ):
+    if stdin and not stdin.endswith("\n"):
+        stdin += "\n"  # as cron does
+    if split_percent(line) != (text, stdin):
         return "cron would misread a backslash in its command or input"
     return ""
 
@@ -166,11 +168,11 @@ def command_of(action: Mapping[str, Any]) -> tuple[str, str | None]:
     env = _own_variables(action)
     stdin = None
     if len(argv) == 6 and argv[:3] == ["/bin/sh", "-c", WITH_INPUT]:
-        stdin = argv[5]
-        argv = [argv[3], "-c", argv[4]]
-    whole = len(argv) == 3 and argv[:2] == ["/bin/sh", "-c"] and not env
-    text = argv[2].strip("\n") if whole else shlex.join(argv)
-    if not whole and "=" in argv[0] and not text.startswith("'"):
+        shell, command, stdin = argv[3:]
+        argv = [shell, "-c", command]
+    is_shell_text = len(argv) == 3 and argv[:2] == ["/bin/sh", "-c"] and not env
+    text = argv[2].strip("\n") if is_shell_text else shlex.join(argv)
+    if not is_shell_text and "=" in argv[0] and not text.startswith("'"):
         text = f"'{argv[0]}'{text.removeprefix(argv[0])}"  # or the shell would set a variable
     if env:
         pairs = " ".join(f"{name}={shlex.quote(value)}" for name, value in env.items())
@@ -200,5 +202,5 @@ def _input(text: str) -> str:
     blanks at the end of a line.
     """
     body = text.removesuffix("\n")
-    kept = body if body == body.rstrip() else text
-    return kept.replace("%", "\\%").replace("\n", "%")
+    written = body if body == body.rstrip() else text
+    return written.replace("%", "\\%").replace("\n", "%")

@@ -50,30 +50,30 @@ def read_crontabs(  # noqa: PLR0913  (the options of an import)
         source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
         text = read_text(file)
         source = replace(source, dialect=dialect, users=_users_in(text), limits=limits)
-        is_file = system and file != "-"
-        return [
-            _checked(cron, path, text, source, names)
-            if is_file
-            else parse_crontab(text, source, names)
-        ], []
-    found = []
+        if system and file != "-":
+            return [_checked(cron, path, text, source, names)], []
+        return [parse_crontab(text, source, names)], []
+    crontabs = []
     skipped = []
-    for one in sorted(path.iterdir()):
-        if not one.is_file() or daemons.ignored_name(cron, one.name):
-            skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
+    for child in sorted(path.iterdir()):
+        if not child.is_file():
             continue
-        start = f"{prefix}-{one.name}" if prefix else one.name
-        source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
+        if daemons.ignored_name(cron, child.name):
+            if not child.name.startswith("."):
+                skipped.append(child.name)
+            continue
+        start = f"{prefix}-{child.name}" if prefix else child.name
+        source = Source(name=str(child), timezone=zone, system=True, prefix=start, now_us=now_us)
         source = replace(source, dialect=dialect, limits=limits)
-        found.append(_checked(cron, one, read_text(str(one)), source, names))
-    return found, skipped
+        crontabs.append(_checked(cron, child, read_text(str(child)), source, names))
+    return crontabs, skipped
 
 
 def with_meanings(crontab: Crontab, text: str) -> Crontab:
     """Add a warning for each line that this machine's cron reads differently."""
     cron = installed_cron()
-    is_for_it = crontab.source.dialect in {"cron", daemons.dialect_of(cron)}
-    if cron in {"none", "unknown"} or not is_for_it:
+    has_its_dialect = crontab.source.dialect in {"cron", daemons.dialect_of(cron)}
+    if cron in {"none", "unknown"} or not has_its_dialect:
         return crontab
     hint = "if this machine's cron ran the line, check that the job does what you want"
     if crontab.source.dialect != daemons.dialect_of(cron):
@@ -108,7 +108,8 @@ def decoded(raw: bytes) -> str:
         text = raw.decode(encoding, "surrogateescape")
     except UnicodeDecodeError:
         text = raw.decode("utf-8", "surrogateescape")
-    text = re.sub(r"\r(?!\n)", "\n", text) if "\n" not in text.rstrip("\n") else text
+    if "\n" not in text.rstrip("\n"):
+        text = re.sub(r"\r(?!\n)", "\n", text)
     return re.sub(r"(?m)^[ \t]*#.*[\udc80-\udcff].*", _as_windows_1252, text)
 
 
@@ -116,10 +117,10 @@ def _as_windows_1252(comment: re.Match[str]) -> str:
     return comment[0].encode("utf-8", "surrogateescape").decode("cp1252", "replace")
 
 
-def home_directories(read: Sequence[Crontab], user: str) -> dict[str, str]:
+def home_directories(crontabs: Sequence[Crontab], user: str) -> dict[str, str]:
     """Return the home directories that this machine has; "" = that of the crontab's ``user``."""
     homes = {}
-    for name in {user, *(entry.user or "" for found in read for entry in found.entries)}:
+    for name in {user, *(entry.user or "" for crontab in crontabs for entry in crontab.entries)}:
         try:
             home = pwd.getpwnam(name or user).pw_dir
         except KeyError:
@@ -136,11 +137,14 @@ def is_spool(directory: Path) -> bool:
 
 def spool_files(directory: Path) -> list[Path]:
     """Return the users' crontabs in such a directory, or in the one below it. Raises OSError."""
-    found = [
-        it for inner in sorted(directory.iterdir()) if is_spool(inner) for it in spool_files(inner)
-    ]
-    own = (it for it in sorted(directory.iterdir()) if it.is_file())
-    return found + [it for it in own if not it.name.startswith((".", "#", "tmp."))]
+    children = sorted(directory.iterdir())
+    paths = []
+    for spool in filter(is_spool, children):
+        paths += spool_files(spool)
+    for child in children:
+        if child.is_file() and not child.name.startswith((".", "#", "tmp.")):
+            paths.append(child)
+    return paths
 
 
 def user_of(file: str) -> str:
@@ -174,15 +178,15 @@ def _checked(cron: Cron, path: Path, text: str, source: Source, names: Names) ->
             level="error", code="unsafe", message=message, line=1, hint="fix its owner and mode"
         )
         return Crontab(source=Source(name=str(path)), entries=(), findings=(refusal,))
-    found = parse_crontab(text, source, names)
+    crontab = parse_crontab(text, source, names)
     why = daemons.ignored_file(cron, path, system=True)
     why = why or daemons.ignored_text(cron, text, system=True)
-    if not why or cron == "unknown" or source.dialect != "cron" or not found.entries:
-        return found
+    if not why or cron == "unknown" or source.dialect != "cron" or not crontab.entries:
+        return crontab
     message = f"cron ignores this whole file, because {why}"
     hint = "check that its jobs should run"
     warning = Finding(level="warning", code="ignored", message=message, line=1, hint=hint)
-    return replace(found, findings=(warning, *found.findings))
+    return replace(crontab, findings=(warning, *crontab.findings))
 
 
 def _own_user() -> str:

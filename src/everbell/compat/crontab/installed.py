@@ -33,7 +33,9 @@ def installed_cron() -> Cron:
     paths = (environment.ROOT / name for name in _PROGRAMS)
     programs = {path.resolve() for path in paths if os.path.isfile(path)}  # noqa: PTH113
     crons = {_identify(program) for program in programs}
-    return "unknown" if len(crons) > 1 else crons.pop() if crons else "none"
+    if not crons:
+        return "none"
+    return "unknown" if len(crons) > 1 else crons.pop()
 
 
 def _identify(program: Path) -> Cron:

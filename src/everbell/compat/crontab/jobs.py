@@ -51,14 +51,14 @@ def _body(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
     }
     if entry.schedule == AT_BOOT:
         body |= {"schedule": None, "tags": [AT_BOOT]}
-    said = {
+    optional_fields = {
         "description": entry.description,
         "jitter": entry.jitter_s,
         "misfire": {"policy": choices.misfire} if choices.misfire else None,
         "overlap": choices.overlap,
         "timeout": choices.timeout_s,
     }
-    return body | {name: value for name, value in said.items() if value}
+    return body | {name: value for name, value in optional_fields.items() if value}
 
 
 def _action(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:

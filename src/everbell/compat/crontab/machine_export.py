@@ -48,26 +48,34 @@ def machine_crontab(jobs: Sequence[Job], machine: Machine, user: str | None) -> 
     variables: dict[str, str] = {}
     zone = machine.zone
     for job in jobs:
-        own = job["action"].get("user") or machine.default_user
-        if job["action"]["kind"] == "notify" or user not in {None, own}:
+        job_user = job["action"].get("user") or machine.default_user
+        if job["action"]["kind"] == "notify" or user not in {None, job_user}:
             continue
-        defaults = {"SHELL": "/bin/sh", **machine.cron.variables, "MAILTO": own}
-        defaults |= {"HOME": machine.homes[own]} if own in machine.homes else {}
-        line, wanted = _as_line(job, machine, own, defaults, variables)
-        why = export.refusal(line) or _refusal(own, wanted) or _misread(line, machine.installed)
+        defaults = {"SHELL": "/bin/sh", **machine.cron.variables, "MAILTO": job_user}
+        if job_user in machine.homes:
+            defaults["HOME"] = machine.homes[job_user]
+        line, wanted = _as_line(job, machine, job_user, defaults, variables)
+        why = (
+            export.refusal(line) or _refusal(job_user, wanted) or _misread(line, machine.installed)
+        )
         if why:
             lines += ["", f"# omitted: {export.plain(job['name'])}: {export.plain(why)}"]
             continue
-        lines += ["", *lost] if (lost := export.losses(job)) else []
-        if (own_zone := job.get("timezone", "UTC")) != zone and not _both_utc(own_zone, zone):
-            zone = own_zone
+        if lost := export.losses(job):
+            lines += ["", *lost]
+        job_zone = job.get("timezone", "UTC")
+        if job_zone != zone and not _both_utc(job_zone, zone):
+            zone = job_zone
             lines += ["", "# Only cronie reads this; Debian's cron doesn't.", f"CRON_TZ={zone}"]
         lines += ["", *_assignments(variables, wanted)]
         variables = wanted
-        comment = job.get("description") or ("" if _is_line(job["action"]) else job["name"])
-        lines += [f"# {export.plain(it)}" for it in comment.splitlines()]
+        comment = job.get("description") or ""
+        if not comment and not _is_line(job["action"]):
+            comment = job["name"]
+        lines += [f"# {export.plain(text)}" for text in comment.splitlines()]
         command = export.command_line(*export.command_of(line["action"]))
-        lines.append(" ".join([export.schedule_of(job), *([] if user else [own]), command]))
+        user_column = [] if user else [job_user]
+        lines.append(" ".join([export.schedule_of(job), *user_column, command]))
         count += 1
     return Written("\n".join(lines) + "\n", count)
 
@@ -88,25 +96,35 @@ def _as_line(
     them.
     """
     action = {name: value for name, value in job["action"].items() if name != "user"}
-    own = {}
+    job_variables = {}
     if _is_line(action):
         env = action.pop("env")
         argv = list(action["argv"])
-        own = {k: v for k, v in env.items() if k not in {"LOGNAME", "USER"}}
-        argv[3 if WITH_INPUT in argv else 0] = "/bin/sh"  # the crontab's SHELL runs it
+        job_variables = {
+            name: value for name, value in env.items() if name not in {"LOGNAME", "USER"}
+        }
+        shell_at = 3 if WITH_INPUT in argv else 0
+        argv[shell_at] = "/bin/sh"  # the crontab's SHELL runs it
         action["argv"] = argv
-    wanted = {k: v for k, v in own.items() if k in before or k == "MAILTO" or v != defaults.get(k)}
-    wanted = {k: defaults.get(k, v) for k, v in before.items()} | wanted
+    wanted = {
+        name: value
+        for name, value in job_variables.items()
+        if name in before or name == "MAILTO" or value != defaults.get(name)
+    }
+    wanted = {name: defaults.get(name, value) for name, value in before.items()} | wanted
     if action.get("cwd") == wanted.get("HOME", machine.homes.get(user)):
         action.pop("cwd", None)
-    if "argv" in action and (stale := [it for it in before if it not in defaults | own]):
+    stale = [name for name in before if name not in defaults and name not in job_variables]
+    if "argv" in action and stale:
         text, stdin = export.command_of(action)
         text = f"unset {' '.join(stale)}; {text}"
         argv = [text] if stdin is None else [WITH_INPUT, "/bin/sh", text, stdin]
-        is_plain = export.refusal({**job, "action": action, "run_on": ""}) == ""
-        action = {"kind": "command", "argv": ["/bin/sh", "-c", *argv]} if is_plain else action
-    is_here = job.get("run_on") == f"host={machine.host}"
-    return {**job, "action": action, **({"run_on": ""} if is_here else {})}, wanted
+        if not export.refusal({**job, "action": action, "run_on": ""}):
+            action = {"kind": "command", "argv": ["/bin/sh", "-c", *argv]}
+    line = {**job, "action": action}
+    if job.get("run_on") == f"host={machine.host}":
+        line["run_on"] = ""
+    return line, wanted
 
 
 def _misread(job: Job, cron: Cron) -> str:
@@ -128,7 +146,9 @@ def _refusal(user: str, variables: Mapping[str, str]) -> str:
 
 
 def _assignments(before: Mapping[str, str], wanted: Mapping[str, str]) -> Iterator[str]:
-    yield from (f"{k}={_quoted(v)}" for k, v in wanted.items() if before.get(k) != v)
+    yield from (
+        f"{name}={_quoted(value)}" for name, value in wanted.items() if before.get(name) != value
+    )
 
 
 def _quoted(value: str) -> str | None:
@@ -140,5 +160,5 @@ def _quoted(value: str) -> str | None:
     return next((f"{mark}{value}{mark}" for mark in "\"'" if mark not in value), None)
 
 
-def _both_utc(one: str, other: str) -> bool:
-    return {one, other} <= {"UTC", "Etc/UTC"}
+def _both_utc(zone: str, other_zone: str) -> bool:
+    return {zone, other_zone} <= {"UTC", "Etc/UTC"}

@@ -18,7 +18,9 @@ def alert_body(job: Mapping[str, Any]) -> dict[str, Any] | None:
     to = sorted({name if "@" in name else f"{name}@localhost" for name in names})
     if not to:
         return None
-    name = f"{MAILTO_PREFIX}{title(to[0].partition('@')[0])[:20] or 'user'}-{digest(','.join(to))}"
+    first_user, _, _ = to[0].partition("@")
+    label = title(first_user)[:20] or "user"
+    name = f"{MAILTO_PREFIX}{label}-{digest(','.join(to))}"
     return {
         "name": name,
         "description": "Mails the output and failures of crontab lines, as their MAILTO says.",

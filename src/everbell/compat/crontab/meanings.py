@@ -20,17 +20,18 @@ _BUSYBOX_SETTING = re.compile(r"""\s*(?:MAILTO=[^\s#]*|SHELL=[^\s"'#]+)[ \t]*\Z"
 def different_lines(cron: Cron, crontab: Crontab, text: str) -> dict[int, str]:
     """Return how cron reads each such entry of a crontab with this ``text``, by its line."""
     entries = {entry.line: entry for entry in crontab.entries}
-    variables: dict[str, str] = {}
+    variable_reasons: dict[str, str] = {}
     reasons = {}
     for number, line in enumerate(text.split("\n"), 1):
         if entry := entries.get(number):
-            own = filter(None, _of_entry(cron, entry, line, crontab.source))
-            if why := next(own, "") or next(iter(variables.values()), ""):
+            entry_reasons = filter(None, _of_entry(cron, entry, line, crontab.source))
+            if why := next(entry_reasons, "") or next(iter(variable_reasons.values()), ""):
                 reasons[number] = why
         elif variable := variable_of(line):
-            variables.pop(variable[0], None)
-            if why := _of_variable(cron, *variable, line):
-                variables[variable[0]] = why
+            name, value = variable
+            variable_reasons.pop(name, None)
+            if why := _of_variable(cron, name, value, line):
+                variable_reasons[name] = why
     return reasons
 
 
@@ -65,7 +66,8 @@ def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[s
         yield "cron passes the carriage return at its end to the command"
     if entry.stdin == "\n" and command.endswith("%") and not command.endswith("%%"):
         yield "after a final `%`, cron gives the command no input, and a job an empty line"
-    if (flags := _FLAGS.search(start)) and (cron, flags[1]) != ("cronie", "-n"):
+    flags = _FLAGS.search(start)
+    if flags and (cron, flags[1]) != ("cronie", "-n"):
         yield f"this cron doesn't know `{flags[1]}`, so the command doesn't run"
     if cron == "busybox":
         yield _of_busybox_days(start.split())

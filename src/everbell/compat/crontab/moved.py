@@ -53,7 +53,8 @@ def similar(gone: Sequence[str], new: Mapping[int, str], *, system: bool) -> dic
     for index, line in new.items():
         parts = _parts(line, system=system)
         for number, old_parts in enumerate(gone_parts):
-            if (likeness := _likeness(old_parts, parts)) >= MIN_LIKENESS:
+            likeness = _likeness(old_parts, parts)
+            if likeness >= MIN_LIKENESS:
                 pairs.append((-likeness, index, number))
     matched: dict[int, int] = {}
     taken = set()

@@ -43,14 +43,14 @@ def slug(command: str) -> str:
     ``test -x /usr/bin/tool && /usr/bin/tool -q > /dev/null`` becomes ``tool-q``.
     """
     # Quoted text is not split at the operators that it contains.
-    whole = _QUOTED.sub(lambda found: _OTHER.sub("-", found[0]), command)
+    whole = _QUOTED.sub(lambda quoted: _OTHER.sub("-", quoted[0]), command)
     parts = [part.strip(" \t(){}") for part in _PARTS.split(whole)]
     parts = [part for part in parts if part]
-    what = next((part for part in parts if not _GUARD.match(part)), parts[0] if parts else "")
-    what = _without_leading(what, _BEFORE)
-    if len(_joined(what)) > MAX_SLUG:  # a wrapper must not crowd out the program
-        what = _without_leading(what, _BEFORE, _WRAPPER)
-    name = _joined(what)
+    main_part = next((part for part in parts if not _GUARD.match(part)), parts[0] if parts else "")
+    main_part = _without_leading(main_part, _BEFORE)
+    if len(_joined(main_part)) > MAX_SLUG:  # a wrapper must not crowd out the program
+        main_part = _without_leading(main_part, _BEFORE, _WRAPPER)
+    name = _joined(main_part)
     if len(name) > MAX_SLUG:
         name = f"{name[:MAX_SLUG].rpartition('-')[0] or name[:MAX_SLUG]}-{digest(command)}"
     return name or f"command-{digest(command)}"
@@ -119,6 +119,13 @@ class Owner(NamedTuple):
     user: str
     path: str
 
+    @staticmethod
+    def parse(text: str) -> Owner | None:
+        """Return the crontab that a job's ``owner`` names; None for other kinds of owner."""
+        # The owners of the first release have fewer parts.
+        kind, host, user, path, *_ = [*text.split(":", 3), "", "", ""]
+        return Owner(host, user, path) if kind == "crontab" else None
+
     def __str__(self) -> str:
         """Return the ``owner`` field of the crontab's jobs."""
         text = f"crontab:{self.host}:{self.user}:{self.path}"
@@ -173,24 +180,24 @@ def settle_names(
     adopted = False
     taken = {name for name, _ in wanted}
     by_line: dict[Line, list[str]] = {}
-    for name, there in stored.items():
-        by_line.setdefault(there.line, []).append(name)
-    for said, line in wanted:
+    for name, job in stored.items():
+        by_line.setdefault(job.line, []).append(name)
+    for wanted_name, line in wanted:
         check_budget()
-        known = [said] if said in stored else []
-        known += [name for name in by_line.get(line, ()) if name not in taken]
-        own = [name for name in known if stored[name].owner == str(owner)]
-        copies = [name for name in known if _is_same_crontab(stored[name], line, owner)]
-        if own:
-            name = own[0]
-        elif known and _is_legacy(stored[known[0]], line, owner):
-            name = known[0]
+        candidates = [wanted_name] if wanted_name in stored else []
+        candidates += [name for name in by_line.get(line, ()) if name not in taken]
+        owned_names = [name for name in candidates if stored[name].owner == str(owner)]
+        copies = [name for name in candidates if _is_same_crontab(stored[name], line, owner)]
+        if owned_names:
+            name = owned_names[0]
+        elif candidates and _is_legacy(stored[candidates[0]], line, owner):
+            name = candidates[0]
             adopted = True
         elif copies and not copy:
             name = copies[0]
             same.append(name)
         else:
-            name = _free_name(said, stored, owner, taken)
+            name = _free_name(wanted_name, stored, owner, taken)
         names.append(name)
         taken.add(name)
     return Settled(tuple(names), adopted, tuple(same))
@@ -199,11 +206,12 @@ def settle_names(
 def _free_name(name: str, stored: Mapping[str, Stored], owner: Owner, taken: set[str]) -> str:
     mark = f"crontab:{owner.host}:"
     other_owner = stored[name].owner if name in stored else ""
-    one_host = other_owner.startswith(mark) or other_owner == f"systemd:{owner.host}"
+    is_same_host = other_owner.startswith(mark) or other_owner == f"systemd:{owner.host}"
     path = PurePath(owner.path)
     is_spool = "spool" in path.parts or path.parent.name in {"crontabs", "tabs"}
-    who = owner.user or (path.name if is_spool else path.parent.name or path.name)
-    labels = [who, owner.host] if one_host else [owner.host, who]
+    name_in_path = path.name if is_spool else path.parent.name
+    who = owner.user or name_in_path or path.name
+    labels = [who, owner.host] if is_same_host else [owner.host, who]
     labels += [f"{owner.host}-{who}", digest(str(owner))]
     others = [f"{name}-{label}" for label in labels]
     for other in others:
@@ -211,22 +219,24 @@ def _free_name(name: str, stored: Mapping[str, Stored], owner: Owner, taken: set
             return other
     if name not in stored:
         return name
-    free = (one for one in others if one not in stored and one not in taken)
-    return next(one for one in free if not one.endswith("-"))  # an owner may lack host and user
+    free = (other for other in others if other not in stored and other not in taken)
+    return next(
+        other for other in free if not other.endswith("-")
+    )  # an owner may lack host and user
 
 
-def _is_legacy(there: Stored, line: Line, owner: Owner) -> bool:
+def _is_legacy(job: Stored, line: Line, owner: Owner) -> bool:
     """Whether an earlier version, which stored only the file name, imported the same line."""
-    return there.owner == f"crontab:{PurePath(owner.path).name}" and there.line.argv == line.argv
+    return job.owner == f"crontab:{PurePath(owner.path).name}" and job.line.argv == line.argv
 
 
-def _is_same_crontab(there: Stored, line: Line, owner: Owner) -> bool:
+def _is_same_crontab(job: Stored, line: Line, owner: Owner) -> bool:
     """Whether a job of another owner has the same line, or comes from the same path."""
-    kind, host, user, path = [*there.owner.split(":", 3), "", "", ""][:4]
-    if (kind, host) != ("crontab", owner.host) or there.owner == str(owner):
+    job_owner = Owner.parse(job.owner)
+    if job_owner is None or job_owner.host != owner.host or job.owner == str(owner):
         return False
-    if user and owner.user and user != owner.user:
+    if job_owner.user and owner.user and job_owner.user != owner.user:
         return False
-    one = PurePath(path)
-    other = PurePath(owner.path)
-    return there.line == line or one.is_relative_to(other) or other.is_relative_to(one)
+    job_path = PurePath(job_owner.path)
+    path = PurePath(owner.path)
+    return job.line == line or job_path.is_relative_to(path) or path.is_relative_to(job_path)

@@ -193,15 +193,15 @@ def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]
     comments = [number for number in left if recorded[number].is_marked]
     staying = [number for number in left if not recorded[number].is_marked]
     # A spare comment with the variables of a recorded copy is that copy's, not an edited line.
-    known = {copy.variables for copy in recorded}
+    recorded_variables = {copy.variables for copy in recorded}
     marked = [line for line in free if line.is_marked]
     if len(marked) != len(comments):
-        marked = [line for line in marked if line.variables not in known]
+        marked = [line for line in marked if line.variables not in recorded_variables]
     active = [line for line in free if not line.is_marked]
     if not marked:
         order = left if len(left) == len(active) else [*staying, *comments]
         # An active line with known variables repeats another copy, so it replaces none.
-        edited = [line for line in active if line.variables not in known]
+        edited = [line for line in active if line.variables not in recorded_variables]
         has_moved_lines = len(edited) > len(staying)
         if not has_moved_lines or len(edited) >= len(left):
             result.lines.update(zip(order, edited, strict=False))

@@ -70,11 +70,13 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
     for number, line in enumerate(lines, 1):
         check_budget()
         reader.read(number, line)
-    is_bad = any(one.level == "error" for one in reader.findings)
-    if is_bad and not reader.entries and (foreign := foreign_format(text)):
-        message = f"{source.name} looks like {foreign[0]}, not a crontab"
-        found = Finding(level="error", code="foreign", message=message, hint=foreign[1])
-        return Crontab(source=source, entries=(), findings=(found,))
+    has_errors = any(finding.level == "error" for finding in reader.findings)
+    foreign = foreign_format(text) if has_errors and not reader.entries else None
+    if foreign:
+        format_name, hint = foreign
+        message = f"{source.name} looks like {format_name}, not a crontab"
+        refusal = Finding(level="error", code="foreign", message=message, hint=hint)
+        return Crontab(source=source, entries=(), findings=(refusal,))
     if lines[-1].strip() and not lines[-1].lstrip().startswith("#"):
         reader.report(
             "warning",
@@ -84,7 +86,7 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
             hint="it is imported; check that the command should run",
         )
     findings = (*of_file(source, reader.entries), *reader.findings)
-    ordered = sorted(findings, key=lambda one: one.line)
+    ordered = sorted(findings, key=lambda finding: finding.line)
     return Crontab(
         source=source,
         is_blank=not text.strip(),
@@ -100,9 +102,11 @@ def variable_of(line: str) -> tuple[str, str] | None:
 
 
 def _name_and_value(setting: re.Match[str]) -> tuple[str, str]:
-    quoted = _VALUE.match(setting[4])
-    value = (quoted[1] or quoted[2] or "") if quoted else setting[4].rstrip()
-    return setting[1] or setting[2] or setting[3] or "", value
+    name = setting[1] or setting[2] or setting[3] or ""
+    value = setting[4]
+    if quoted := _VALUE.match(value):
+        return name, quoted[1] or quoted[2] or ""
+    return name, value.rstrip()
 
 
 class _Refused(Exception):
@@ -194,10 +198,10 @@ class _Reader:
 
     def _statement(self, number: int, line: str) -> None:
         try:
-            wrong = next((i for i, one in enumerate(line) if ord(one) < 32 and one != "\t"), None)
-            if wrong is not None:
-                hint = "is this a text file?"
-                raise _Refused("control_character", "contains a control character", wrong + 1, hint)
+            for column, character in enumerate(line, 1):
+                if ord(character) < 32 and character != "\t":
+                    message = "contains a control character"
+                    raise _Refused("control_character", message, column, "is this a text file?")
             if byte := re.search(r"[\ud800-\udfff]", line):
                 # A guessed encoding could make the command name another file.
                 hint = "convert the file, as with `iconv -f latin1 -t utf-8`, and check its paths"
@@ -215,7 +219,9 @@ class _Reader:
                     message=error.message,
                     line=number,
                     column=error.column,
-                    text="".join(one if one.isprintable() else " " for one in line),
+                    text="".join(
+                        character if character.isprintable() else " " for character in line
+                    ),
                     hint=error.hint,
                 )
             )
@@ -309,13 +315,15 @@ class _Reader:
                 "the `-` is ignored: it only affects cron's own log",
                 line=number,
             )
-            at += 1 + len(line[at + 1 :]) - len(line[at + 1 :].lstrip())
+            after_dash = line[at + 1 :].lstrip()
+            at = len(line) - len(after_dash)
         fields = _LONG_FIELDS if self.source.dialect == "supercronic" else _FIELDS
-        when = (_WORD if line[at : at + 1] == "@" else fields).match(line, at)
+        pattern = _WORD if line.startswith("@", at) else fields
+        when = pattern.match(line, at)
         if when is None or not (line[at].isalnum() or line[at] in "@*?~"):
-            what = "5 time fields (or a word such as @daily), "
-            what += "a user and a command" if self.source.system else "then a command"
-            raise _Refused("bad_line", "is not a crontab line", at + 1, f"a line has {what}")
+            expected = "5 time fields (or a word such as @daily), "
+            expected += "a user and a command" if self.source.system else "then a command"
+            raise _Refused("bad_line", "is not a crontab line", at + 1, f"a line has {expected}")
         at = when.end()
         user = None
         if self.source.system:
@@ -357,21 +365,21 @@ class _Reader:
             self._add_finding(finding)
 
     def _user(self, line: str, at: int) -> tuple[str, int]:
-        found = _WORD.match(line, at)
-        if found is None:
+        word = _WORD.match(line, at)
+        if word is None:
             raise _Refused(
                 "no_user",
                 "there is nothing after the time",
                 at + 1,
                 "a system crontab has a user and a command there",
             )
-        user = found[1].partition(":")[0]
+        user = word[1].partition(":")[0]
         if not _USER.match(user):
             hint = "a line has 5 time fields, a user and a command; without a user, omit --system"
             if "*" in user:
                 hint = "a crontab has 5 time fields, no seconds and no year"
-            raise _Refused("bad_user", f"{found[1][:40]!r} is not a valid user name", at + 1, hint)
-        return user, found.end()
+            raise _Refused("bad_user", f"{word[1][:40]!r} is not a valid user name", at + 1, hint)
+        return user, word.end()
 
     def _command(self, number: int, line: str, at: int) -> str:
         if not self.source.system and _SIXTH.match(line, at):
@@ -393,21 +401,21 @@ class _Reader:
             at = flags.end()
         command = line[at:].rstrip()
         if not command:
-            what = "no command after the user" if self.source.system else "no command"
+            message = "no command after the user" if self.source.system else "no command"
             hint = "a user's crontab has no user column: omit --system"
-            raise _Refused("no_command", what, len(line) + 1, hint if self.source.system else "")
-        first = command.split(None, 1)
-        if not self.source.system and first[0] in _SYSTEM_USERS and len(first) > 1:
+            raise _Refused("no_command", message, len(line) + 1, hint if self.source.system else "")
+        first_word, *rest = command.split(None, 1)
+        if not self.source.system and first_word in _SYSTEM_USERS and rest:
             raise _Refused(
                 "system_crontab",
-                f"{first[0]!r} looks like the user of a system crontab",
+                f"{first_word!r} looks like the user of a system crontab",
                 at + 1,
                 "add --system",
             )
         # Only a warning: the program may be missing here, but installed where the job runs.
-        is_user = first[0] in self.source.users and len(first) > 1 and first[1][0] != "-"
+        is_user = first_word in self.source.users and rest and not rest[0].startswith("-")
         if is_user and not self.source.system:
-            message = f"{first[0]!r} is a user of this machine, not a program"
+            message = f"{first_word!r} is a user of this machine, not a program"
             hint = "if the lines name a user, add --system"
             self.report("warning", "user_column", message, line=number, hint=hint)
         return command
@@ -429,13 +437,13 @@ def split_percent(text: str) -> tuple[str, str | None]:
     Further ``%`` are newlines, ``\%`` is a percent sign, as in do_command.c of cronie.
     """
     command: list[str] = []
-    for index, one in enumerate(text):
-        if one == "%":
+    for index, character in enumerate(text):
+        if character == "%":
             if _escaped(text, index):
                 command[-1] = "%"
                 continue
             return "".join(command), _input(text[index + 1 :])
-        command.append(one)
+        command.append(character)
     return "".join(command), None
 
 
@@ -463,6 +471,12 @@ def description(comments: Sequence[str]) -> str:
             paragraphs = [[]]  # the comment above it belongs to that line
         elif not _HEAD.match(words) and not _SPOOL_HEAD.match(words):
             paragraphs[-1].append(words)
-    spoken = [one for one in paragraphs if one and not any(_ART.match(line) for line in one)]
-    text = "\n".join(spoken[-1]) if spoken else ""
-    return "".join(one for one in text if one.isprintable() or one == "\n")[:MAX_TEXT]
+    prose = [
+        paragraph
+        for paragraph in paragraphs
+        if paragraph and not any(_ART.match(line) for line in paragraph)
+    ]
+    text = "\n".join(prose[-1]) if prose else ""
+    return "".join(character for character in text if character.isprintable() or character == "\n")[
+        :MAX_TEXT
+    ]

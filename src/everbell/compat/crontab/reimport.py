@@ -54,17 +54,17 @@ _KEYS: tuple[Callable[[Body], Hashable], ...] = (
 def match_lines(
     lines: Sequence[Body],
     jobs: Sequence[Body],
-    known: Mapping[int, str] | None = None,
+    recorded_names: Mapping[int, str] | None = None,
     reserved: Collection[str] = (),
 ) -> dict[int, str]:
     """Return the name of each line's job, by the index of the line. New lines have none.
 
-    ``known`` has those from the record of a move. Unchanged lines get their jobs next, then lines
-    with a new time, then edited commands. Other moved jobs only match an unchanged line.
+    ``recorded_names`` come from a move. Unchanged lines get their jobs next, then lines with a new
+    time, then edited commands. Other moved jobs only match an unchanged line.
     Among identical lines, the variables decide. ``reserved`` jobs have a line that is switched off.
     """
-    found = dict(known or {})
-    taken = {*found.values(), *reserved}
+    matched = dict(recorded_names or {})
+    taken = {*matched.values(), *reserved}
     free = {job["name"]: job for job in jobs if job["name"] not in taken}
 
     def match_equal(key: Callable[[Body], Hashable]) -> None:
@@ -72,23 +72,26 @@ def match_lines(
         for name, job in free.items():
             waiting.setdefault(key(job), []).append(name)
         for index, line in enumerate(lines):
-            if index not in found and (names := waiting.get(key(line))):
-                found[index] = line["name"] if line["name"] in names else names[0]
-                names.remove(found[index])
-                del free[found[index]]
+            if index in matched:
+                continue
+            if names := waiting.get(key(line)):
+                name = line["name"] if line["name"] in names else names[0]
+                matched[index] = name
+                names.remove(name)
+                del free[name]
 
     match_equal(lambda job: (_unchanged(job), _variables(job)))
     match_equal(_unchanged)
     free = {name: job for name, job in free.items() if TAG not in job.get("tags", ())}
     for key in _KEYS:
         match_equal(key)
-    edited = {index: line for index, line in enumerate(lines) if index not in found}
+    edited = {index: line for index, line in enumerate(lines) if index not in matched}
     for index, name in _similar(edited, free):
-        if index not in found and name in free:
-            found[index] = name
+        if index not in matched and name in free:
+            matched[index] = name
             del free[name]
     match_equal(lambda job: job["name"])
-    return found
+    return matched
 
 
 def _similar(lines: Mapping[int, Body], jobs: Mapping[str, Body]) -> list[tuple[int, str]]:
@@ -101,7 +104,8 @@ def _similar(lines: Mapping[int, Body], jobs: Mapping[str, Body]) -> list[tuple[
         words = _words(line)
         for name, job in jobs.items():
             score = len(words & stored[name]) / max(len(words), len(stored[name]), 1)
-            score += 0.25 * (line["schedule"] == job.get("schedule"))
+            if line["schedule"] == job.get("schedule"):
+                score += 0.25
             if line.get("description") and line["description"] == job.get("description"):
                 score += 0.5
             if score >= 0.75:
@@ -115,12 +119,16 @@ def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:
     ``job`` has no default values. ``has_delivery``: the import asks for the line's ``delivery``.
     """
     body = {**job, **line}
-    body["tags"] = [*line.get("tags", ()), *(it for it in job.get("tags", ()) if it != AT_BOOT)]
+    body["tags"] = [*line.get("tags", ()), *(tag for tag in job.get("tags", ()) if tag != AT_BOOT)]
     # Without a umask, the job predates cron's settings, and its values are not a person's choice.
     is_current = bool(job["action"].get("umask"))
     if is_current:
-        body["action"] = {k: v for k, v in line["action"].items() if k not in _SET_ONCE}
-        body["action"] |= {k: v for k, v in job["action"].items() if k in _SET_ONCE}
+        body["action"] = {
+            name: value for name, value in line["action"].items() if name not in _SET_ONCE
+        }
+        body["action"] |= {
+            name: value for name, value in job["action"].items() if name in _SET_ONCE
+        }
     if not has_delivery and (is_current or job.get("retry")):
         body["delivery"] = job.get("delivery", "at_least_once")
     return body

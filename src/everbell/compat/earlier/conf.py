@@ -20,13 +20,15 @@ class Word(str):
         word = self.rstrip(";")
         if word in {"true", "false"}:
             return word == "true"
-        if found := _NUMBER.fullmatch(word):
-            return float(word) if found[1] else int(word)
-        if found := _SIZE.fullmatch(word):
-            return int(found[1]) << 10 * " KMGT".index(found[2] or " ")
+        if number := _NUMBER.fullmatch(word):
+            return float(word) if number[1] else int(word)
+        if size := _SIZE.fullmatch(word):
+            digits, prefix = size.groups()
+            power_of_1024 = ("", "K", "M", "G", "T").index(prefix)
+            return int(digits) << (10 * power_of_1024)
         return word
 
 
 def expand(text: str, env: Mapping[str, str]) -> str:
     """Replace each ``${NAME}`` that is set. Others stay: they may be part of a password."""
-    return _VARIABLE.sub(lambda found: env.get(found[1], found[0]), text)
+    return _VARIABLE.sub(lambda match: env.get(match[1], match[0]), text)

@@ -37,15 +37,18 @@ JOB_FIELDS = {
 
 def in_later_types(body: Mapping[str, Any]) -> dict[str, Any]:
     """Return a job's body with numbers and booleans that were given as text, as in a form."""
-    found = dict(body)
-    if isinstance(repeat := found.get("repeat"), str):
-        found["repeat"] = {"true": True, "false": False}.get(repeat.lower(), repeat)
-    if isinstance(frequency := found.get("frequency"), str):
+    fields = dict(body)
+    repeat = fields.get("repeat")
+    if isinstance(repeat, str):
+        fields["repeat"] = {"true": True, "false": False}.get(repeat.lower(), repeat)
+    frequency = fields.get("frequency")
+    if isinstance(frequency, str):
         with contextlib.suppress(ValueError):
-            found["frequency"] = float(frequency)
+            fields["frequency"] = float(frequency)
     for name in ("times", "override_times"):
-        if isinstance(times := found.get(name), list) and all(isinstance(t, str) for t in times):
-            found[name] = ",".join(times)
-    if not found.get("interpreter"):
-        found.pop("interpreter", None)
-    return found
+        times = fields.get(name)
+        if isinstance(times, list) and all(isinstance(time, str) for time in times):
+            fields[name] = ",".join(times)
+    if not fields.get("interpreter"):
+        fields.pop("interpreter", None)
+    return fields

@@ -41,10 +41,11 @@ def with_first_defaults(body: Any) -> Any:
     """Return the body of a job with the defaults that have changed since."""
     if not isinstance(body, dict):
         return body
-    found = {"misfire": {}, **body}
-    if isinstance(found["misfire"], dict):
-        found["misfire"] = {"window": 3600, **found["misfire"]}
+    fields = {"misfire": {}, **body}
+    if isinstance(fields["misfire"], dict):
+        fields["misfire"] = {"window": 3600, **fields["misfire"]}
     for name in ("action", "check"):
-        if isinstance(action := found.get(name), dict) and action.get("kind") == "script":
-            found[name] = {"interpreter": "sh", **action}
-    return found
+        action = fields.get(name)
+        if isinstance(action, dict) and action.get("kind") == "script":
+            fields[name] = {"interpreter": "sh", **action}
+    return fields

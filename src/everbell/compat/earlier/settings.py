@@ -35,20 +35,20 @@ def variables(env: Mapping[str, str]) -> list[str]:
 def _setting(variable: str) -> Setting:
     """Return the setting of one of Scheduler0's variables. That release had no cluster settings."""
     name = scheduler0_name(variable[len(_PREFIX) :].replace("_", ""))
-    known = scheduler0.SETTINGS.get(name) if variable.upper().startswith(_PREFIX) else None
-    if known is None or any(ours.startswith("cluster.") for ours in known.ours):
+    setting = scheduler0.SETTINGS.get(name) if variable.upper().startswith(_PREFIX) else None
+    if setting is None or any(ours.startswith("cluster.") for ours in setting.ours):
         return Setting()
-    return known
+    return setting
 
 
 def from_environment(env: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
     """Yield variable, setting and value for other schedulers' variables. Raises ConfigError."""
     flags = distributed_scheduler.FLAGS
     names = variables(env)
-    given = {name: env[name] for name in names if name in flags}
-    origins = {flags[name][0]: name for name in reversed(given)}
-    for setting, value in distributed_scheduler.settings_from_flags(given).items():
+    flag_values = {name: env[name] for name in names if name in flags}
+    origins = {flags[name][0]: name for name in reversed(flag_values)}
+    for setting, value in distributed_scheduler.settings_from_flags(flag_values).items():
         yield origins[setting], setting, value
     for variable in names:
-        known = _setting(variable)
-        yield from ((variable, setting, known.read(env[variable])) for setting in known.ours)
+        alias = _setting(variable)
+        yield from ((variable, setting, alias.read(env[variable])) for setting in alias.ours)

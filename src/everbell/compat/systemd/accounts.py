@@ -25,9 +25,9 @@ def account_of(user: str) -> pwd.struct_passwd | None:
 def user_units(directory: Path) -> Path | None:
     """Return the directory ``systemd/user`` that a directory is or is in, also by a link."""
     for path in (Path(os.path.abspath(directory)), directory.resolve()):  # noqa: PTH100
-        for one in (path, *path.parents):
-            if one.parts[-2:] == ("systemd", "user"):
-                return one
+        for folder in (path, *path.parents):
+            if folder.parts[-2:] == ("systemd", "user"):
+                return folder
     return None
 
 
@@ -36,11 +36,11 @@ def owner_of(directory: Path) -> pwd.struct_passwd:
 
     That is the owner of the directory, or of the nearest one above it that isn't root's.
     """
-    owners = [it.stat().st_uid for it in (directory, *directory.parents) if it.exists()]
+    owners = [folder.stat().st_uid for folder in (directory, *directory.parents) if folder.exists()]
     uid = next(filter(None, owners), os.getuid())
     if not uid and not directory.is_relative_to(pwd.getpwuid(0).pw_dir):
         base = directory.parents[1]
-        if not any(base.match(it) for it in IN_HOME):
+        if not any(base.match(folder) for folder in IN_HOME):
             raise NotImported(
                 f"the timers in {directory} run for each user, not as root; name one in the"
                 " directory of its user, such as ~NAME/.config/systemd/user/TIMER.timer"

@@ -24,7 +24,9 @@ _WORDS = {
     **dict.fromkeys(("yearly", "annually", "anually"), "1-1"),
 }
 _MONDAY_FIRST = (*LONG_WEEKDAYS[1:], LONG_WEEKDAYS[0])
-_WEEKDAY_NUMBERS = {it: n for n, name in enumerate(_MONDAY_FIRST) for it in (name, name[:3])}
+_WEEKDAY_NUMBERS = {
+    spelling: number for number, name in enumerate(_MONDAY_FIRST) for spelling in (name, name[:3])
+}
 _PART = re.compile(r"([0-9]{1,9})(?:\.\.([0-9]{1,9}))?(?:/([0-9]{1,9}))?")
 _DATE = re.compile(r"(?:([^-~]+)-)?([^-~]+)([-~])([^-~]+)")
 _ZONE = re.compile(r"[A-Za-z][\w+/-]*")
@@ -82,13 +84,15 @@ def translate(expressions: Iterable[str], zone: str) -> list[Translation]:
         except NotImported as error:
             raise NotImported(f"OnCalendar={text[:80]}: {error}") from None
         by_zone.setdefault(own_zone or zone, []).append(times)
-    found = [_cron(it, name) for name, same in by_zone.items() for it in _merged(same)]
-    for it in found:
+    translations = [_cron(times, name) for name, same in by_zone.items() for times in _merged(same)]
+    for translation in translations:
         try:
-            parse_schedule(it.schedule, it.timezone, exclude=it.exclude)
+            parse_schedule(translation.schedule, translation.timezone, exclude=translation.exclude)
         except ScheduleError as error:
-            raise NotImported(f"OnCalendar= as `{it.schedule[:80]}`: {error.message}") from None
-    return found
+            raise NotImported(
+                f"OnCalendar= as `{translation.schedule[:80]}`: {error.message}"
+            ) from None
+    return translations
 
 
 def _parse(text: str) -> tuple[_Times, str]:
@@ -103,8 +107,12 @@ def _parse(text: str) -> tuple[_Times, str]:
         zone = "UTC" if zone.upper() == "UTC" else zone
     if len(words) == 1:
         words = [_WORDS.get(words[0].lower(), words[0])]
-    weekdays = _weekdays(words.pop(0)) if words and words[0][0].isalpha() else _WEEKDAY.all
-    clock = (words.pop() if words and ":" in words[-1] else "0:0").split(":")
+    weekdays = _WEEKDAY.all
+    if words and words[0][0].isalpha():
+        weekdays = _weekdays(words.pop(0))
+    clock = ["0", "0"]
+    if words and ":" in words[-1]:
+        clock = words.pop().split(":")
     date = _DATE.fullmatch(words.pop() if words else "*-*")
     if words or date is None or len(clock) > 3:
         raise NotImported("expected weekdays, YEAR-MONTH-DAY, HOUR:MINUTE:SECOND and a time zone")
@@ -118,9 +126,7 @@ def _parse(text: str) -> tuple[_Times, str]:
         seconds=_values(second, _SECOND),
         minutes=_values(minute, _MINUTE),
         hours=_values(hour, _HOUR),
-        days=frozenset(-it for it in _values(day, _FROM_END))
-        if is_from_end
-        else _values(day, _DAY),
+        days=_days_from_end(day) if is_from_end else _values(day, _DAY),
         months=_values(month, _MONTH),
         weekdays=weekdays,
         years=_values(year or "*", _YEAR),
@@ -128,21 +134,25 @@ def _parse(text: str) -> tuple[_Times, str]:
     return times, zone
 
 
+def _days_from_end(text: str) -> frozenset[int]:
+    return frozenset(-number for number in _values(text, _FROM_END))
+
+
 def _weekdays(text: str) -> frozenset[int]:
-    found: list[int] = []
+    numbers: list[int] = []
     for part in text.lower().removesuffix(",").split(","):
         ends = [_WEEKDAY_NUMBERS.get(name, -1) for name in re.split(r"\.\.|-", part)]
         if len(ends) > 2 or not 0 <= ends[0] <= ends[-1]:
             raise NotImported(f"{part[:20]!r} is not a weekday, or a range within Mon..Sun")
-        found += range(ends[0], ends[-1] + 1)
-    return frozenset((it + 1) % 7 for it in found)
+        numbers += range(ends[0], ends[-1] + 1)
+    return frozenset((number + 1) % 7 for number in numbers)
 
 
 def _values(text: str, field: _Field) -> frozenset[int]:
     """Return the values of ``*``, or of a list with ``a``, ``a..b``, ``a/step``, ``a..b/step``."""
     if text == "*":
         return field.all
-    found: set[int] = set()
+    values: set[int] = set()
     for part in text.split(","):
         match = _PART.fullmatch(part)
         if match is None:
@@ -151,24 +161,40 @@ def _values(text: str, field: _Field) -> frozenset[int]:
         last = int(match[2] or match[1])
         step = int(match[3] or 1)
         if field is _YEAR:
-            first, last = (
-                it + (2000 if it < 70 else 1900 if it < 100 else 0) for it in (first, last)
-            )
+            first = _full_year(first)
+            last = _full_year(last)
         if not (field.low <= first <= last <= field.high and 0 < step <= field.high):
             raise NotImported(f"{part!r} is not a valid {field.name} ({field.low} to {field.high})")
-        if match[3] and not match[2]:  # repeats until the end
-            last, step = (0, -step) if field is _FROM_END else (field.high, step)
-        found.update(range(first, last + (step > 0), step))
-    return frozenset(found)
+        repeats_until_end = match[3] and not match[2]
+        if not repeats_until_end:
+            values.update(range(first, last + 1, step))
+        elif field is _FROM_END:
+            values.update(range(first, 0, -step))
+        else:
+            values.update(range(first, field.high + 1, step))
+    return frozenset(values)
 
 
-def _merged(found: Sequence[_Times]) -> list[_Times]:
+def _full_year(year: int) -> int:
+    """Return a year with its century. Two digits mean 1970 to 2069."""
+    if year < 70:
+        return 2000 + year
+    if year < 100:
+        return 1900 + year
+    return year
+
+
+def _merged(all_times: Sequence[_Times]) -> list[_Times]:
     """Join times that differ in only one field, such as 06:00 and 18:00."""
-    for one, other in combinations(found, 2):
-        if sum(a != b for a, b in zip(one, other, strict=True)) <= 1:
-            both = _Times(*(a | b for a, b in zip(one, other, strict=True)))
-            return _merged([both if it is one else it for it in found if it is not other])
-    return list(found)
+    for first, second in combinations(all_times, 2):
+        pairs = list(zip(first, second, strict=True))
+        differing = [left for left, right in pairs if left != right]
+        if len(differing) <= 1:
+            both = _Times(*(left | right for left, right in pairs))
+            return _merged(
+                [both if times is first else times for times in all_times if times is not second]
+            )
+    return list(all_times)
 
 
 def _cron(times: _Times, zone: str) -> Translation:
@@ -185,25 +211,30 @@ def _cron(times: _Times, zone: str) -> Translation:
 def _days(times: _Times) -> tuple[str, str, list[str]]:
     """Return the fields for the day and the weekday, and exclusions: both must match."""
     weeks = {frozenset(range(7 * n - 6, min(7 * n, 31) + 1)): f"#{n}" for n in range(1, 6)}
-    week = (weeks | {frozenset(range(-7, 0)): "L"}).get(times.days)
+    weeks[frozenset(range(-7, 0))] = "L"
+    week = weeks.get(times.days)
     if week and times.weekdays != _WEEKDAY.all:
-        return "*", ",".join(f"{it}{week}" for it in sorted(times.weekdays)), []
-    counted = frozenset(it for it in times.days if it > 0)
+        return "*", ",".join(f"{weekday}{week}" for weekday in sorted(times.weekdays)), []
+    counted = frozenset(number for number in times.days if number > 0)
     parts = [_text(counted, _DAY)] if counted else []
     if counted != _DAY.all:
-        parts += ["L" if it == -1 else f"L{it + 1}" for it in sorted(times.days - counted)]
+        parts += [
+            "L" if number == -1 else f"L{number + 1}" for number in sorted(times.days - counted)
+        ]
     day = ",".join(parts)
-    found = weekday_field(day, times.weekdays)
-    if found.field == "*":
-        return day, "*", found.exclude
-    return day, ",".join("-".join(WEEKDAYS[it] for it in run) for run in _runs(times.weekdays)), []
+    weekdays = weekday_field(day, times.weekdays)
+    if weekdays.field == "*":
+        return day, "*", weekdays.exclude
+    ranges = ["-".join(WEEKDAYS[number] for number in run) for run in _runs(times.weekdays)]
+    return day, ",".join(ranges), []
 
 
 def _text(values: frozenset[int], field: _Field) -> str:
     """Return a cron field. Only the fields of a time get ``*/n``: in a day, it has more meaning."""
     if values == field.all:
         return "*"
-    first, *rest = ordered = sorted(values)
+    ordered = sorted(values)
+    first, *rest = ordered
     step = rest[0] - first if len(rest) > 2 else 1
     if step > 1 and ordered == list(range(first, ordered[-1] + 1, step)):
         is_all = first == 0 and ordered[-1] + step > field.high
@@ -213,7 +244,7 @@ def _text(values: frozenset[int], field: _Field) -> str:
 
 def _runs(values: frozenset[int]) -> Iterator[tuple[int, ...]]:
     """Yield the first and last of each run of consecutive values, or a single value."""
-    firsts = sorted(it for it in values if it - 1 not in values)
-    lasts = sorted(it for it in values if it + 1 not in values)
+    firsts = sorted(value for value in values if value - 1 not in values)
+    lasts = sorted(value for value in values if value + 1 not in values)
     for first, last in zip(firsts, lasts, strict=True):
         yield (first,) if first == last else (first, last)

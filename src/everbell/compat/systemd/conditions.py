@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import stat
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -67,11 +68,10 @@ def untestable(
     check: Mapping[str, Any], account: pwd.struct_passwd | None, *, is_sandboxed: bool
 ) -> str:
     """Try a check on this machine, as an account; return why it will fail, or ""."""
-    for found in filter(None, map(_PATH_TEST.match, tested_by(check) if is_sandboxed else ())):
-        path = Path(found[2], "*" if found[1] == "NotEmpty" else "")
-        is_private = any(map(path.is_relative_to, ("/tmp", "/var/tmp")))  # noqa: S108
-        if is_private or (account is None and any(map(_keeps_root_out, path.parents))):
-            return f"can't test {found[0]}: the service's sandbox hides that path"
+    if is_sandboxed:
+        for condition in filter(None, map(_PATH_TEST.match, tested_by(check))):
+            if _is_hidden_by_sandbox(condition, account):
+                return f"can't test {condition[0]}: the service's sandbox hides that path"
     ids: dict[str, Any] = {}
     if account and os.geteuid() == 0:
         groups = os.getgrouplist(account.pw_name, account.pw_gid)
@@ -86,11 +86,25 @@ def untestable(
     return str(done.stderr.strip()[-300:]) or "can't test its conditions"
 
 
+def _is_hidden_by_sandbox(condition: re.Match[str], account: pwd.struct_passwd | None) -> bool:
+    test, target = condition.groups()
+    path = Path(target)
+    if test == "NotEmpty":
+        path /= "*"  # the test looks inside, so the path itself counts as a parent
+    is_private = any(map(path.is_relative_to, ("/tmp", "/var/tmp")))  # noqa: S108
+    return is_private or (account is None and any(map(_keeps_root_out, path.parents)))
+
+
 def _keeps_root_out(path: Path) -> bool:
     """Return whether root needs its capabilities to enter a directory."""
     try:
         status = path.stat()
     except OSError:
         return False
-    bit = 0o100 if status.st_uid == 0 else 0o010 if status.st_gid == 0 else 0o001
+    if status.st_uid == 0:
+        bit = stat.S_IXUSR
+    elif status.st_gid == 0:
+        bit = stat.S_IXGRP
+    else:
+        bit = stat.S_IXOTH
     return path.is_dir() and not status.st_mode & bit

@@ -36,15 +36,20 @@ def left_out(unit: Unit) -> Iterator[str]:
         if key in _WITHOUT_EFFECT or (key.startswith("Standard") and unit.last(key) in _TO_LOG):
             continue
         words = " ".join(unit.all(key)).split()
-        services = [it for it in words if it.endswith(".service")]
-        result = next((it for names, it in _CONSEQUENCES.items() if key.startswith(names)), "")
+        services = [word for word in words if word.endswith(".service")]
+        consequence = next(
+            (text for names, text in _CONSEQUENCES.items() if key.startswith(names)), ""
+        )
         if key in _STARTS_OTHERS:
-            words = services or words
-            result = result if services else ""
+            if services:
+                words = services
+            else:
+                consequence = ""
         # The value of a credential can be the password itself.
-        setting = f"{key}={'' if 'Credential' in key else ' '.join(words)[:VALUE_SHOWN]}"
-        if result and not key.endswith(("Mode", "Preserve", "Sec")):
-            yield f"{setting} is not carried over: {result}"
+        value = "" if "Credential" in key else " ".join(words)
+        setting = f"{key}={value[:VALUE_SHOWN]}"
+        if consequence and not key.endswith(("Mode", "Preserve", "Sec")):
+            yield f"{setting} is not carried over: {consequence}"
         else:
             others.append(setting)
     if others:

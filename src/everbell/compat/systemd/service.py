@@ -64,24 +64,26 @@ class Manager(NamedTuple):
         """Replace the specifiers, such as ``%i``, in a value of a unit. Raises NotImported."""
         stem = unit.rpartition(".")[0]
         prefix, _, instance = stem.partition("@")
-        known = {"%": "%", "n": unit, "N": stem, "u": self.units.user}
-        known |= {"T": "/tmp", "V": "/var/tmp"}  # noqa: S108
-        known |= {"H": self.host, "l": self.host.partition(".")[0]}
+        specifiers = {"%": "%", "n": unit, "N": stem, "u": self.units.user}
+        specifiers |= {"T": "/tmp", "V": "/var/tmp"}  # noqa: S108
+        specifiers |= {"H": self.host, "l": self.host.partition(".")[0]}
         for letter, part in {"p": prefix, "i": instance, "j": prefix.rpartition("-")[2]}.items():
-            known |= {letter: part, letter.upper(): syntax.unquoted(part.replace("-", "/"))}
-        known["f"] = "/" + (known["I"] or known["P"]).lstrip("/")
-        known |= _SYSTEM_DIRECTORIES
+            specifiers |= {letter: part, letter.upper(): syntax.unquoted(part.replace("-", "/"))}
+        specifiers["f"] = "/" + (specifiers["I"] or specifiers["P"]).lstrip("/")
+        specifiers |= _SYSTEM_DIRECTORIES
         if account := account_of(self.units.user):
-            known |= {"h": account.pw_dir, "U": str(account.pw_uid), "G": str(account.pw_gid)}
-            known["s"] = account.pw_shell
+            specifiers |= {"h": account.pw_dir, "U": str(account.pw_uid), "G": str(account.pw_gid)}
+            specifiers["s"] = account.pw_shell
         if account := self.units.account:
-            known |= {key: f"{account.pw_dir}/{it}" for key, it in _USER_DIRECTORIES.items()}
-            known["t"] = f"/run/user/{account.pw_uid}"
+            specifiers |= {
+                key: f"{account.pw_dir}/{folder}" for key, folder in _USER_DIRECTORIES.items()
+            }
+            specifiers["t"] = f"/run/user/{account.pw_uid}"
 
         def value(match: re.Match[str]) -> str:
-            if match[1] not in known:
+            if match[1] not in specifiers:
                 raise NotImported(f"the specifier {match[0]} is not supported; % is written as %%")
-            return known[match[1]]
+            return specifiers[match[1]]
 
         return re.sub(r"%([A-Za-z0-9%])", value, text)
 
@@ -95,6 +97,18 @@ class Manager(NamedTuple):
         ]
 
 
+class _Step(NamedTuple):
+    """A command of a service. In a script, the text ``on_failure`` follows it."""
+
+    argv: list[str]
+    on_failure: str = ""
+
+    def script_line(self) -> str:
+        # `env` runs the program even if the shell has a command of that name.
+        argv = self.argv if "/" in self.argv[0] else ["env", *self.argv]
+        return shlex.join(argv) + self.on_failure
+
+
 class Service:
     """Reads one service. ``warnings`` says what will differ."""
 
@@ -103,11 +117,11 @@ class Service:
         self._manager = manager
         self.warnings: list[str] = []
         words = " ".join(unit.all("SuccessExitStatus")).split()
-        self.codes = sorted({_EXIT_CODES[it] for it in words if it in _EXIT_CODES} - {0})
+        self.codes = sorted({_EXIT_CODES[word] for word in words if word in _EXIT_CODES} - {0})
         """The exit codes besides 0 that are success. A script tests them itself."""
-        if others := " ".join(it for it in words if it not in _EXIT_CODES):
-            said = "is not carried over: a run that ends in that way fails"
-            self.warnings.append(f"SuccessExitStatus={others:.60} {said}")
+        if others := " ".join(word for word in words if word not in _EXIT_CODES):
+            consequence = "is not carried over: a run that ends in that way fails"
+            self.warnings.append(f"SuccessExitStatus={others:.60} {consequence}")
 
     def action(self) -> dict[str, Any]:
         """Return a command, or a script if there are several steps. Raises NotImported."""
@@ -116,10 +130,10 @@ class Service:
             if unit.last(key):
                 raise NotImported(f"{key}= is not supported, and the command would run outside it")
         user = self._user()
-        own = self._manager.units.account
+        unit_owner = self._manager.units.account
         account = account_of(user or self._manager.units.user)
         env = {"PATH": PATH}
-        if account and (user or own):
+        if account and (user or unit_owner):
             name = account.pw_name
             env |= {
                 "HOME": account.pw_dir,
@@ -127,8 +141,8 @@ class Service:
                 "USER": name,
                 "SHELL": account.pw_shell,
             }
-        if own:
-            self._add_session(env, own)
+        if unit_owner:
+            self._add_session(env, unit_owner)
         env |= self._environment()
         action: dict[str, Any] = self._program(env)
         action |= {"cwd": self._directory(account), "env": env}
@@ -142,10 +156,10 @@ class Service:
     def _user(self) -> str:
         """Return the user that the service names; "" = that of its systemd. Raises NotImported."""
         user = self._setting("User")
-        own = self._manager.units.account
-        if own is not None:
-            if user and account_of(user) != own:
-                raise NotImported(f"a timer of {own.pw_name} can't run as User={user}")
+        unit_owner = self._manager.units.account
+        if unit_owner is not None:
+            if user and account_of(user) != unit_owner:
+                raise NotImported(f"a timer of {unit_owner.pw_name} can't run as User={user}")
             return ""
         if syntax.is_true(self._unit.last("DynamicUser")):
             self.warnings.append(f"DynamicUser= is not carried over; it runs as {user or 'nobody'}")
@@ -159,7 +173,7 @@ class Service:
         env |= {"XDG_RUNTIME_DIR": runtime, "DBUS_SESSION_BUS_ADDRESS": f"unix:path={runtime}/bus"}
         for file in self._manager.units.environment_files():
             for key, value in syntax.variables(self._manager.units.read(file)).items():
-                env[key] = _REFERENCE.sub(lambda it: _referenced(it, env), value)
+                env[key] = _REFERENCE.sub(lambda reference: _referenced(reference, env), value)
         if not (LINGER / name).exists():
             self.warnings.append(
                 f"the job also runs while {name} is logged out, when {runtime} and the session bus"
@@ -169,6 +183,7 @@ class Service:
     def timeout_s(self) -> float:
         """Return how long the service may run; 0 = no limit. Raises NotImported."""
         unit = self._unit
+        # Each setting is read, so that none is reported as left out.
         start = unit.last("TimeoutSec")
         start = unit.last("TimeoutStartSec") or start
         whole = unit.last("RuntimeMaxSec")
@@ -182,9 +197,10 @@ class Service:
         return self._expand(self._unit.last(key))
 
     def _directory(self, account: pwd.struct_passwd | None) -> str:
-        given = self._setting("WorkingDirectory")
-        path = given.removeprefix("-")
-        if path != "~" and path and (path == given or Path(path).is_dir()):
+        setting = self._setting("WorkingDirectory")
+        is_required = not setting.startswith("-")
+        path = setting.removeprefix("-")
+        if path != "~" and path and (is_required or Path(path).is_dir()):
             return path
         if path != "~" and not self._manager.units.account:
             return "/"
@@ -201,21 +217,22 @@ class Service:
                     env[name] = value
                 else:
                     self.warnings.append("Environment= has a word that is not NAME=VALUE")
-        for given in map(self._expand, self._unit.all("EnvironmentFile")):
-            path = given.removeprefix("-")
+        for setting in map(self._expand, self._unit.all("EnvironmentFile")):
+            is_required = not setting.startswith("-")
+            path = setting.removeprefix("-")
             files = sorted(glob.glob(path)) if "*" in path else [path]  # noqa: PTH207
             for file in files:
                 try:
                     text = self._manager.units.read(Path(file))
                 except NotImported as error:
-                    if path == given or not isinstance(error.__cause__, FileNotFoundError):
+                    if is_required or not isinstance(error.__cause__, FileNotFoundError):
                         raise
                     continue
                 if re.search("[\udc80-\udcff]", text):
                     raise NotImported(f"{file} is not UTF-8 text")
                 env |= syntax.variables(text)
-                said = "import again when it changes, and move passwords to `everbell secret`"
-                self.warnings.append(f"the variables of {file} are copied into the job; {said}")
+                advice = "import again when it changes, and move passwords to `everbell secret`"
+                self.warnings.append(f"the variables of {file} are copied into the job; {advice}")
         return env
 
     def _program(self, env: Mapping[str, str]) -> dict[str, Any]:
@@ -227,22 +244,26 @@ class Service:
             for line in self._unit.all(key)
             for words in _commands(line)
         ]
-        for (program, *_), _ in steps if self._manager.is_local else ():
-            if not shutil.which(program, path=PATH):
-                self.warnings.append(f"{program} is not found on this machine, so its runs fail")
+        if self._manager.is_local:
+            self._warn_about_missing_programs(steps)
         asserts = self._manager.tests("Assert", self._unit)
-        if len(steps) == 1 and not steps[0][1] and not asserts:
-            return {"kind": "command", "argv": steps[0][0]}
+        if len(steps) == 1 and not steps[0].on_failure and not asserts:
+            return {"kind": "command", "argv": steps[0].argv}
         if codes := "|".join(map(str, self.codes)):  # the next step must follow such a code
             accept = f" || {{ code=$?; case $code in {codes}) ;; *) (exit $code) ;; esac; }}"
-            steps = [(words, accept + end) for words, end in steps]
+            steps = [_Step(step.argv, accept + step.on_failure) for step in steps]
         if asserts:
-            steps.insert(0, ([*ANALYZE, *asserts], ""))
-        # `env` runs the program even if the shell has a command of that name.
-        lines = [shlex.join(it if "/" in it[0] else ["env", *it]) + end for it, end in steps]
+            steps.insert(0, _Step([*ANALYZE, *asserts]))
+        lines = [step.script_line() for step in steps]
         return {"kind": "script", "text": "\n".join(["#!/bin/sh", "set -e", *lines, ""])}
 
-    def _step(self, key: str, words: list[str], env: Mapping[str, str]) -> tuple[list[str], str]:
+    def _warn_about_missing_programs(self, steps: list[_Step]) -> None:
+        for step in steps:
+            program = step.argv[0]
+            if not shutil.which(program, path=PATH):
+                self.warnings.append(f"{program} is not found on this machine, so its runs fail")
+
+    def _step(self, key: str, words: list[str], env: Mapping[str, str]) -> _Step:
         """Return the arguments of a command, and what a script does if it fails."""
         first, *rest = (self._expand(syntax.unquoted(word)) for word in words)
         program = first.lstrip("-@:+!|")
@@ -255,9 +276,13 @@ class Service:
         if {"+", "!"} & set(marks) and self._unit.last("User"):
             self.warnings.append(f"{key}={marks} is not carried over: it runs as the job's user")
         if ":" not in marks:
-            rest = [it for word in rest for it in self._with_variables(word, env)]
-        end = " || true" if "-" in marks else _UNLESS_255 if key == "ExecCondition" else ""
-        return [program, *rest], end
+            rest = [argument for word in rest for argument in self._with_variables(word, env)]
+        argv = [program, *rest]
+        if "-" in marks:
+            return _Step(argv, " || true")
+        if key == "ExecCondition":
+            return _Step(argv, _UNLESS_255)
+        return _Step(argv)
 
     def _with_variables(self, word: str, env: Mapping[str, str]) -> list[str]:
         """Return the arguments for a word: ``$A`` is split into words, ``${A}`` is not."""
@@ -267,17 +292,21 @@ class Service:
                 self.warnings.append(f"${name} is not set, so it is empty in the command")
             return env.get(name, "")
 
+        def replacement(match: re.Match[str]) -> str:
+            return value(match[1]) if match[1] else "$"
+
         if re.fullmatch(rf"\${_NAME}", word):
-            return [syntax.unquoted(it) for it in syntax.raw_words(value(word[1:]))]
-        return [re.sub(rf"\$\$|\$\{{({_NAME})\}}", lambda it: value(it[1]) if it[1] else "$", word)]
+            return [syntax.unquoted(part) for part in syntax.raw_words(value(word[1:]))]
+        return [re.sub(rf"\$\$|\$\{{({_NAME})\}}", replacement, word)]
 
 
-def _referenced(found: re.Match[str], env: Mapping[str, str]) -> str:
+def _referenced(reference: re.Match[str], env: Mapping[str, str]) -> str:
     """Return the value of ``$A``, ``${A}``, ``${A:-default}`` or ``${A:+other}``."""
-    value = env.get(found[1] or found[2], "")
-    if found[3] == "+":
-        return value and found[4]
-    return value or found[4] or ""
+    bare_name, braced_name, operator, alternative = reference.groups()
+    value = env.get(bare_name or braced_name, "")
+    if operator == "+":
+        return alternative if value else ""
+    return value or alternative or ""
 
 
 def _commands(line: str) -> Iterator[list[str]]:

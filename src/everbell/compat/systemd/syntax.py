@@ -38,13 +38,15 @@ _QUOTED_VALUE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)"?""", re.DOTALL)
 
 def settings(text: str) -> Iterator[tuple[str, str, str]]:
     """Yield the section, name and value of each setting. Raises NotImported with the line."""
-    section = pending = ""
+    section = ""
+    pending = ""
     for number, line in enumerate([*re.split(r"\r\n?|\n", text), ""], 1):
         if line.lstrip().startswith(("#", ";")):
             continue
         if re.search("[\0\udc80-\udcff]", line):
             raise NotImported(f"line {number} is not UTF-8 text")
-        if (len(line) - len(line.rstrip("\\"))) % 2:
+        final_backslashes = len(line) - len(line.rstrip("\\"))
+        if final_backslashes % 2:  # the last one isn't escaped, so the line continues
             pending += line[:-1] + " "
             continue
         whole = (pending + line).strip()
@@ -60,10 +62,10 @@ def settings(text: str) -> Iterator[tuple[str, str, str]]:
 
 def raw_words(text: str) -> list[str]:
     """Split a value into words that still have their quotes. Raises NotImported."""
-    found = list(_WORD.finditer(text))
-    if any(it["open"] for it in found):
+    matches = list(_WORD.finditer(text))
+    if any(match["open"] for match in matches):
         raise NotImported("a quote is not closed")
-    return [it[0] for it in found]
+    return [match[0] for match in matches]
 
 
 def unquoted(word: str) -> str:
@@ -78,7 +80,7 @@ def unquoted(word: str) -> str:
             return chr(min(int(code, 16), 0x10FFFF)).encode(errors="replace")
         return bytes([int(code, 16) if first == b"x" else int(match[1], 8)])
 
-    text = "".join(it[1:-1] if it[0] in "\"'" else it for it in _PIECE.findall(word))
+    text = "".join(piece[1:-1] if piece[0] in "\"'" else piece for piece in _PIECE.findall(word))
     try:
         return _ESCAPE.sub(character, text.encode()).decode()
     except UnicodeDecodeError:
@@ -102,14 +104,14 @@ def is_true(text: str) -> bool:
 
 def variables(text: str) -> dict[str, str]:
     """Return the variables of an ``EnvironmentFile``. Like systemd, it skips other lines."""
-    found = {}
+    values = {}
     for name, quoted, rest in _VARIABLE.findall(text.replace("\r\n", "\n")):
         parts = [
             single or re.sub(r'\\(?:\n|(["\\`$]))', r"\1", double)
             for single, double in _QUOTED_VALUE.findall(quoted)
         ]
-        found[name] = "".join(parts) + re.sub(r"\\(?:\n|(.))|([ \t]+)", _in_plain_value, rest)
-    return found
+        values[name] = "".join(parts) + re.sub(r"\\(?:\n|(.))|([ \t]+)", _in_plain_value, rest)
+    return values
 
 
 def _in_plain_value(match: re.Match[str]) -> str:

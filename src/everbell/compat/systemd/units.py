@@ -22,11 +22,11 @@ Read = Callable[[Path], str]
 class Unit:
     """The settings of a unit. It remembers which of them nothing has read."""
 
-    def __init__(self, name: str, found: Sequence[tuple[str, str, str]]) -> None:
+    def __init__(self, name: str, settings: Sequence[tuple[str, str, str]]) -> None:
         self.name = name
         self._values: dict[str, list[str]] = {}
         self._read: set[str] = set()
-        for section, key, value in found:
+        for section, key, value in settings:
             if section != "Install" and not section.startswith("X-") and not key.startswith("X-"):
                 self._add(key, value)
 
@@ -35,7 +35,7 @@ class Unit:
             self._values.setdefault(key, []).append(value)
             return
         # An empty value resets a list: for a time, a condition or an assertion, all of its kind.
-        for name in [it for it in self._values if _list_of(it) == _list_of(key)]:
+        for name in [other for other in self._values if _list_of(other) == _list_of(key)]:
             self._values.pop(name, None)
 
     def all(self, key: str) -> list[str]:
@@ -55,7 +55,7 @@ class Unit:
 def _list_of(key: str) -> str:
     if key == "OnCalendar" or (key.startswith("On") and key.endswith("Sec")):
         return "OnCalendar"
-    return next((it for it in ("Condition", "Assert") if key.startswith(it)), key)
+    return next((kind for kind in ("Condition", "Assert") if key.startswith(kind)), key)
 
 
 class Directories:
@@ -70,11 +70,12 @@ class Directories:
         self._read = read
         of_user = accounts.user_units(directory)
         self.account = None if of_user is None else accounts.owner_of(of_user)
-        self._directory = directory = of_user or directory
+        directory = of_user or directory
+        self._directory = directory
         bases: list[Path | str] = [*self._own_bases(), *SYSTEM]
-        known = [Path(it, "systemd", "user" if of_user else "system") for it in bases]
-        self.is_live = directory.resolve() in {it.resolve() for it in known}
-        self._paths = known if self.is_live else [directory]
+        search_paths = [Path(base, "systemd", "user" if of_user else "system") for base in bases]
+        self.is_live = directory.resolve() in {path.resolve() for path in search_paths}
+        self._paths = search_paths if self.is_live else [directory]
 
     @property
     def user(self) -> str:
@@ -85,12 +86,12 @@ class Directories:
         if self.account is None:
             return []
         if self.account.pw_uid == os.getuid():
-            config, data = (Path.home() / it for it in accounts.IN_HOME)
+            config, data = (Path.home() / folder for folder in accounts.IN_HOME)
             return [Path(os.environ.get("XDG_CONFIG_HOME") or config), data]
         # Another user's directory counts as it is, even if their home is elsewhere.
         base = self._directory.parents[1]
         home = base.parent if base.name == ".config" else Path(self.account.pw_dir)
-        return [home / it for it in accounts.IN_HOME]
+        return [home / folder for folder in accounts.IN_HOME]
 
     def read(self, file: Path) -> str:
         """Return a file's text. Raises NotImported."""
@@ -100,9 +101,9 @@ class Directories:
     def environment_files(self) -> list[Path]:
         """Return the files with the variables of a user's systemd, in order: environment.d(5)."""
         bases: list[Path | str] = [*self._own_bases()[:1], *SYSTEM]
-        folders = [Path(it, "environment.d") for it in bases]
-        found = {it.name: it for folder in reversed(folders) for it in folder.glob("*.conf")}
-        return [found[name] for name in sorted(found) if self.account and found[name].is_file()]
+        folders = [Path(base, "environment.d") for base in bases]
+        files = {file.name: file for folder in reversed(folders) for file in folder.glob("*.conf")}
+        return [files[name] for name in sorted(files) if self.account and files[name].is_file()]
 
     def has(self, name: str) -> bool:
         """Return whether there is a unit with this name."""
@@ -113,12 +114,12 @@ class Directories:
 
         A template stands for its enabled instances. Masked timers are left out.
         """
-        files = [template] if template else [it.name for it in self._directory.glob("*.timer")]
-        found = {name for name in files if "@." not in name}
+        files = [template] if template else [file.name for file in self._directory.glob("*.timer")]
+        names = {name for name in files if "@." not in name}
         for name in self._enabled():
             if "@" in name and _template(name) in files:
-                found.add(name)
-        return sorted(name for name in found if not self._is_masked(name))
+                names.add(name)
+        return sorted(name for name in names if not self._is_masked(name))
 
     def is_enabled(self, name: str) -> bool:
         """Return whether systemd starts a timer; True for copies, where that is unknown."""
@@ -126,16 +127,16 @@ class Directories:
 
     def links(self) -> list[Path]:
         """Return the links that enable timers; each has the name of its timer."""
-        wanted = (it for path in self._paths for it in path.glob("*.*/*.timer"))
-        found = (it for it in wanted if it.parent.suffix in {".wants", ".requires"})
-        return sorted(it for it in found if not self._is_masked(it.name))
+        candidates = (link for path in self._paths for link in path.glob("*.*/*.timer"))
+        links = (link for link in candidates if link.parent.suffix in {".wants", ".requires"})
+        return sorted(link for link in links if not self._is_masked(link.name))
 
     def _enabled(self) -> set[str]:
-        return {it.name for it in self.links()}
+        return {link.name for link in self.links()}
 
     def file(self, name: str) -> Path | None:
         """Return the file of a unit, or of its template."""
-        files = (path / it for it in (name, _template(name)) for path in self._paths)
+        files = (path / file_name for file_name in (name, _template(name)) for path in self._paths)
         return next(filter(os.path.lexists, files), None)
 
     def _is_masked(self, name: str) -> bool:
@@ -150,20 +151,23 @@ class Directories:
         if self._is_masked(name):
             raise NotImported(f"{name} is masked")
         drop_ins: dict[str, Path] = {}
-        folders = [path / f"{it}.d" for path in self._paths for it in _names(name)]
-        for folder in (*folders, *(path / f"{name.rpartition('.')[2]}.d" for path in self._paths)):
-            drop_ins = {it.name: it for it in folder.glob("*.conf")} | drop_ins
+        folders = [path / f"{unit_name}.d" for path in self._paths for unit_name in _names(name)]
+        _, _, kind = name.rpartition(".")
+        folders += [path / f"{kind}.d" for path in self._paths]
+        for folder in folders:
+            for drop_in in folder.glob("*.conf"):
+                drop_ins.setdefault(drop_in.name, drop_in)
         drop_ins.pop(MOVED_DROP_IN, None)
-        found: list[tuple[str, str, str]] = []
-        for one in (file, *(drop_ins[it] for it in sorted(drop_ins))):
-            text = self.read(one)
+        settings: list[tuple[str, str, str]] = []
+        for source in (file, *(drop_ins[file_name] for file_name in sorted(drop_ins))):
+            text = self.read(source)
             try:
-                found += syntax.settings(text)
+                settings += syntax.settings(text)
             except NotImported as error:
-                raise NotImported(f"{one}: {error}") from None
-            if len(found) > MAX_SETTINGS:
+                raise NotImported(f"{source}: {error}") from None
+            if len(settings) > MAX_SETTINGS:
                 raise NotImported(f"{name} has more than {MAX_SETTINGS} settings, the limit")
-        return Unit(name, found)
+        return Unit(name, settings)
 
 
 def _template(name: str) -> str:
