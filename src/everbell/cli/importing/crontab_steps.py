@@ -36,14 +36,14 @@ def cron_variables(dialect: Dialect, *, is_elsewhere: bool) -> CronEnvironment:
     """Return the variables that the jobs' cron gives them, and print what to know about them."""
     from everbell.usecases.importing.crontab_jobs import about_variables
 
-    found = UNKNOWN if is_elsewhere else cron_environment()
+    environment = UNKNOWN if is_elsewhere else cron_environment()
     if dialect == "cron":
-        say_remarks(*about_variables(found, is_here=not is_elsewhere))
-    return found
+        say_remarks(*about_variables(environment, is_here=not is_elsewhere))
+    return environment
 
 
 def line_jobs(
-    read: Sequence[Crontab],
+    crontabs: Sequence[Crontab],
     file: str,
     choices: Choices,
     nodes: Sequence[Any],
@@ -54,17 +54,19 @@ def line_jobs(
 ) -> list[dict[str, Any]]:
     """Return a job for each line of a file or directory, with its user and its machine."""
     login = files.user_of(file)
-    homes = {} if is_elsewhere else files.home_directories(read, choices.user or login)
+    homes = {} if is_elsewhere else files.home_directories(crontabs, choices.user or login)
     choices = replace(choices, homes=homes, login=login)
-    bodies = [body for found in read for body in job_bodies(found, choices)]
+    bodies = [body for crontab in crontabs for body in job_bodies(crontab, choices)]
     account = "" if choices.as_node else choices.user or login
     importing.place(nodes, bodies, host, run_on, account, "crontab")
     return bodies
 
 
-def places_of(read: Sequence[Crontab]) -> list[str]:
+def places_of(crontabs: Sequence[Crontab]) -> list[str]:
     """Return the file and line of each job."""
-    return [f"{found.source.name}:{entry.line}" for found in read for entry in found.entries]
+    return [
+        f"{crontab.source.name}:{entry.line}" for crontab in crontabs for entry in crontab.entries
+    ]
 
 
 def fit_lines(bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **options: Any) -> Fitted:
@@ -80,7 +82,7 @@ def fit_quietly(
     """Fit the lines to the stored jobs. Raises ConflictError."""
     from everbell.usecases.importing.crontab_jobs import fit  # --help can do without it
 
-    jobs = {one["name"]: one for one in stored if "copy_of" not in one}
+    jobs = {job["name"]: job for job in stored if "copy_of" not in job}
     return fit(bodies, jobs, owner, **options)
 
 
@@ -92,12 +94,12 @@ def moved_jobs(
     from everbell.usecases.files.exports import without_defaults
 
     query = {"owner": str(owner), "tag": TAG}
-    here = {job["id"] for job in importing.stored_jobs(api, project or "default", query)}
+    ids_in_project = {job["id"] for job in importing.stored_jobs(api, project or "default", query)}
     names = {line["name"] for line in lines}
     return [
         without_defaults(job, JobIn) | {"project": job["project"]}
         for job in importing.stored_jobs(api, project, query)
-        if "copy_of" not in job and not (job["id"] in here and job["name"] in names)
+        if "copy_of" not in job and not (job["id"] in ids_in_project and job["name"] in names)
     ]
 
 
@@ -109,57 +111,67 @@ def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, An
         try:
             api.call("jobs_apply", body={**body, "jobs": [alert]})
         except (Invalid, Forbidden) as error:
-            why = error.fields[0] if error.fields else error
-            say_remarks(no_alert(alert, why.message, why.hint))
+            problem = error.fields[0] if error.fields else error
+            say_remarks(no_alert(alert, problem.message, problem.hint))
         else:
             say_remarks(new_alert(alert, dry_run=body["plan"]))
 
 
 def say_remarks(*remarks: Remark) -> None:
     """Print remarks with their hints."""
-    for one in remarks:
-        text = "; ".join(filter(None, (one.message, one.option)))
-        if one.level == "note":
+    for remark in remarks:
+        text = "; ".join(filter(None, (remark.message, remark.option)))
+        if remark.level == "note":
             note(text)
         else:
             say(f"warning: {text}")
-        if one.hint:
-            say(f"  hint: {one.hint}")
+        if remark.hint:
+            say(f"  hint: {remark.hint}")
 
 
-def report(read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool) -> None:
+def report(
+    crontabs: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool
+) -> None:
     """Print the findings about the files; the same finding on several lines is printed once.
 
     ``general``: also those that are true of every crontab.
     """
     printed: set[str] = set()
-    for found in read:
+    for crontab in crontabs:
         groups: dict[tuple[str, str, str], list[Finding]] = {}
-        for one in found.findings:
-            is_new = one.line or (general and one.message not in printed)
-            if is_new and (notes or one.level != "note"):
-                groups.setdefault((one.level, one.message, one.text), []).append(one)
-                printed.add(one.message)
-        for (level, message, text), same in groups.items():
-            numbers = ",".join(str(one.line) for one in same)
-            place = f"{found.source.name}:{numbers}: " if same[0].line else ""
-            say(f"{level}: {place}{message}")
-            for line in caret_lines(text, same[0].column - 1) if text else ():
-                say(f"  {line}")
-            if same[0].hint:
-                say(f"  hint: {same[0].hint}")
-    for name in skipped if notes else ():
-        note(f"{name} is skipped, as cron does, because of its name")
+        for notice in crontab.findings:
+            is_new = notice.line or (general and notice.message not in printed)
+            if is_new and (notes or notice.level != "note"):
+                groups.setdefault((notice.level, notice.message, notice.text), []).append(notice)
+                printed.add(notice.message)
+        for group in groups.values():
+            _say_findings(crontab, group)
+    if notes:
+        for name in skipped:
+            note(f"{name} is skipped, as cron does, because of its name")
 
 
-def finding(found: Crontab, one: Finding) -> dict[str, Any]:
+def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
+    """Print the first of equal findings, with the line numbers of all."""
+    first = equal_findings[0]
+    numbers = ",".join(str(notice.line) for notice in equal_findings)
+    place = f"{crontab.source.name}:{numbers}: " if first.line else ""
+    say(f"{first.level}: {place}{first.message}")
+    if first.text:
+        for line in caret_lines(first.text, first.column - 1):
+            say(f"  {line}")
+    if first.hint:
+        say(f"  hint: {first.hint}")
+
+
+def finding(crontab: Crontab, notice: Finding) -> dict[str, Any]:
     """Return a finding for JSON output."""
     return {
-        "file": found.source.name,
-        "line": one.line,
-        "column": one.column,
-        "level": one.level,
-        "code": one.code,
-        "message": one.message,
-        "hint": one.hint,
+        "file": crontab.source.name,
+        "line": notice.line,
+        "column": notice.column,
+        "level": notice.level,
+        "code": notice.code,
+        "message": notice.message,
+        "hint": notice.hint,
     }

@@ -140,21 +140,24 @@ def crontab(
     zone = tz or local_zone()
     now_us = SystemClock().now_us()
     reader = functools.cache(CrontabReader())
-    read, skipped = files.read_crontabs(
+    tables, skipped = files.read_crontabs(
         file, reader, zone, prefix, now_us, system=system, dialect=dialect
     )
-    read = read if run_on else _with_meanings(file, read, reader)
+    if not run_on:
+        tables = _with_meanings(file, tables, reader)
     notes = not (no_notes or watch)
-    if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
+    if not _can_import(tables, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE
-    if prune and not watch and any(found.errors for found in read):
+    if prune and not watch and any(table.errors for table in tables):
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
-    body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
+    body: dict[str, Any] = {"plan": dry_run}
+    if project:
+        body["project"] = project
     host, is_elsewhere = importing.machine(run_on, watch=watch)
     owner = files.owner_of(file, host, user)
     if watch:
-        _watch(file, read, reader, owner, body, prune=prune)
+        _watch(file, tables, reader, owner, body, prune=prune)
         return None
     choices = Choices(
         user=user,
@@ -166,14 +169,14 @@ def crontab(
         delivery=delivery and delivery.replace("-", "_"),
         cron=crontab_steps.cron_variables(dialect, is_elsewhere=is_elsewhere),
     )
-    if not any(found.entries for found in read):
-        _check_empty(file, read, prune=prune)
+    if not any(table.entries for table in tables):
+        _check_empty(file, tables, prune=prune)
     api = connect(state(), changes=not dry_run)
     nodes = api.call("nodes_list")["data"]
     bodies = crontab_steps.line_jobs(
-        read, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
+        tables, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
     )
-    entries = [entry for table in read for entry in table.entries]
+    entries = [entry for table in tables for entry in table.entries]
     without_zone = [index for index, entry in enumerate(entries) if not (tz or entry.has_cron_tz)]
     fitted = crontab_steps.fit_lines(
         bodies,
@@ -185,26 +188,26 @@ def crontab(
         has_delivery=delivery is not None,
         without_zone=without_zone,
     )
-    kept = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
-    request = body | {"jobs": [*fitted.bodies, *kept], "owner": str(owner), "prune": prune}
+    moved_jobs = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
+    request = body | {"jobs": [*fitted.bodies, *moved_jobs], "owner": str(owner), "prune": prune}
     request["take_over"] = fitted.take_over
-    places = crontab_steps.places_of(read)
+    places = crontab_steps.places_of(tables)
     if not dry_run:
         confirm_removals(api, request, places, yes=yes)
     answer = send(api, request, places)
     crontab_steps.add_alerts(api, fitted.alerts, body)
-    _show_import(answer, request["jobs"][: len(bodies)], read, skipped, "" if no_notes else file)
+    _show_import(answer, request["jobs"][: len(bodies)], tables, skipped, "" if no_notes else file)
     return None
 
 
 def _with_meanings(
-    file: str, read: Sequence[Crontab], reader: Callable[[str], str]
+    file: str, tables: Sequence[Crontab], reader: Callable[[str], str]
 ) -> list[Crontab]:
     """Add warnings about the lines that this machine's cron reads differently."""
     is_folder = file != "-" and Path(file).is_dir()
     return [
         files.with_meanings(table, reader(table.source.name if is_folder else file))
-        for table in read
+        for table in tables
     ]
 
 
@@ -213,31 +216,31 @@ def _import_spool(directory: str) -> int | None:
     context = click.get_current_context()
     if context.params["user"] or context.params["system"]:
         raise UsageError(f"{directory} has the crontabs of users", hint="omit --user and --system")
-    found = files.spool_files(Path(directory))
-    if not found:
+    paths = files.spool_files(Path(directory))
+    if not paths:
         raise UsageError(f"{directory} has no crontabs")
-    codes = [context.invoke(crontab, **context.params | {"file": str(it)}) for it in found]
+    codes = [context.invoke(crontab, **context.params | {"file": str(path)}) for path in paths]
     return next(filter(None, codes), None)
 
 
 def _can_import(
-    read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool, skip_bad: bool
+    tables: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool, skip_bad: bool
 ) -> bool:
     """Print the findings, and return whether the import continues. Raises UsageError."""
-    bad = [one for found in read for one in found.errors]
-    if len(read) == 1 and bad and bad[0].code == "foreign":
-        raise UsageError(bad[0].message, hint=bad[0].hint)
-    if state().form == "table" or bad:
-        crontab_steps.report(read, skipped, notes=notes, general=general)
-    if bad and not skip_bad:
-        say(f"error: can't read {count(len(bad), 'line')}; nothing is imported")
+    errors = [error for table in tables for error in table.errors]
+    if len(tables) == 1 and errors and errors[0].code == "foreign":
+        raise UsageError(errors[0].message, hint=errors[0].hint)
+    if state().form == "table" or errors:
+        crontab_steps.report(tables, skipped, notes=notes, general=general)
+    if errors and not skip_bad:
+        say(f"error: can't read {count(len(errors), 'line')}; nothing is imported")
         say("hint: fix them, or add --skip-bad to import the rest")
-    return skip_bad or not bad
+    return skip_bad or not errors
 
 
 def _watch(
     file: str,
-    read: Sequence[Crontab],
+    tables: Sequence[Crontab],
     reader: Callable[[str], str],
     owner: Owner,
     body: Mapping[str, Any],
@@ -250,27 +253,29 @@ def _watch(
         raise UsageError("--watch and --prune can't be combined")
     if file != "-" and Path(file).is_dir():
         raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
-    if not read[0].entries:
-        _check_empty(file, read, prune=False)
-    watch(connect(state(), changes=not body["plan"]), read[0], reader(file), owner, body)
+    if not tables[0].entries:
+        _check_empty(file, tables, prune=False)
+    watch(connect(state(), changes=not body["plan"]), tables[0], reader(file), owner, body)
 
 
 def _show_import(
     answer: dict[str, Any],
     bodies: Sequence[dict[str, Any]],
-    read: Sequence[Crontab],
+    tables: Sequence[Crontab],
     skipped: Sequence[str],
     file: str,
 ) -> None:
     """Print the result of importing crontabs; with a ``file``, also how to list the differences."""
     if state().form != "table":
-        findings = [crontab_steps.finding(found, one) for found in read for one in found.findings]
+        findings = [
+            crontab_steps.finding(table, finding) for table in tables for finding in table.findings
+        ]
         data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
         print_json({**answer, "data": data})
         return
     importing.show_jobs(answer, bodies, fields=True)
-    if bad := sum(len(found.errors) for found in read):
-        say(f"not imported: {count(bad, 'line')} with an error (see above)")
+    if error_count := sum(len(table.errors) for table in tables):
+        say(f"not imported: {count(error_count, 'line')} with an error (see above)")
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
         if file:
@@ -304,7 +309,9 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
         raise UsageError(str(error)) from None
     importing.bind(api.call("nodes_list")["data"], bodies, state().host())
     body = {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "plan": dry_run}
-    body |= {"uuids": uuids} | ({"project": project} if project else {})
+    body["uuids"] = uuids
+    if project:
+        body["project"] = project
     answer = send(api, body, [f"task `{task['name']}`" for task in tasks])
     if state().form != "table":
         print_json({**answer, "data": {**answer["data"], "jobs": bodies}})
@@ -329,26 +336,32 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
     """
     from everbell.compat.scheduler0 import database as importer
 
-    found = [file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))]
-    if not found:
+    databases = [
+        file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))
+    ]
+    if not databases:
         hint = "name the directory with `config.yml`; the database is `db.db` in a directory below"
         raise UsageError(f"{directory} has no Scheduler0 database", hint=hint)
-    projects, rows, credentials = [_rows(str(found[0]), query) for query in importer.QUERIES]
+    projects, rows, credentials = [_rows(str(databases[0]), query) for query in importer.QUERIES]
     if any("callback_url" not in row for row in rows):
-        message = f"{found[0]} is from a version of Scheduler0 that can't be imported"
+        message = f"{databases[0]} is from a version of Scheduler0 that can't be imported"
         raise UsageError(message, hint="read the jobs with its API, and create them here with ours")
     api = connect(state(), changes=not dry_run)
     names = _make_projects(api, projects, dry_run=dry_run)
     stored = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, None)}
     bodies, uuids = importer.job_bodies(rows, tz or local_zone(), names, stored, note)
     total = _apply_valid(api, bodies, uuids, dry_run=dry_run)
-    keys = 0 if dry_run else sum(_add_key(api, *one) for one in importer.api_keys(credentials))
+    added_keys = 0
+    if not dry_run:
+        for old_id, key_body in importer.api_keys(credentials):
+            if _add_key(api, old_id, key_body):
+                added_keys += 1
     if state().form != "table":
-        print_json({"data": {**total, "jobs": bodies, "api_keys": keys}, "success": True})
+        print_json({"data": {**total, "jobs": bodies, "api_keys": added_keys}, "success": True})
         return
     importing.show_jobs({"data": total}, bodies)
-    if keys:
-        say(f"{count(keys, 'API key')} added, with the scopes read, run and write")
+    if added_keys:
+        say(f"{count(added_keys, 'API key')} added, with the scopes read, run and write")
     if total["applied"] and total["added"]:
         say("next: stop Scheduler0, or the jobs run twice")
 
@@ -357,12 +370,12 @@ def _make_projects(
     api: Api, projects: Sequence[dict[str, Any]], *, dry_run: bool
 ) -> dict[int, str]:
     """Create the projects that are missing. Return the names of all that exist, by their old id."""
-    known = {one["name"] for one in api.pages("projects_list", {})["data"]}
-    for one in projects:
-        if one["name"] not in known and not dry_run:
-            body = {"name": one["name"], "description": one["description"]}
-            known.add(api.call("projects_create", body=body)["data"]["name"])
-    return {one["id"]: one["name"] for one in projects if one["name"] in known}
+    names = {project["name"] for project in api.pages("projects_list", {})["data"]}
+    for project in projects:
+        if project["name"] not in names and not dry_run:
+            body = {"name": project["name"], "description": project["description"]}
+            names.add(api.call("projects_create", body=body)["data"]["name"])
+    return {project["id"]: project["name"] for project in projects if project["name"] in names}
 
 
 def _apply_valid(
@@ -373,28 +386,34 @@ def _apply_valid(
     total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
     waiting = list(bodies)
     while waiting:
-        part = waiting[:BATCH_SIZE]
-        given = {body["name"]: uuids[body["name"]] for body in part}
-        body = {"jobs": part, "owner": "scheduler0", "prune": False, "uuids": given}
+        batch = waiting[:BATCH_SIZE]
+        batch_uuids = {body["name"]: uuids[body["name"]] for body in batch}
+        body = {"jobs": batch, "owner": "scheduler0", "prune": False, "uuids": batch_uuids}
         try:
             data = api.call("jobs_apply", body={**body, "plan": dry_run})["data"]
         except Invalid as error:
-            found = [(POINTER.match(one.pointer), one) for one in error.fields]
-            wrong = {
-                int(where[1]): f"{one.pointer[where.end() + 1 :]} {one.message} ({one.hint})"
-                for where, one in found
-                if where
-            }
-            if not wrong:
+            problems = _problems_by_job(error)
+            if not problems:
                 raise
-            for index, why in sorted(wrong.items(), reverse=True):
-                note(f"not imported: `{part[index]['name']}`: {why}")
+            for index, why in sorted(problems.items(), reverse=True):
+                note(f"not imported: `{batch[index]['name']}`: {why}")
                 del waiting[index]
             continue
         for name in total.keys() - {"applied"}:
             total[name] += data[name]
         del waiting[:BATCH_SIZE]
     return total
+
+
+def _problems_by_job(error: Invalid) -> dict[int, str]:
+    """Return a problem of each invalid job, by the job's index in the request."""
+    problems = {}
+    for problem in error.fields:
+        if job_pointer := POINTER.match(problem.pointer):
+            index = int(job_pointer[1])
+            field = problem.pointer[job_pointer.end() + 1 :]
+            problems[index] = f"{field} {problem.message} ({problem.hint})"
+    return problems
 
 
 def _add_key(api: Api, old_id: int, body: dict[str, Any]) -> bool:
@@ -441,11 +460,11 @@ def _rows(source: str, query: str) -> list[dict[str, Any]]:
         raise UsageError(f"can't read {without_password(source)}: {error}") from None
 
 
-def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:
+def _check_empty(file: str, tables: Sequence[Crontab], *, prune: bool) -> None:
     """Raise UsageError for a crontab without jobs, unless it is there to remove them all."""
     if not prune:
         raise UsageError(f"{file} has no lines to import", hint="crontab -l > FILE writes yours")
-    if all(found.is_blank for found in read):
+    if all(table.is_blank for table in tables):
         message = f"{'stdin' if file == '-' else file} is empty: did the command before it fail?"
         hint = "to remove all jobs of this crontab, import one that contains only a comment"
         raise UsageError(message, hint=hint)

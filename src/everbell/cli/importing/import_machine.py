@@ -39,7 +39,7 @@ from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
 from everbell.telemetry.clock import SystemClock
 
-COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "source")]
+COLUMNS = [(field.upper(), field) for field in ("change", "job", "user", "schedule", "source")]
 _LAYOUT = Layout(
     {
         "Common options": "--dry-run --move --include --exclude --skip-bad --project",
@@ -76,7 +76,7 @@ _LAYOUT = Layout(
     help="Import nothing; accept what `doctor` reports about this moved job, file or timer.",
 )
 @yes_option
-def machine(**given: Any) -> int | None:
+def machine(**options: Any) -> int | None:
     """Import all users' crontabs, /etc/crontab, /etc/cron.d and the enabled timers.
 
     What packages installed stays where it is. Without --move, nothing changes outside Everbell.
@@ -85,23 +85,23 @@ def machine(**given: Any) -> int | None:
     if os.geteuid() != 0:
         hint = "use sudo; `crontab -l | everbell import crontab -` imports your own"
         raise UsageError("only root can read all crontabs and timers", hint=hint)
-    if given["accept"]:
-        if given["move"] or given["dry_run"]:
+    if options["accept"]:
+        if options["move"] or options["dry_run"]:
             raise UsageError("--accept can't be combined with --move or --dry-run")
         with record.locked():
-            drift.accept(given["accept"])
+            drift.accept(options["accept"])
         return None
     host, _ = importing.machine(None, watch=False)
-    api = connect(state(), changes=not given["dry_run"])
-    is_moving = given["move"] and not given["dry_run"]
+    api = connect(state(), changes=not options["dry_run"])
+    is_moving = options["move"] and not options["dry_run"]
     with _moving() if is_moving else contextlib.nullcontext():
         if interrupted := record.unfinished(record.load()):
-            say(f"warning: {plain(interrupted[0])}")
+            say(f"warning: {plain(interrupted.message)}")
             if is_moving:
-                _finish_earlier(api, host, yes=given["yes"])
+                _finish_earlier(api, host, yes=options["yes"])
             else:
-                say(f"  hint: {interrupted[1]}")
-        return _import(api, host, given)
+                say(f"  hint: {interrupted.hint}")
+        return _import(api, host, options)
 
 
 @contextlib.contextmanager
@@ -112,82 +112,91 @@ def _moving() -> Iterator[None]:
         try:
             yield
         finally:
-            if (now := record.load()) != before and (left := record.unfinished(now)):
-                say(f"warning: {plain(left[0])}\n  hint: {left[1]}")
+            after = record.load()
+            interrupted = record.unfinished(after)
+            if after != before and interrupted:
+                say(f"warning: {plain(interrupted.message)}\n  hint: {interrupted.hint}")
 
 
-def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
+def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     zone = local_zone()
-    dry_run = given["dry_run"]
-    cron = given["dialect"] or installed_cron()
-    found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us(), cron)
-    read = [it.crontab for it in found.tables]
+    dry_run = options["dry_run"]
+    cron = options["dialect"] or installed_cron()
+    inventory = Sources(options["include"], options["exclude"], zone, SystemClock().now_us(), cron)
+    crontabs = [table.crontab for table in inventory.tables]
     # The other findings follow the plan, where they can name their jobs.
-    errors = [replace(crontab, findings=crontab.errors) for crontab in read]
+    errors = [replace(crontab, findings=crontab.errors) for crontab in crontabs]
     crontab_steps.report(errors, (), notes=False, general=False)
-    if any(it.entries for it in read) and (limits := sources.files_with_limits()):
-        names = plain(", ".join(map(str, limits)))
-        say(f"warning: jobs get the node's resource limits, not those in {names}")
-        say("  hint: put `ulimit` in front of a command that depends on one")
+    if any(crontab.entries for crontab in crontabs):
+        _warn_about_resource_limits()
     timers, findings = import_systemd.read_timers(
-        list(found.links), host, zone, is_local=True, keeps_users=True
+        list(inventory.links), host, zone, is_local=True, keeps_users=True
     )
-    bad = {sources.label(it) for it in found.links if it not in timers}
-    bad |= {f"{it.source.name}:{one.line}" for it in read for one in it.errors}
-    if bad and not given["skip_bad"]:
+    bad = {sources.label(timer) for timer in inventory.links if timer not in timers}
+    bad |= {
+        f"{crontab.source.name}:{error.line}" for crontab in crontabs for error in crontab.errors
+    }
+    if bad and not options["skip_bad"]:
         say(f"error: can't import {plain(', '.join(sorted(bad)))}; nothing is imported")
         say("hint: fix that, or add --skip-bad to leave it where it is and import the rest")
         return EXIT_USAGE
-    found.stays |= dict.fromkeys(sorted(bad), "can't be imported")
-    policies = Choices(overlap=given["overlap"], misfire=given["misfire"])
-    plan = Plan(api, found, timers, host, given["project"], policies)
-    if given["move"]:
-        rewritten.refuse_stopped_lines(plan, found)
+    inventory.stays |= dict.fromkeys(sorted(bad), "can't be imported")
+    policies = Choices(overlap=options["overlap"], misfire=options["misfire"])
+    plan = Plan(api, inventory, timers, host, options["project"], policies)
+    if options["move"]:
+        rewritten.refuse_stopped_lines(plan, inventory)
     answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
-    if not (dry_run or given["move"]):
+    if not (dry_run or options["move"]):
         answer = plan.send(dry_run=False)
-    if dry_run or not given["move"]:
+    if dry_run or not options["move"]:
         plan.add_alerts(dry_run=dry_run)
     rows = _rows(plan, answer)
     if state().form == "table":
-        _show(rows, found, answer)
-    findings += notices.show(plan, found, policies, answer.get("notes", ()))
-    watcher = Watcher(api, plan.nodes, host, given["project"])
+        _show(rows, inventory, answer)
+    findings += notices.show(plan, inventory, policies, answer.get("notes", ()))
+    watcher = Watcher(api, plan.nodes, host, options["project"])
     has_moved = any(original.is_on(moves.server()) for original in record.load())
-    loose = _announce(api, watcher, given) if rows or has_moved else []
+    loose = _announce(api, watcher, options) if rows or has_moved else []
     is_whole = True
-    is_moving = given["move"] and not dry_run
+    is_moving = options["move"] and not dry_run
     if not rows:
         say("there is nothing to import")
+        has_changes = has_moved and (loose or watcher.is_missing)
         # A script that repeats a finished move needs no --yes.
-        if (
-            is_moving
-            and has_moved
-            and (loose or watcher.is_missing)
-            and (given["yes"] or can_ask())
-        ):
-            confirm("Make these changes to the earlier move?", yes=given["yes"])
+        if is_moving and has_changes and (options["yes"] or can_ask()):
+            confirm("Make these changes to the earlier move?", yes=options["yes"])
             watcher.add()
             _switch_off(loose)
     elif is_moving:
-        is_whole = _move(api, plan, found, host, given, watcher)
+        is_whole = _move(api, plan, inventory, host, options, watcher)
         _switch_off(loose)
         answer["data"]["applied"] = True
     elif not dry_run:
-        _say_how_to_switch_off(plan, found, given)
+        _say_how_to_switch_off(plan, inventory, options)
     if state().form != "table":
-        lines = [crontab_steps.finding(it, one) for it in read for one in it.findings]
-        answer["data"] |= {"jobs": rows, "stays": found.stays, "findings": [*lines, *findings]}
+        lines = [
+            crontab_steps.finding(crontab, finding)
+            for crontab in crontabs
+            for finding in crontab.findings
+        ]
+        answer["data"] |= {"jobs": rows, "stays": inventory.stays, "findings": [*lines, *findings]}
         print_json(answer)
     return None if is_whole else EXIT_FAILED
 
 
-def _announce(api: Api, watcher: Watcher, given: Mapping[str, Any]) -> list[record.Original]:
+def _warn_about_resource_limits() -> None:
+    if paths := sources.files_with_limits():
+        names = plain(", ".join(map(str, paths)))
+        say(f"warning: jobs get the node's resource limits, not those in {names}")
+        say("  hint: put `ulimit` in front of a command that depends on one")
+
+
+def _announce(api: Api, watcher: Watcher, options: Mapping[str, Any]) -> list[record.Original]:
     """Say what a move does besides its jobs, and return the timers that it switches off again."""
-    if not (given["move"] or given["dry_run"]):
+    if not (options["move"] or options["dry_run"]):
         return []
     watcher.announce()
-    excluded = {name.removesuffix(".timer") for name in given["exclude"]}
+    excluded = {name.removesuffix(".timer") for name in options["exclude"]}
     loose = [old for old in moves.loose_timers(api) if Path(old.timer).stem not in excluded]
     if names := some([timer.name for timer in loose]):
         say(f"note: a move keeps other units from starting these moved timers: {plain(names)}")
@@ -201,9 +210,9 @@ def _switch_off(timers: Sequence[record.Original]) -> None:
 
 
 def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
-    for it in record.load():
-        if not it.is_done and not it.is_on(moves.server()):
-            message = f"that move stores its jobs in {it.server}, not in {moves.server()}"
+    for original in record.load():
+        if not original.is_done and not original.is_on(moves.server()):
+            message = f"that move stores its jobs in {original.server}, not in {moves.server()}"
             raise ConflictError(message, hint="name it with --config or --server")
     _runner(api.call("nodes_list")["data"], host, ())
     confirm("Finish that move?", yes=yes)
@@ -211,27 +220,37 @@ def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
 
 
 def _move(
-    api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, Any], watcher: Watcher
+    api: Api,
+    plan: Plan,
+    inventory: Sources,
+    host: str,
+    options: Mapping[str, Any],
+    watcher: Watcher,
 ) -> bool:
     """Move the jobs of a plan; return whether all were moved."""
     bodies = [body for batch in plan.batches for body in batch.bodies]
     by_agent = "agent" in _runner(plan.nodes, host, bodies)["roles"]
-    confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=given["yes"])
-    about = {"server": moves.server(), "by_agent": by_agent, "command": _command(given)}
-    new = [replace(it, **about) for batch in plan.batches for it in batch.originals]
-    paths = {it.path for it in new}
-    moves.keep_copies({it.path: it.data for it in found.tables if str(it.path) in paths})
-    record.save([*record.load(), *new])
+    confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=options["yes"])
+    move_fields = {"server": moves.server(), "by_agent": by_agent, "command": _command(options)}
+    new_originals = [
+        replace(original, **move_fields) for batch in plan.batches for original in batch.originals
+    ]
+    paths = {original.path for original in new_originals}
+    moves.keep_copies(
+        {table.path: table.data for table in inventory.tables if str(table.path) in paths}
+    )
+    record.save([*record.load(), *new_originals])
     plan.send(dry_run=False, moving=True)
     plan.add_alerts(dry_run=False)
-    moves.note_stored(api, given["project"])
+    moves.note_stored(api, options["project"])
     watcher.add()  # first, so that it also reports a move that is interrupted
     is_whole = moves.finish(api)
     if is_whole:
-        say(f"done; `everbell service uninstall{' --agent' * by_agent}` restores the originals")
+        agent_flag = " --agent" if by_agent else ""
+        say(f"done; `everbell service uninstall{agent_flag}` restores the originals")
         _say_who_would_not_hear(api)
     else:
-        say(f"error: not everything was moved\nhint: run `{_command(given)}` again")
+        say(f"error: not everything was moved\nhint: run `{_command(options)}` again")
     return is_whole
 
 
@@ -256,9 +275,10 @@ def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[s
         message = f"no node or agent is running on {host}, so the jobs would stop"
         raise ConflictError(message, hint="`everbell service install --no-sandbox` starts one")
     if moves.is_drained(node):
-        why = f"is drained ({node['drained']})" if node["drained"] else "starts no new runs"
+        why = "starts no new runs"
         hint = "`everbell status` says why"
         if node["drained"]:
+            why = f"is drained ({node['drained']})"
             hint = f"`everbell node resume {shlex.quote(node['name'])}` lets it start runs again"
         raise ConflictError(plain(f"{node['name']} {why}, so the jobs would stop"), hint=hint)
     if "agent" in node["roles"]:  # an agent doesn't report its users
@@ -275,14 +295,19 @@ def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[s
     return node
 
 
-def _command(given: Mapping[str, Any]) -> str:
+def _command(options: Mapping[str, Any]) -> str:
     """Return the command that moves what these options select."""
-    words = ["everbell", "import", "machine", "--move", *["--skip-bad"] * given["skip_bad"]]
-    words += [f"--{it}={name}" for it in ("include", "exclude") for name in given[it]]
-    values = {name: given[name] for name in ("project", "overlap", "misfire", "dialect")}
-    config = state().config
-    values |= {"config": config and Path(config).expanduser().absolute(), "server": state().server}
-    return shlex.join([*words, *(f"--{name}={it}" for name, it in values.items() if it)])
+    words = ["everbell", "import", "machine", "--move"]
+    if options["skip_bad"]:
+        words.append("--skip-bad")
+    for option in ("include", "exclude"):
+        words += [f"--{option}={name}" for name in options[option]]
+    values = {name: options[name] for name in ("project", "overlap", "misfire", "dialect")}
+    if config := state().config:
+        values["config"] = Path(config).expanduser().absolute()
+    values["server"] = state().server
+    words += [f"--{name}={value}" for name, value in values.items() if value]
+    return shlex.join(words)
 
 
 def _rows(plan: Plan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
@@ -300,24 +325,27 @@ def _rows(plan: Plan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
     ]
 
 
-def _show(rows: Sequence[dict[str, str]], found: Sources, answer: dict[str, Any]) -> None:
+def _show(rows: Sequence[dict[str, str]], inventory: Sources, answer: dict[str, Any]) -> None:
     if rows:
         print_answer({"data": rows}, COLUMNS)
-    for why in dict.fromkeys(found.stays.values()):
-        names = ", ".join(name for name, own in found.stays.items() if own == why)
+    for why in dict.fromkeys(inventory.stays.values()):
+        names = ", ".join(name for name, reason in inventory.stays.items() if reason == why)
         click.echo(plain(f"stays: {names} ({why})"))
     importing.show_changes(answer, fields=True)
 
 
-def _say_how_to_switch_off(plan: Plan, found: Sources, given: Mapping[str, Any]) -> None:
-    say(f"next: switch the originals off, or they run twice. `{_command(given)}` does it, or:")
-    paths = {it.path for batch in plan.batches for it in batch.originals}
-    for path, _, crontab in (it for it in found.tables if str(it.path) in paths):
+def _say_how_to_switch_off(plan: Plan, inventory: Sources, options: Mapping[str, Any]) -> None:
+    say(f"next: switch the originals off, or they run twice. `{_command(options)}` does it, or:")
+    paths = {original.path for batch in plan.batches for original in batch.originals}
+    for path, _, crontab in inventory.tables:
+        if str(path) not in paths:
+            continue
         # `crontab -e` hides the first lines of a file, so their numbers would be wrong there.
         if files.is_spool(path.parent):
             say(plain(f"  crontab -e -u {shlex.quote(path.name)}  # remove the imported lines"))
         else:
-            numbers = ", ".join(str(it.line) for it in crontab.entries)
-            say(plain(f"  edit {path}  # remove line{'s' * (',' in numbers)} {numbers}"))
+            numbers = ", ".join(str(entry.line) for entry in crontab.entries)
+            noun = "lines" if len(crontab.entries) > 1 else "line"
+            say(plain(f"  edit {path}  # remove {noun} {numbers}"))
     for command in import_systemd.disable_commands(plan.timers):
         say(plain(f"  {command}"))

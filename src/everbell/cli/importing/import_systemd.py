@@ -50,35 +50,37 @@ class Timer(NamedTuple):
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
 @click.option("--skip-bad", is_flag=True, help="Skip timers that can't be imported.")
-def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int | None:
+def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int | None:
     """Import systemd timers with their services, and list what can't be carried over.
 
     TIMER is a name, a .timer file or a directory (default: /etc/systemd/system). Importing the same
     timers again changes nothing.
     """
-    host, is_elsewhere = importing.machine(given["run_on"], watch=False)
-    found = _find(timers or (str(DEFAULT),))
-    zone = given["tz"] or local_zone()
-    keeps_users = not given["as_node"]
-    read, findings = read_timers(
-        found, host, zone, is_local=not is_elsewhere, keeps_users=keeps_users
+    host, is_elsewhere = importing.machine(options["run_on"], watch=False)
+    selected = _find(timers or (str(DEFAULT),))
+    zone = options["tz"] or local_zone()
+    keeps_users = not options["as_node"]
+    imports, findings = read_timers(
+        selected, host, zone, is_local=not is_elsewhere, keeps_users=keeps_users
     )
-    if len(read) < len(found) and not (given["skip_bad"] and read):
-        say(f"error: can't import {count(len(found) - len(read), 'timer')}; nothing is imported")
-        if read:
+    if len(imports) < len(selected) and not (options["skip_bad"] and imports):
+        bad_timers = count(len(selected) - len(imports), "timer")
+        say(f"error: can't import {bad_timers}; nothing is imported")
+        if imports:
             say("hint: fix them, or add --skip-bad to import the rest")
         return EXIT_USAGE
-    api = connect(state(), changes=not given["dry_run"])
+    api = connect(state(), changes=not options["dry_run"])
     owner = owner_of(host)
     nodes = api.call("nodes_list")["data"]
     stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
     fitted = fit_timers(
-        read, stored, nodes, host, given["run_on"], given["prefix"], keeps_users=keeps_users
+        imports, stored, nodes, host, options["run_on"], options["prefix"], keeps_users=keeps_users
     )
-    bodies = [body for own in fitted.values() for body in own]
-    places = [timer.name for timer, own in fitted.items() for _ in own]
-    request = {"jobs": bodies, "owner": owner, "prune": False, "plan": given["dry_run"]}
-    request |= {"project": project} if project else {}
+    bodies = [body for timer_bodies in fitted.values() for body in timer_bodies]
+    places = [timer.name for timer, timer_bodies in fitted.items() for _ in timer_bodies]
+    request = {"jobs": bodies, "owner": owner, "prune": False, "plan": options["dry_run"]}
+    if project:
+        request["project"] = project
     answer = send(api, request, places)
     if state().form != "table":
         print_json({**answer, "data": {**answer["data"], "findings": findings}})
@@ -87,7 +89,7 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
     _warn_about_former_parts(bodies, stored, owner)
     _warn_about_renamed(bodies, stored, owner)
     if answer["data"]["applied"] and answer["data"]["added"]:
-        for command in disable_commands(list(read)):
+        for command in disable_commands(list(imports)):
             say(f"next: stop the timers, or they run twice: {command}")
     return None
 
@@ -98,7 +100,7 @@ def owner_of(host: str) -> str:
 
 
 def fit_timers(
-    read: Mapping[Timer, Imported],
+    imports: Mapping[Timer, Imported],
     stored: Mapping[str, Any],
     nodes: Sequence[Any],
     host: str,
@@ -106,29 +108,35 @@ def fit_timers(
     prefix: str | None = None,
     *,
     keeps_users: bool = True,
-    known: Mapping[Timer, Sequence[str]] | None = None,
+    recorded_names: Mapping[Timer, Sequence[str]] | None = None,
 ) -> dict[Timer, list[dict[str, Any]]]:
     """Return the jobs to apply for each timer. Raises ConflictError if a name is taken.
 
-    With ``known``, such a job gets another name, and one with a prefix is found again. It has the
-    names that the jobs of moved timers have now; "" for a job that is gone.
+    With ``recorded_names``, such a job gets another name, and one with a prefix is found again.
+    They are the names that the jobs of moved timers have now; "" for a job that is gone.
     """
     owner = owner_of(host)
-    _name_jobs(read, stored, prefix, owner, known)
-    for imported in () if keeps_users else read.values():
-        for body in imported.bodies:
-            body["action"].pop("user", None)
-    for user in {timer.units.user for timer in read}:
-        own = [it for timer in read if timer.units.user == user for it in read[timer].bodies]
-        checks = [{"action": it["check"]} for it in own if "check" in it]
-        importing.place(nodes, [*own, *checks], host, run_on, user if keeps_users else "", "timer")
-    return {it: [_over_stored(body, stored, owner) for body in read[it].bodies] for it in read}
+    _name_jobs(imports, stored, prefix, owner, recorded_names)
+    if not keeps_users:
+        for imported in imports.values():
+            for body in imported.bodies:
+                body["action"].pop("user", None)
+    for user in {timer.units.user for timer in imports}:
+        user_timers = [timer for timer in imports if timer.units.user == user]
+        bodies = [body for timer in user_timers for body in imports[timer].bodies]
+        checks = [{"action": body["check"]} for body in bodies if "check" in body]
+        account = user if keeps_users else ""
+        importing.place(nodes, [*bodies, *checks], host, run_on, account, "timer")
+    return {
+        timer: [_over_stored(body, stored, owner) for body in imports[timer].bodies]
+        for timer in imports
+    }
 
 
 def disable_commands(timers: Sequence[Timer]) -> Iterator[str]:
     """Yield the commands that switch timers off."""
     for command in dict.fromkeys(_systemctl(timer.units) for timer in timers):
-        names = shlex.join(it.name for it in timers if _systemctl(it.units) == command)
+        names = shlex.join(timer.name for timer in timers if _systemctl(timer.units) == command)
         yield f"{command} disable --now {names}"
 
 
@@ -140,39 +148,40 @@ def _systemctl(units: Directories) -> str:
 
 
 def _name_jobs(
-    read: Mapping[Timer, Imported],
+    imports: Mapping[Timer, Imported],
     stored: Mapping[str, Any],
     prefix: str | None,
     owner: str,
-    known: Mapping[Timer, Sequence[str]] | None,
+    recorded_names: Mapping[Timer, Sequence[str]] | None,
 ) -> None:
     """Give the jobs their names and their first state, in place.
 
     A user's timer gets the user's name in front if its own belongs to another account's timer.
     """
-    taken = {name for names in (known or {}).values() for name in names}
+    taken = {name for names in (recorded_names or {}).values() for name in names}
     imported = {name: job for name, job in stored.items() if job["owner"] == owner}
-    for timer in sorted(read, key=lambda it: it.units.account is not None):
-        own = {it for it, job in imported.items() if _is_of(timer, job)}
-        recorded = iter((known or {}).get(timer, ()))
-        for body in read[timer].bodies:
+    system_first = sorted(imports, key=lambda timer: timer.units.account is not None)
+    for timer in system_first:
+        timer_jobs = {name for name, job in imported.items() if _is_of(timer, job)}
+        recorded = iter((recorded_names or {}).get(timer, ()))
+        for body in imports[timer].bodies:
             if name := next(recorded, ""):
                 body["name"] = name
                 continue
-            name, longer = (
-                "-".join(filter(None, (prefix, user, body["name"])))
-                for user in ("", timer.units.user)
-            )
+            name = _joined(prefix, body["name"])
+            name_with_user = _joined(prefix, timer.units.user, body["name"])
             is_foreign = name in stored and not _is_of(timer, stored[name])
-            is_used = name in taken or (name in stored and name not in own)
-            if timer.units.account and (is_used or longer in stored):
-                name = longer
-            if name not in own and f"{name}{_SUFFIX}" in own - taken:
+            is_used = name in taken or (name in stored and name not in timer_jobs)
+            if timer.units.account and (is_used or name_with_user in stored):
+                name = name_with_user
+            unmatched = timer_jobs - taken
+            if name not in timer_jobs and f"{name}{_SUFFIX}" in unmatched:
                 name += _SUFFIX
-            elif known is not None and name not in own - taken:
-                same = (it for it in sorted(own - taken) if _work(stored[it]) == _work(body))
-                free = name + _SUFFIX if name in stored or name in taken else name
-                name = next((it for it in same if it.endswith(f"-{body['name']}")), free)
+            elif recorded_names is not None and name not in unmatched:
+                if prefixed_name := _prefixed_name(body, unmatched, stored):
+                    name = prefixed_name
+                elif name in stored or name in taken:
+                    name += _SUFFIX
             elif is_foreign and not timer.units.account and _user_of_timer(stored[name]):
                 message = f"the job `{name}` is from a timer of {_user_of_timer(stored[name])}"
                 raise ConflictError(message, hint="add --prefix, or rename that job")
@@ -182,6 +191,18 @@ def _name_jobs(
             if name not in stored and not timer.units.is_enabled(timer.name):
                 body["enabled"] = False
                 note(f"{timer.name} is not enabled, so `{name}` is disabled")
+
+
+def _joined(*parts: str | None) -> str:
+    return "-".join(filter(None, parts))
+
+
+def _prefixed_name(body: Mapping[str, Any], names: set[str], stored: Mapping[str, Any]) -> str:
+    """Return the name under which an import with a prefix has stored this job; "" if none."""
+    for name in sorted(names):
+        if _work(stored[name]) == _work(body) and name.endswith(f"-{body['name']}"):
+            return name
+    return ""
 
 
 def _work(job: Mapping[str, Any]) -> str:
@@ -205,10 +226,10 @@ def _is_of(timer: Timer, job: Mapping[str, Any]) -> bool:
     return was_of_user and not Directories(DEFAULT, read_unit).has(timer.name)
 
 
-def _find(given: Sequence[str]) -> list[Timer]:
+def _find(arguments: Sequence[str]) -> list[Timer]:
     """Return the timers that the arguments name. Raises UsageError."""
-    found: dict[tuple[str, bool, str], Timer] = {}
-    for text in given:
+    unique_timers: dict[tuple[str, bool, str], Timer] = {}
+    for text in arguments:
         try:
             timers = list(_timers_of(text))
         except NotImported as error:
@@ -216,10 +237,12 @@ def _find(given: Sequence[str]) -> list[Timer]:
         if not timers:
             hint = "`systemctl list-timers` shows their names; a template needs an instance"
             raise UsageError(f"{text} has no timers to import", hint=hint)
-        found |= {(it.units.user, it.units.account is None, it.name): it for it in timers}
-    if len(found) > MAX_TIMERS:
+        for timer in timers:
+            is_system = timer.units.account is None
+            unique_timers[timer.units.user, is_system, timer.name] = timer
+    if len(unique_timers) > MAX_TIMERS:
         raise UsageError(f"more than {MAX_TIMERS} timers, the limit for one import")
-    return list(found.values())
+    return list(unique_timers.values())
 
 
 def _timers_of(text: str) -> Iterator[Timer]:
@@ -231,7 +254,11 @@ def _timers_of(text: str) -> Iterator[Timer]:
     name = path.name.removesuffix(".service").removesuffix(".timer") + ".timer"
     is_here = "/" in text or any(Path().glob(f"{name.partition('@')[0]}@.timer"))
     units = Directories(path.parent if is_here or os.path.lexists(name) else DEFAULT, read_unit)
-    yield from (Timer(it, units) for it in (units.timers(name) if "@." in name else [name]))
+    is_template = "@." in name
+    if is_template:
+        yield from (Timer(instance, units) for instance in units.timers(name))
+    else:
+        yield Timer(name, units)
 
 
 def read_unit(file: Path) -> str:
@@ -250,7 +277,7 @@ def read_timers(
     timers: Sequence[Timer], host: str, zone: str, *, is_local: bool, keeps_users: bool
 ) -> tuple[dict[Timer, Imported], list[dict[str, str]]]:
     """Return the timers that can be imported, and the findings, which it also prints."""
-    read = {}
+    imports = {}
     findings = []
     timer_names: dict[tuple[str, str], list[str]] = {}
     for timer in timers:
@@ -259,21 +286,23 @@ def read_timers(
             user = imported.bodies[0]["action"].get("user")
             if user and is_local and keeps_users and account_of(user) is None:
                 raise NotImported(f"there is no user {user!r} on this machine; see User=")
-            said = [("warning", text) for text in imported.warnings]
-            if is_local and (check := imported.bodies[0].get("check")):
+            remarks = [("warning", text) for text in imported.warnings]
+            check = imported.bodies[0].get("check")
+            if is_local and check:
                 in_sandbox = is_sandboxed(state().load(notes=False).directory)
                 why = untestable(check, timer.units.account, is_sandboxed=in_sandbox)
-                said += [("warning", f"{why}; as a job, each run fails")] if why else []
+                if why:
+                    remarks.append(("warning", f"{why}; as a job, each run fails"))
                 imported = imported._replace(untestable=why)
-            read[timer] = imported
+            imports[timer] = imported
         except NotImported as error:
-            said = [("error", str(error))]
-        for level, message in said:
+            remarks = [("error", str(error))]
+        for level, message in remarks:
             findings.append({"timer": timer.name, "level": level, "message": message})
             timer_names.setdefault((level, message), []).append(timer.name)
     for (level, message), names in timer_names.items():
         say(f"{level}: {', '.join(names)}: {message}")
-    return read, findings
+    return imports, findings
 
 
 def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) -> dict[str, Any]:
@@ -311,7 +340,9 @@ def _warn_about_renamed(
     added = {_work(body): body["name"] for body in bodies if body["name"] not in stored}
     names = {body["name"] for body in bodies}
     for name, job in stored.items():
-        if job["owner"] == owner and name not in names and (new := added.get(_work(job))):
+        if job["owner"] != owner or name in names:
+            continue
+        if new := added.get(_work(job)):
             say(
                 f"warning: `{name}` has the same command and schedule as `{new}`; if it came from"
                 " the same timer, delete one of them"

@@ -53,10 +53,12 @@ def show_jobs(
 
 def show_changes(answer: dict[str, Any], *, fields: bool) -> None:
     """Print the summary; with ``fields``, each changed field first."""
-    for step in answer["data"]["steps"] if fields else ():
-        for one in step["fields"]:
-            before, after = (plain_json(json.dumps(one[key]))[:200] for key in ("before", "after"))
-            click.echo(f"{step['job']}: {one['field']}: {before} -> {after}")
+    if fields:
+        for step in answer["data"]["steps"]:
+            for change in step["fields"]:
+                before = plain_json(json.dumps(change["before"]))
+                after = plain_json(json.dumps(change["after"]))
+                click.echo(f"{step['job']}: {change['field']}: {before:.200} -> {after:.200}")
     click.echo(summary(answer["data"]))
 
 
@@ -66,11 +68,11 @@ def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
         raise UsageError(
             "--watch and --run-on can't be combined", hint="with --watch, cron runs them"
         )
-    own = state().host()
+    here = state().host()
     loaded = state().load(notes=False)
     # A machine can have both. Then the crontab is the node's, unless the command names a server.
-    is_remote = state().server_url
-    here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
+    if state().server_url and not watch:
+        here = local_agent(Path(loaded.directory)) or here
     if not run_on:
         return here, False
     host = host_of(run_on)
@@ -89,12 +91,16 @@ def place(
 ) -> None:
     """Bind the jobs of a crontab or timer (``source``) to their machines, and its ``user``."""
     bind(nodes, bodies, host)
-    for one in bodies if run_on else ():
-        one["run_on"] = run_on
-    own = [it for it in nodes if "agent" not in it["roles"] and it["host"] == host]
-    if user and (own or (host == state().host() and not any(it["host"] == host for it in nodes))):
-        _keep_user(own, bodies, host, user, source)
-    elif actions := [one["action"] for one in bodies if user and "user" not in one["action"]]:
+    if run_on:
+        for body in bodies:
+            body["run_on"] = run_on
+    if not user:
+        return
+    host_members = [node for node in nodes if node["host"] == host]
+    host_nodes = [node for node in host_members if "agent" not in node["roles"]]
+    if host_nodes or (host == state().host() and not host_members):
+        _keep_user(host_nodes, bodies, host, user, source)
+    elif actions := [body["action"] for body in bodies if "user" not in body["action"]]:
         for action in actions:
             action["user"] = user
         _note_as_node(f"the jobs run as {user}", "as the machine's default user")
@@ -104,8 +110,8 @@ def bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> N
     """Let the jobs run on this machine only, unless the cluster can't have another one."""
     url = state().load(notes=False).settings.database.url
     bound = binding(nodes, host, is_shared=is_shared(url))
-    for one in bodies:
-        one.update(bound)
+    for body in bodies:
+        body.update(bound)
 
 
 def _keep_user(
@@ -129,7 +135,7 @@ def _keep_user(
             "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files; for"
             " cron's rights: everbell service install --no-sandbox"
         )
-    actions = [one["action"] for one in bodies if "user" not in one["action"]]
+    actions = [body["action"] for body in bodies if "user" not in body["action"]]
     if not actions or (node_user == user and not is_isolated(labels)):
         return
     for action in actions:

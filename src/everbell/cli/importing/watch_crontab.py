@@ -25,7 +25,7 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
 
     ``request`` has the ``project`` and ``plan`` of the import. Raises UsageError and ApiError.
     """
-    mine = f"watch:{owner.host[:100]}:{digest(str(owner))}"
+    watch_owner = f"watch:{owner.host[:100]}:{digest(str(owner))}"
     project = request.get("project")
     by_url = {job.get("ping_url"): job["name"] for job in _jobs(api, project)}
     entries = [entry for entry in crontab.entries if not _has_ping(entry, by_url)]
@@ -34,7 +34,7 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
     names = [f"{entry.name}-in-cron-{digest(str(owner))[:4]}" for entry in entries]
     bodies = [_body(entry, name) for entry, name in zip(entries, names, strict=True)]
     places = [f"{crontab.source.name}:{entry.line}" for entry in entries]
-    answer = send(api, {**request, "jobs": bodies, "owner": mine, "prune": False}, places)
+    answer = send(api, {**request, "jobs": bodies, "owner": watch_owner, "prune": False}, places)
     say(summary(answer["data"]))
     if not answer["data"]["applied"]:
         return
@@ -69,7 +69,7 @@ def _body(entry: Entry, name: str) -> dict[str, Any]:
 def _with_ping(entry: Entry, url: str, dialect: str) -> str:
     """Return the command of a line inside `everbell ping`, with its standard input."""
     # Cron's PATH rarely has Everbell.
-    found = shutil.which("everbell", path=os.path.dirname(sys.executable))  # noqa: PTH120
-    program = [found] if found else [sys.executable, "-m", "everbell"]
+    script = shutil.which("everbell", path=os.path.dirname(sys.executable))  # noqa: PTH120
+    program = [script] if script else [sys.executable, "-m", "everbell"]
     command = shlex.join([*program, "ping", url, "--", entry.shell, "-c", entry.command])
     return command_line(command, entry.stdin) if dialect == "cron" else command

@@ -65,21 +65,21 @@ def fit(  # noqa: PLR0913  (the options of an import)
     is_here: bool,
     prune: bool = False,
     has_delivery: bool = False,
-    known: Mapping[int, str] | None = None,
+    recorded_names: Mapping[int, str] | None = None,
     reserved: Collection[str] = (),
     without_zone: Collection[int] = (),
 ) -> Fitted:
     """Return the jobs to apply. Raises SameCrontab if ``take_over`` must be decided.
 
     ``is_here``: the jobs run on this machine. ``has_delivery``: the import sets ``delivery``.
-    ``known``: the job of a line, by the line's index, if a move has recorded it.
+    ``recorded_names``: the job of a line, by the line's index, if a move has recorded it.
     ``reserved``: the jobs whose line a move has switched off; no other line gets them.
     ``without_zone``: the indexes of the lines whose time zone is only a default.
     """
-    bodies = [dict(it) for it in lines]
+    bodies = [dict(line) for line in lines]
     remarks = list[Remark]()
     changes_owner = _name_jobs(
-        bodies, jobs, owner, remarks, known, reserved=reserved, take_over=take_over
+        bodies, jobs, owner, remarks, recorded_names, reserved=reserved, take_over=take_over
     )
     remarks += _keep_zones([bodies[index] for index in without_zone], jobs)
     remarks += _identical_lines(bodies)
@@ -90,9 +90,8 @@ def fit(  # noqa: PLR0913  (the options of an import)
             bodies[index] = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
         set_mail_tag(bodies[index])
     remarks += _other_jobs(bodies, jobs, owner, prune=prune)
-    if any(it["name"] in jobs for it in bodies) or any(
-        it["owner"] == str(owner) for it in jobs.values()
-    ):
+    has_stored_line = any(body["name"] in jobs for body in bodies)
+    if has_stored_line or any(job["owner"] == str(owner) for job in jobs.values()):
         remarks += _new_boot_lines(bodies, jobs)
     if is_here:
         remarks += _missing_programs(bodies)
@@ -117,14 +116,14 @@ def joined_remarks(remarks: Iterable[Remark]) -> list[Remark]:
 def about_variables(cron: CronEnvironment, *, is_here: bool) -> Iterator[Remark]:
     """Say where the jobs' variables come from, and which ones they lack."""
     if not is_here:
-        said = f"the jobs get PATH={cron.variables['PATH']}, and nothing from their machine's"
-        yield Remark("warning", f"{said} /etc/environment", "set what they need in the crontab")
+        text = f"the jobs get PATH={cron.variables['PATH']}, and nothing from their machine's"
+        yield Remark("warning", f"{text} /etc/environment", "set what they need in the crontab")
     if cron.files:
-        said = f"as under cron, the jobs get the variables of {' and '.join(cron.files)}"
-        yield Remark("note", f"{said}; import again when they change")
+        text = f"as under cron, the jobs get the variables of {' and '.join(cron.files)}"
+        yield Remark("note", f"{text}; import again when they change")
     for file in cron.unread:
-        said = f"cron also sets the variables of {file}, which the jobs will lack"
-        yield Remark("warning", said, "set those that they need in the crontab")
+        text = f"cron also sets the variables of {file}, which the jobs will lack"
+        yield Remark("warning", text, "set those that they need in the crontab")
 
 
 def new_alert(alert: Body, *, dry_run: bool) -> Remark:
@@ -145,7 +144,7 @@ def _name_jobs(
     jobs: Mapping[str, Any],
     owner: Owner,
     remarks: list[Remark],
-    known: Mapping[int, str] | None,
+    recorded_names: Mapping[int, str] | None,
     *,
     reserved: Collection[str],
     take_over: bool | None,
@@ -154,22 +153,26 @@ def _name_jobs(
 
     Raises SameCrontab for jobs that the same crontab has under another owner already.
     """
-    own = {name: job for name, job in jobs.items() if job["owner"] == str(owner)}
-    matched = match_lines(bodies, list(own.values()), known, reserved)
+    owned_jobs = {name: job for name, job in jobs.items() if job["owner"] == str(owner)}
+    matched = match_lines(bodies, list(owned_jobs.values()), recorded_names, reserved)
     for index, name in matched.items():
         bodies[index]["name"] = name
     new = [body for index, body in enumerate(bodies) if index not in matched]
     taken = jobs.keys() | {body["name"] for body in bodies}
     # The first release stored only the file name as the owner, and named jobs by their commands.
-    first = f"crontab:{PurePath(owner.path).name}"
-    old = {_line(job).argv: name for name, job in jobs.items() if job["owner"] == first}
+    legacy_owner = f"crontab:{PurePath(owner.path).name}"
+    legacy_names = {
+        _line(job).argv: name for name, job in jobs.items() if job["owner"] == legacy_owner
+    }
     for body in new:
-        name = body["name"] = old.pop(_line(body).argv, body["name"])
-        if name in own:
-            body["name"] = next(it for n in numbers(2) if (it := f"{name}-{n}") not in taken)
+        name = legacy_names.pop(_line(body).argv, body["name"])
+        body["name"] = name
+        if name in owned_jobs:
+            candidates = (f"{name}-{number}" for number in numbers(2))
+            body["name"] = next(candidate for candidate in candidates if candidate not in taken)
             taken.add(body["name"])
     stored = {name: Stored(job["owner"], _line(job)) for name, job in jobs.items()}
-    stored |= dict.fromkeys(own, Stored("", Line(())))  # only their names matter now
+    stored |= dict.fromkeys(owned_jobs, Stored("", Line(())))  # only their names matter now
     wanted = [(body["name"], _line(body)) for body in new]
     settled = settle_names(wanted, stored, owner, copy=take_over is False)
     if settled.same and take_over is None:
@@ -182,10 +185,10 @@ def _name_jobs(
         raise SameCrontab(message, hint=hint)
     for body, name in zip(new, settled.names, strict=True):
         if name != body["name"]:
-            if there := stored.get(body["name"]):
-                whose = f" of {there.owner}" if there.owner else ""
-                said = f"there is already a job `{body['name']}`{whose}; this one is named `{name}`"
-                remarks.append(Remark("note", said))
+            if namesake := stored.get(body["name"]):
+                whose = f" of {namesake.owner}" if namesake.owner else ""
+                text = f"there is already a job `{body['name']}`{whose}; this one is named `{name}`"
+                remarks.append(Remark("note", text))
             body["name"] = name
     return bool(take_over) or settled.adopted
 
@@ -201,8 +204,8 @@ def _keep_zones(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> list[Remark]
     for body in bodies:
         zone = zones.get(body["name"], shared_zone)
         if zone and zone != body["timezone"]:
-            said = f"`{body['name']}` has its times in {zone}, like the crontab's stored jobs"
-            remarks.append(Remark("note", said, option=f"--tz {body['timezone']} changes that"))
+            text = f"`{body['name']}` has its times in {zone}, like the crontab's stored jobs"
+            remarks.append(Remark("note", text, option=f"--tz {body['timezone']} changes that"))
             body["timezone"] = zone
     return remarks
 
@@ -216,8 +219,8 @@ def _identical_lines(bodies: Sequence[Body]) -> Iterator[Remark]:
         work = repr([body["schedule"], body["timezone"], action])
         first_name = first_names.setdefault(work, body["name"])
         if first_name != body["name"]:
-            said = f"`{body['name']}` has the same line and variables as `{first_name}`; both run"
-            yield Remark("warning", said, "if the command should run once, keep only one of them")
+            text = f"`{body['name']}` has the same line and variables as `{first_name}`; both run"
+            yield Remark("warning", text, "if the command should run once, keep only one of them")
 
 
 def _other_jobs(
@@ -225,27 +228,33 @@ def _other_jobs(
 ) -> Iterator[Remark]:
     """Warn about the crontab's jobs that have no line, and others that run a line's command."""
     names = {body["name"] for body in bodies}
-    lines = {(_line(body)[:2], body.get("run_on") or ""): body["name"] for body in bodies}
+    lines = {_command_key(body): body["name"] for body in bodies}
     for name, job in jobs.items():
         if name in names or not job["enabled"]:
             continue
         if job["owner"] != str(owner):
-            if twin := lines.get((_line(job)[:2], job.get("run_on") or "")):
-                said = f"`{twin}` has the same command as the job `{name}`; both run it"
-                yield Remark("warning", said)
+            if twin := lines.get(_command_key(job)):
+                text = f"`{twin}` has the same command as the job `{name}`; both run it"
+                yield Remark("warning", text)
         elif not prune and TAG not in job["tags"]:
-            said = f"`{name}` has no line any more, but still runs"
-            yield Remark("warning", said, option="--prune removes it")
+            text = f"`{name}` has no line any more, but still runs"
+            yield Remark("warning", text, option="--prune removes it")
+
+
+def _command_key(job: Mapping[str, Any]) -> tuple[object, ...]:
+    """Return a key that is equal for jobs with the same command, user and machines."""
+    line = _line(job)
+    return line.argv, line.user, job.get("run_on") or ""
 
 
 def _new_boot_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:
     """Warn about ``@reboot``: earlier releases left it out, and advised to use the init system."""
     for body in bodies:
         if AT_BOOT in body["tags"] and body["name"] not in jobs:
-            said = (
+            text = (
                 f"`{body['name']}` is a new job for an @reboot line, so its command may start twice"
             )
-            yield Remark("warning", said, "if your init system starts it too, remove one of them")
+            yield Remark("warning", text, "if your init system starts it too, remove one of them")
 
 
 def _long_names(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:
@@ -271,11 +280,11 @@ def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:
         for program in programs(command_of(body))[:MAX_PROGRAMS]:
             check_budget()
             if not shutil.which(program, path=path):
-                said = f"`{body['name']}` won't find `{program}` on its PATH, which is {path:.500}"
+                text = f"`{body['name']}` won't find `{program}` on its PATH, which is {path:.500}"
                 hint = "set PATH= in the crontab, or write the full path"
-                if words[0] == program and "".join(words[1:2]).startswith("/"):
+                if words[0] == program and len(words) > 1 and words[1].startswith("/"):
                     hint = f"if `{program}` is a user, import a system crontab; otherwise {hint}"
-                yield Remark("warning", said, hint)
+                yield Remark("warning", text, hint)
 
 
 def _is_missing(program: str) -> bool:

@@ -119,7 +119,9 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
     crontab = await _parsed(services, paste.text, paste.timezone, system=paste.system)
     # Only someone who can run commands on this machine learns about its users and variables.
     sees_machine = actor.has("exec") and not actor.project_id
-    here = services.settings.node.host or socket.gethostname() if sees_machine else ""
+    here = ""
+    if sees_machine:
+        here = services.settings.node.host or socket.gethostname()
     host = host_of(paste.run_on) or here
     is_here = bool(here) and host == here
     if is_here:
@@ -163,22 +165,23 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     Raises ValidationError, NotFoundError (project).
     """
     actor.require("read")
-    it = await _prepare(services, actor, paste, only_adds=True)
-    bodies = [body | {"owner": str(it.owner)} for body in it.fitted.bodies]
-    remarks = list(it.fitted.remarks)
-    remarks += await services.offload.run(_advice, it.fitted.bodies)
-    for alert in it.fitted.alerts:
+    prepared = await _prepare(services, actor, paste, only_adds=True)
+    bodies = [body | {"owner": str(prepared.owner)} for body in prepared.fitted.bodies]
+    remarks = list(prepared.fitted.remarks)
+    remarks += await services.offload.run(_advice, prepared.fitted.bodies)
+    for alert in prepared.fitted.alerts:
         if problems := await services.offload.run(_alert_problems, services, alert):
             remarks.append(crontab_jobs.no_alert(alert, problems[0].message, problems[0].hint))
         else:
             bodies.append(alert)
             remarks.append(crontab_jobs.new_alert(alert, dry_run=True))
-    return Preview(it.crontab, bodies, list(it.existing.values()), remarks)
+    return Preview(prepared.crontab, bodies, list(prepared.existing.values()), remarks)
 
 
 def _alert_problems(services: Services, alert: Body) -> list[FieldProblem]:
     try:
-        return job_problems(services, to_draft(alert)[0].definition)
+        draft, _ = to_draft(alert)
+        return job_problems(services, draft.definition)
     except ValidationError as error:
         return list(error.problems)
 
@@ -210,40 +213,47 @@ async def convert(
     ValidationError, NotFoundError (project).
     """
     actor.require("read")
-    it = await _prepare(services, actor, Paste(text, timezone, system, project), only_adds=True)
-    owner = await _project_id(services, actor, project)
+    prepared = await _prepare(
+        services, actor, Paste(text, timezone, system, project), only_adds=True
+    )
+    project_id = await _project_id(services, actor, project)
     existing = {
-        line: await jobs.find(services, actor, name, owner) for line, name in it.existing.items()
+        line: await jobs.find(services, actor, name, project_id)
+        for line, name in prepared.existing.items()
     }
-    return Converted(it.crontab, list((it.lines | it.bodies).values()), existing)
+    return Converted(prepared.crontab, list((prepared.lines | prepared.bodies).values()), existing)
 
 
-async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bool) -> Imported:
+async def perform(
+    services: Services, actor: Actor, prepared: Prepared, *, dry_run: bool
+) -> Imported:
     """Store the jobs, and the alerts for MAILTO. Raises as ``apply`` does."""
     actor.require("write")
-    fitted = it.fitted
-    remarks = list(it.fitted.remarks)
+    fitted = prepared.fitted
+    remarks = list(prepared.fitted.remarks)
 
     async def send(bodies: Sequence[Body], owner: str = "") -> apply.Planned:
         drafts = await services.offload.run(
             lambda: tuple(to_draft(body, f"/{body['name']}")[0] for body in bodies)
         )
-        wanted = apply.ApplyRequest(
+        request = apply.ApplyRequest(
             drafts=drafts,
             given=tuple(frozenset(body) for body in bodies),
             owner=owner,
-            project=it.paste.project,
+            project=prepared.paste.project,
             take_over=fitted.take_over,
         )
-        return await (apply.plan if dry_run else apply.apply)(services, actor, wanted)
+        if dry_run:
+            return await apply.plan(services, actor, request)
+        return await apply.apply(services, actor, request)
 
-    planned = await send(fitted.bodies, str(it.owner))
+    planned = await send(fitted.bodies, str(prepared.owner))
     for alert in fitted.alerts:
         try:
             await send([alert])
         except (ValidationError, ForbiddenError) as error:
-            why = error.problems[0] if error.problems else error
-            remarks.append(crontab_jobs.no_alert(alert, why.message, why.hint))
+            problem = error.problems[0] if error.problems else error
+            remarks.append(crontab_jobs.no_alert(alert, problem.message, problem.hint))
         else:
             remarks.append(crontab_jobs.new_alert(alert, dry_run=dry_run))
     warnings = await job_warnings.of_plan(services, actor, planned)
@@ -253,14 +263,16 @@ async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bo
 def _commands_user(services: Services) -> str:
     """Return the user of this node's commands; "" = each project has its own."""
     execution = services.settings.execution
-    return "" if execution.project_uids else execution.user or files.user_of("-")
+    if execution.project_uids:
+        return ""
+    return execution.user or files.user_of("-")
 
 
 async def _binding(services: Services, actor: Actor, host: str) -> dict[str, str]:
     if not host:
         return {}
     members = (await nodes.survey(services, actor)).members
-    shown = msgspec.to_builtins([views.node(it) for it in members])
+    shown = msgspec.to_builtins([views.node(member) for member in members])
     return binding(shown, host, is_shared=is_shared(services.settings.database.url))
 
 
@@ -272,12 +284,12 @@ async def _stored(services: Services, project_id: int) -> dict[str, Body]:
 
 def _shown(job: Job) -> Body:
     """Return a job of a crontab whole, and of others only what lines are compared with."""
-    it = job.definition
-    if it.owner.startswith("crontab:"):
-        return as_body(job) | {"owner": it.owner, "enabled": job.enabled}
-    action = {name: getattr(it.action, name, None) for name in ("argv", "user", "cwd")}
-    found = {name: getattr(it, name) for name in ("name", "owner", "schedule", "run_on")}
-    return found | {"action": action, "enabled": job.enabled}
+    definition = job.definition
+    if definition.owner.startswith("crontab:"):
+        return as_body(job) | {"owner": definition.owner, "enabled": job.enabled}
+    action = {name: getattr(definition.action, name, None) for name in ("argv", "user", "cwd")}
+    fields = {name: getattr(definition, name) for name in ("name", "owner", "schedule", "run_on")}
+    return fields | {"action": action, "enabled": job.enabled}
 
 
 def _existing(
@@ -293,7 +305,11 @@ def _existing(
     names: dict[tuple[Any, ...], list[str]] = {}
     for job in stored:
         names.setdefault(key(job), []).append(job["name"])
-    return {line: same.pop(0) for line, it in bodies.items() if (same := names.get(key(it)))}
+    existing = {}
+    for line, body in bodies.items():
+        if equal_jobs := names.get(key(body)):
+            existing[line] = equal_jobs.pop(0)  # a job stands for only one of identical lines
+    return existing
 
 
 async def _parsed(services: Services, text: str, timezone: str, *, system: bool) -> Crontab:
@@ -323,8 +339,8 @@ async def _parsed(services: Services, text: str, timezone: str, *, system: bool)
 async def _project_id(services: Services, actor: Actor, key: int | str | None) -> int:
     """Return the id of the jobs' project; 0 = the default one, which doesn't exist yet."""
     try:
-        own = actor.project_id or projects.DEFAULT_PROJECT
-        return (await projects.find(services, actor, own if key is None else key)).id
+        default_key = actor.project_id or projects.DEFAULT_PROJECT
+        return (await projects.find(services, actor, default_key if key is None else key)).id
     except NotFoundError:
         if key is not None:
             raise

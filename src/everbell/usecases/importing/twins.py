@@ -24,33 +24,35 @@ def _command(definition: Definition) -> str:
     return action.argv[2].strip() if has_shell else " ".join(action.argv)
 
 
-def _on_other_hosts(one: Definition, other: Definition) -> bool:
-    are_bound = one.run_on.startswith("host=") and other.run_on.startswith("host=")
-    return are_bound and one.run_on != other.run_on
+def _on_other_hosts(first: Definition, second: Definition) -> bool:
+    are_bound = first.run_on.startswith("host=") and second.run_on.startswith("host=")
+    return are_bound and first.run_on != second.run_on
 
 
 async def twin_notes(store: Store, steps: Sequence[Step]) -> list[str]:
     """Return a sentence for each imported job that stays beside a step with the same command."""
-    wanted = {
-        (step.project.id, command): step.draft.definition
-        for step in steps
-        if step.draft is not None
-        and step.draft.enabled
-        and not step.draft.definition.owner.startswith(_IMPORTED)
-        and (command := _command(step.draft.definition))
-    }
-    if not wanted:
+    definitions: dict[tuple[int, str], Definition] = {}
+    for step in steps:
+        draft = step.draft
+        if draft is None or not draft.enabled or draft.definition.owner.startswith(_IMPORTED):
+            continue
+        if command := _command(draft.definition):
+            definitions[step.project.id, command] = draft.definition
+    if not definitions:
         return []
     planned = {step.job.id for step in steps if step.job is not None}
-    where = JobFilter(project_ids=tuple({key[0] for key in wanted}), without_copies=True)
-    notes = [
-        f"job `{twin.name:.80}` has the same command as `{job.name:.80}`, which was imported from a"
-        " crontab, so the command runs twice; delete one of them"
-        async for job in all_jobs(store, where)
-        if job.enabled and job.id not in planned and job.definition.owner.startswith(_IMPORTED)
-        if (twin := wanted.get((job.project_id, _command(job.definition))))
-        if not _on_other_hosts(twin, job.definition)
-    ]
+    project_ids = {project_id for project_id, _ in definitions}
+    where = JobFilter(project_ids=tuple(project_ids), without_copies=True)
+    notes = []
+    async for job in all_jobs(store, where):
+        if not job.enabled or job.id in planned or not job.definition.owner.startswith(_IMPORTED):
+            continue
+        twin = definitions.get((job.project_id, _command(job.definition)))
+        if twin and not _on_other_hosts(twin, job.definition):
+            notes.append(
+                f"job `{twin.name:.80}` has the same command as `{job.name:.80}`, which was"
+                " imported from a crontab, so the command runs twice; delete one of them"
+            )
     if len(notes) > NOTES_MAX:
         return [*notes[:NOTES_MAX], f"{len(notes)} imported jobs in all have such a copy"]
     return notes

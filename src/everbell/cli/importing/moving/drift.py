@@ -73,7 +73,10 @@ def _of_timer(original: Original) -> Change | None:
 
 def misread_lines(original: Original) -> Iterator[Drift]:
     """Yield the jobs of a move that didn't ask how this cron reads their lines."""
-    if original.cron or not original.path or (cron := installed_cron()) in {"none", "unknown"}:
+    if original.cron or not original.path:
+        return
+    cron = installed_cron()
+    if cron in {"none", "unknown"}:
         return
     places = originals.places_of(original)
     indexes = {job: place.index for job, place in places.items() if place.index is not None}
@@ -105,8 +108,8 @@ def accept(names: Sequence[str]) -> None:
 
     Raises UsageError for a name without such a change.
     """
-    everything = record.load()
-    done = (original for original in everything if original.is_done)
+    recorded = record.load()
+    done = (original for original in recorded if original.is_done)
     drifts = [drift for old in done for drift in (*changes_of(old), *misread_lines(old))]
     stored = read_jobs([(drift.original, drift.job.uuid) for drift in drifts])
     accepted: dict[MovedJob, set[Change]] = {}
@@ -126,5 +129,5 @@ def accept(names: Sequence[str]) -> None:
     def marked(job: MovedJob) -> MovedJob:
         return replace(job, accepted=tuple(sorted(accepted.get(job, job.accepted))))
 
-    record.save([replace(old, jobs=tuple(map(marked, old.jobs))) for old in everything])
+    record.save([replace(old, jobs=tuple(map(marked, old.jobs))) for old in recorded])
     say(f"accepted {plain(', '.join(names))}; no job was changed")

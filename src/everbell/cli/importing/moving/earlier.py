@@ -37,15 +37,15 @@ class Earlier:
     """The moved jobs among the stored ``jobs``, which are given by name."""
 
     def __init__(self, jobs: Mapping[str, Any]) -> None:
-        self._named = {name: it for name, it in jobs.items() if "copy_of" not in it}
-        self._stored = {it["uuid"]: it for it in self._named.values()}
-        self._done = [it for it in record.load() if it.is_done]
-        self._moved = {job.uuid: job for it in self._done for job in it.jobs}
+        self._named = {name: job for name, job in jobs.items() if "copy_of" not in job}
+        self._stored = {job["uuid"]: job for job in self._named.values()}
+        self._done = [original for original in record.load() if original.is_done]
+        self._moved = {job.uuid: job for original in self._done for job in original.jobs}
 
     def of(self, original: str) -> list[MovedJob]:
         """Return the recorded jobs of a crontab or timer; deleted ones only keep others' places."""
-        own = [it.jobs for it in self._done if it.name == original]
-        return [job for jobs in reversed(own) if any(map(self.name, jobs)) for job in jobs]
+        jobs_by_move = [move.jobs for move in self._done if move.name == original]
+        return [job for jobs in reversed(jobs_by_move) if any(map(self.name, jobs)) for job in jobs]
 
     def name(self, job: MovedJob) -> str:
         """Return the name that a job has now; "" if it is gone."""
@@ -53,7 +53,10 @@ class Earlier:
 
     def taken_over(self, jobs: Iterable[MovedJob], owner: str) -> str:
         """Return why an original stays if one of its jobs has another owner now."""
-        for job in (self._stored[it.uuid] for it in jobs if self.name(it)):
+        for moved_job in jobs:
+            if not self.name(moved_job):
+                continue
+            job = self._stored[moved_job.uuid]
             if job["owner"] != owner:
                 return f"also runs as `{job['name']}` of another owner; switch one of them off"
         return ""

@@ -35,9 +35,13 @@ def server() -> str:
 
 def runner_on(host: str, nodes: Sequence[Any]) -> Mapping[str, Any] | None:
     """Return the node that runs the commands of a machine, or else its agent."""
-    living = [it for it in nodes if it["state"] in LIVING and FINISHING_ROLE not in it["roles"]]
-    own = [it for it in living if it["host"] == host and {"worker", "agent"} & set(it["roles"])]
-    return min(own, key=lambda node: (is_drained(node), "agent" in node["roles"]), default=None)
+    living = [
+        node for node in nodes if node["state"] in LIVING and FINISHING_ROLE not in node["roles"]
+    ]
+    runners = [
+        node for node in living if node["host"] == host and {"worker", "agent"} & set(node["roles"])
+    ]
+    return min(runners, key=lambda node: (is_drained(node), "agent" in node["roles"]), default=None)
 
 
 def is_drained(node: Mapping[str, Any]) -> bool:
@@ -68,16 +72,18 @@ def keep_copies(contents: Mapping[Path, bytes]) -> None:
 
 def note_stored(api: Api, project: str | None) -> None:
     """Add the ids of the jobs, which are all stored now, to the record."""
-    stored = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
+    stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
 
     def with_id(job: MovedJob) -> MovedJob:
-        found = stored[job.name]
-        return replace(job, uuid=found["uuid"], work=job.work or work_of(found))
+        body = stored[job.name]
+        return replace(job, uuid=body["uuid"], work=job.work or work_of(body))
 
     record.save(
         [
-            it if it.is_done else replace(it, jobs=tuple(map(with_id, it.jobs)))
-            for it in record.load()
+            original
+            if original.is_done
+            else replace(original, jobs=tuple(map(with_id, original.jobs)))
+            for original in record.load()
         ]
     )
 
@@ -93,15 +99,16 @@ def finish(api: Api) -> bool:
 
     Returns False if some stay as they are, and must be imported again.
     """
-    everything = record.load()
-    done, left = ([it for it in everything if it.is_done is flag] for flag in (True, False))
-    waiting = [it for it in left if all(job.uuid for job in it.jobs)]
-    stored = {job.uuid: stored_job(api, job.uuid) for it in waiting for job in it.jobs}
-    is_whole = len(waiting) == len(left)
+    recorded = record.load()
+    done = [original for original in recorded if original.is_done]
+    unfinished = [original for original in recorded if not original.is_done]
+    waiting = [original for original in unfinished if all(job.uuid for job in original.jobs)]
+    stored = {job.uuid: stored_job(api, job.uuid) for original in waiting for job in original.jobs}
+    is_whole = len(waiting) == len(unfinished)
     started = set[str]()
     while waiting:
         for original in list(waiting):
-            if original.name not in started and all(stored[it.uuid] for it in original.jobs):
+            if original.name not in started and all(stored[job.uuid] for job in original.jobs):
                 originals.wait_for_quiet()
                 originals.switch_off(original)
             if originals.is_running(original):
@@ -110,7 +117,8 @@ def finish(api: Api) -> bool:
                 started.add(original.name)
                 continue
             jobs = _enable(api, original, stored)
-            is_whole &= len(jobs) == len(original.jobs)
+            if len(jobs) != len(original.jobs):
+                is_whole = False
             waiting.remove(original)
             done = _with(done, replace(original, jobs=jobs, is_done=True))
             record.save([*done, *waiting])
@@ -123,7 +131,8 @@ def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[Mo
     """Enable the jobs whose original is off, and return them."""
     off = originals.jobs_off(original)
     for job in original.jobs:
-        if (found := stored[job.uuid]) is None:
+        body = stored[job.uuid]
+        if body is None:
             say(f"warning: `{plain(job.name)}` of {plain(original.name)} was deleted meanwhile")
         elif job.keeps_state:
             continue
@@ -131,7 +140,7 @@ def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[Mo
             # An enabled job starts with its next slot, so it never catches up on one of cron's.
             _skip_delayed(api, api.call("jobs_enable", job.uuid)["data"])
         else:
-            give_back(api, found)
+            give_back(api, body)
     if off:
         say(f"moved {plain(original.name)}: {count(len(off), 'job')}")
     if len(off) < len(original.jobs):
@@ -161,8 +170,12 @@ def _skip_delayed(api: Api, job: Mapping[str, Any]) -> None:
 def _with(done: Sequence[Original], new: Original) -> list[Original]:
     """Add an original to the record; its jobs replace those of an earlier move."""
     ids = {job.uuid for job in new.jobs}
-    others = (replace(it, jobs=tuple(j for j in it.jobs if j.uuid not in ids)) for it in done)
-    return [it for it in (*others, new) if it.jobs]
+    recorded = []
+    for original in done:
+        remaining_jobs = tuple(job for job in original.jobs if job.uuid not in ids)
+        recorded.append(replace(original, jobs=remaining_jobs))
+    recorded.append(new)
+    return [original for original in recorded if original.jobs]
 
 
 def stored_job(api: Api, uuid: str) -> dict[str, Any] | None:
@@ -175,5 +188,5 @@ def stored_job(api: Api, uuid: str) -> dict[str, Any] | None:
 
 def give_back(api: Api, job: Mapping[str, Any]) -> None:
     """Disable a job that cron or systemd runs, and let imports treat it as any other."""
-    tags = [it for it in job["tags"] if it != TAG]
+    tags = [tag for tag in job["tags"] if tag != TAG]
     api.call("jobs_change", job["uuid"], body={"enabled": False, "tags": tags})

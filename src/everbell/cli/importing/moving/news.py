@@ -31,13 +31,13 @@ def report_again_if_new(moved: Sequence[Original], problems: set[str]) -> None:
     # An agent has no key with which it could resolve a job.
     if not watched or watched[-1].by_agent:
         return
-    known = _last_problems()
-    if problems == known:
+    last_problems = _last_problems()
+    if problems == last_problems:
         return
     try:
-        is_failing = bool(known)
+        is_failing = bool(last_problems)
         # After a move with --server, the job's directory may have another database, or none.
-        if is_failing and problems - known and watched[-1].is_on(move.server()):
+        if is_failing and problems - last_problems and watched[-1].is_on(move.server()):
             connect(state()).call("jobs_resolve", watched[-1].watcher)
         write_private(record.problems_file(), msgspec.json.encode(sorted(problems)), replace=True)
     except (EverbellError, ClientError, OSError) as error:

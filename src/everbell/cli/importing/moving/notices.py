@@ -89,7 +89,8 @@ def _of_plan(plan: Plan, sources: Sources, policies: Choices) -> Iterator[Findin
     managed: dict[str, dict[str, None]] = {}
     for name, text in _texts(plan, sources):
         if mark := _MANAGED.search("\n".join(_COMMENT.findall(text))):
-            managed.setdefault("".join(mark.groups("")).title(), {})[name] = None
+            tool = "".join(mark.groups("")).title()
+            managed.setdefault(tool, {})[name] = None
     for tool, names in managed.items():
         options = " ".join(f"--exclude {shlex.quote(name)}" for name in names)
         yield Finding(
@@ -112,12 +113,12 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
     guarded = [
         job["name"] for job in jobs if _is_guarded("".join(job["action"].get("argv", ())[2:3]))
     ]
-    yield _note(
-        "exit_code",
-        "cron ignores exit codes; here every code except 0 is a failure"
-        + (f", even that of the test in front of `&&`: {some(guarded)}" if guarded else ""),
-        "write `if TEST; then COMMAND; fi` instead" if guarded else "",
-    )
+    message = "cron ignores exit codes; here every code except 0 is a failure"
+    hint = ""
+    if guarded:
+        message += f", even that of the test in front of `&&`: {some(guarded)}"
+        hint = "write `if TEST; then COMMAND; fi` instead"
+    yield _note("exit_code", message, hint)
     at_boot = [job["name"] for job in jobs if AT_BOOT in job.get("tags", ())]
     yield _note(
         "stop",

@@ -39,8 +39,9 @@ def wait_for_quiet() -> None:
     after a change in between, cron and Everbell agree on which of them has the next slot.
     """
     second = SystemClock().now_us() / 1e6 % 60
-    if not QUIET_S[0] <= second <= QUIET_S[1]:
-        wait_s = (QUIET_S[0] - second) % 60
+    start_s, end_s = QUIET_S
+    if not start_s <= second <= end_s:
+        wait_s = (start_s - second) % 60
         say(f"waiting {wait_s:.0f} s, until this minute's jobs have started")
         time.sleep(wait_s)  # noqa: TID251  (a command that waits for cron)
 
@@ -169,8 +170,8 @@ def is_running(original: Original) -> bool:
     """Return whether the service of a timer is still running."""
     if not original.service or _is_orphan(original):
         return False
-    found = _systemctl(original, "show", "--value", "-pSubState", original.service)
-    return found not in {"", "dead", "exited", "failed"}
+    sub_state = _systemctl(original, "show", "--value", "-pSubState", original.service)
+    return sub_state not in {"", "dead", "exited", "failed"}
 
 
 def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
@@ -183,7 +184,8 @@ def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
             for job, place in places.locate(original.path, data).items()
             if job in wanted and place.index is not None
         }
-        if (restored := moved.switched_on(data, indexes)) != data:
+        restored = moved.switched_on(data, indexes)
+        if restored != data:
             _replace(Path(original.path), restored)
         return
     unblock(original)

@@ -17,18 +17,25 @@ _DATABASES = ("var/lib/dpkg/status", "var/lib/rpm", "usr/lib/sysimage/rpm")
 def packages_of(files: Iterable[Path]) -> dict[Path, str]:
     """Return the package of each file that has one. Raises ConfigError if that can't be known."""
     names = {file: _names(file) for file in files}
-    asked = sorted({name for own in names.values() for name in own})
-    found = (_of_dpkg(asked) | _of_rpm(asked)) if asked else {}
-    if not any((record.ROOT / it).exists() for it in _DATABASES):  # as on Arch Linux
-        found = {it: "the system" for it in asked if it.startswith(("/usr/lib/", "/lib/"))}
-    return {file: found[name] for file, own in names.items() for name in own if name in found}
+    all_names = sorted({name for file_names in names.values() for name in file_names})
+    packages = (_of_dpkg(all_names) | _of_rpm(all_names)) if all_names else {}
+    if not any((record.ROOT / database).exists() for database in _DATABASES):  # as on Arch Linux
+        packages = {
+            name: "the system" for name in all_names if name.startswith(("/usr/lib/", "/lib/"))
+        }
+    return {
+        file: packages[name]
+        for file, file_names in names.items()
+        for name in file_names
+        if name in packages
+    }
 
 
 def _names(file: Path) -> set[str]:
     """Return a file's names: a package may know the target of a link, or /lib for /usr/lib."""
-    paths = (it for it in (file, file.resolve()) if it.is_relative_to(record.ROOT))
-    names = {f"/{it.relative_to(record.ROOT)}" for it in paths}
-    return names | {it.removeprefix("/usr") for it in names if it.startswith("/usr/lib/")}
+    paths = (path for path in (file, file.resolve()) if path.is_relative_to(record.ROOT))
+    names = {f"/{path.relative_to(record.ROOT)}" for path in paths}
+    return names | {name.removeprefix("/usr") for name in names if name.startswith("/usr/lib/")}
 
 
 def _of_dpkg(names: list[str]) -> dict[str, str]:
@@ -37,17 +44,18 @@ def _of_dpkg(names: list[str]) -> dict[str, str]:
         return {}
     patterns = [re.sub(r"[][*?\\]", r"\\\g<0>", name) for name in names]
     lines = _ask("dpkg-query", f"--admindir={database}", "--search", *patterns).splitlines()
-    found = (line.partition(": ") for line in lines if "diversion " not in line)
-    return {name: package for package, _, name in found}
+    rows = (line.partition(": ") for line in lines if "diversion " not in line)
+    return {name: package for package, _, name in rows}
 
 
 def _of_rpm(names: list[str]) -> dict[str, str]:
-    databases = (record.ROOT / it for it in _DATABASES[1:])
-    if not any(it.is_dir() for it in databases) or not shutil.which("rpm"):
+    databases = (record.ROOT / path for path in _DATABASES[1:])
+    if not any(database.is_dir() for database in databases) or not shutil.which("rpm"):
         return {}
     each_file = "--queryformat=[%{=NAME} %{FILENAMES}\\n]"
     lines = _ask("rpm", f"--root={record.ROOT}", "--query", each_file, "--file", *names)
-    return {name: package for package, _, name in (it.partition(" ") for it in lines.splitlines())}
+    rows = (line.partition(" ") for line in lines.splitlines())
+    return {name: package for package, _, name in rows}
 
 
 def _ask(*words: str) -> str:

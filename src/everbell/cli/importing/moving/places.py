@@ -95,10 +95,13 @@ class _Search:
         self, text: str, recorded: Sequence[Copy], owners: Mapping[int, MovedJob]
     ) -> None:
         # An interrupted move has jobs that aren't stored yet, or that are in the record twice.
+        for job in owners.values():
+            if job.uuid:
+                self._latest.setdefault(job.uuid, job)
         owners = {
             occurrence: job
             for occurrence, job in owners.items()
-            if job.uuid and self._latest.setdefault(job.uuid, job) is job
+            if self._latest.get(job.uuid) is job
         }
         match = self._match(text, recorded, owners)
         staying = {

@@ -41,13 +41,13 @@ class Batch(NamedTuple):
 class Plan:
     """One batch for each owner. No two jobs have the same name.
 
-    Sources whose jobs are in another project are added to ``found.stays``.
+    Sources whose jobs are in another project are added to ``inventory.stays``.
     """
 
     def __init__(
         self,
         api: Api,
-        found: Sources,
+        inventory: Sources,
         timers: Mapping[Timer, Imported],
         host: str,
         project: str | None,
@@ -59,25 +59,27 @@ class Plan:
         self.remarks: list[Remark] = []
         self.nodes = api.call("nodes_list")["data"]
         self._api = api
-        self._found = found
+        self._inventory = inventory
         self._host = host
         self._project = project
-        self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
-        self._ids = {it["id"] for it in self._jobs.values()}
+        self._jobs = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
+        self._ids = {job["id"] for job in self._jobs.values()}
         self._renamed = under_new_host(self._jobs, host, self.nodes)
         self._jobs |= self._renamed
         self._earlier = Earlier(self._jobs)
         self._add_timers(timers)  # first, because lines can take any name
-        groups = list(self._by_owner([it for it in found.tables if it.crontab.entries]))
+        groups = list(
+            self._by_owner([table for table in inventory.tables if table.crontab.entries])
+        )
         if groups:
-            variables = crontab_steps.cron_variables(dialect_of(found.cron), is_elsewhere=False)
+            variables = crontab_steps.cron_variables(dialect_of(inventory.cron), is_elsewhere=False)
             choices = replace(policies, cron=variables)
             for owner, tables in groups:
                 self._add_tables(owner, tables, choices)
 
     def send(self, *, dry_run: bool, moving: bool = False) -> dict[str, Any]:
         """Apply or check all batches, and return one answer. ``moving``: store them disabled."""
-        common = {"plan": dry_run} | ({"project": self._project} if self._project else {})
+        common = self._common_fields(dry_run=dry_run)
         total: Body = {"applied": not dry_run, "steps": []}
         total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
         notes: list[str] = []
@@ -96,8 +98,14 @@ class Plan:
 
     def add_alerts(self, *, dry_run: bool) -> None:
         """Create the alerts that MAILTO asks for."""
-        common = {"plan": dry_run} | ({"project": self._project} if self._project else {})
+        common = self._common_fields(dry_run=dry_run)
         crontab_steps.add_alerts(self._api, list(self.alerts.values()), common)
+
+    def _common_fields(self, *, dry_run: bool) -> Body:
+        fields: Body = {"plan": dry_run}
+        if self._project:
+            fields["project"] = self._project
+        return fields
 
     def _add(self, batch: Batch) -> None:
         is_renamed = any(body["name"] in self._renamed for body in batch.bodies)
@@ -117,30 +125,35 @@ class Plan:
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
         owner = import_systemd.owner_of(self._host)
-        earlier = {it: self._earlier.of(sources.label(it)) for it in timers}
+        earlier = {timer: self._earlier.of(sources.label(timer)) for timer in timers}
         usable = {}
         for timer, imported in timers.items():
             if why := imported.untestable or self._earlier.taken_over(earlier[timer], owner):
-                self._found.stays[sources.label(timer)] = why
+                self._inventory.stays[sources.label(timer)] = why
             else:
                 usable[timer] = imported
-        known = {it: [self._earlier.name(job) for job in earlier[it]] for it in timers}
-        fitted = import_systemd.fit_timers(usable, self._jobs, self.nodes, self._host, known=known)
+        recorded_names = {
+            timer: [self._earlier.name(job) for job in earlier[timer]] for timer in timers
+        }
+        fitted = import_systemd.fit_timers(
+            usable, self._jobs, self.nodes, self._host, recorded_names=recorded_names
+        )
         batch = Batch(owner, [], [], [])
         elsewhere = self._elsewhere(owner)
         for timer, bodies in fitted.items():
             name = bodies[0]["name"]
             why = "" if name in self._jobs else elsewhere.get(name, "")
-            if why := why or sources.takes_secret(timer.units.user, timers[timer].bodies):
-                self._found.stays[sources.label(timer)] = why
+            why = why or sources.takes_secret(timer.units.user, timers[timer].bodies)
+            if why:
+                self._inventory.stays[sources.label(timer)] = why
                 continue
             self._earlier.warn_about(earlier[timer][len(bodies) :], "has no time in its timer")
             original = Original(
-                jobs=tuple(self._earlier.moving(it) for it in bodies),
+                jobs=tuple(self._earlier.moving(body) for body in bodies),
                 timer=timer.name,
                 service=timers[timer].service,
                 user=sources.user_of(timer),
-                links={str(it): str(it.readlink()) for it in self._found.links[timer]},
+                links={str(link): str(link.readlink()) for link in self._inventory.links[timer]},
             )
             self.timers.append(timer)
             batch.bodies.extend(bodies)
@@ -154,28 +167,29 @@ class Plan:
         owners = {job["owner"] for job in self._jobs.values()}
         groups: dict[Owner, list[Table]] = {}
         for table in tables:
-            own, whole = (
-                files.owner_of(str(it), self._host, None) for it in (table.path, table.path.parent)
-            )
-            if str(own) not in owners and (
-                elsewhere := self._elsewhere(str(own))
-                or (str(whole) not in owners and self._elsewhere(str(whole)))
-            ):
-                self._found.stays[str(table.path)] = next(iter(elsewhere.values()))
-                continue
-            is_part = str(whole) in owners and str(own) not in owners
-            groups.setdefault(whole if is_part else own, []).append(table)
+            owner = files.owner_of(str(table.path), self._host, None)
+            folder_owner = files.owner_of(str(table.path.parent), self._host, None)
+            if str(owner) not in owners:
+                elsewhere = self._elsewhere(str(owner))
+                if str(folder_owner) in owners:
+                    owner = folder_owner
+                elif not elsewhere:
+                    elsewhere = self._elsewhere(str(folder_owner))
+                if elsewhere:
+                    self._inventory.stays[str(table.path)] = next(iter(elsewhere.values()))
+                    continue
+            groups.setdefault(owner, []).append(table)
         yield from groups.items()
 
     def _add_tables(self, owner: Owner, tables: Sequence[Table], choices: Choices) -> None:
-        tables = [self._without_taken(it, str(owner)) for it in tables]
-        read = [it.crontab for it in tables]
-        bodies = crontab_steps.line_jobs(read, owner.path, choices, self.nodes, self._host)
+        tables = [self._without_taken(table, str(owner)) for table in tables]
+        crontabs = [table.crontab for table in tables]
+        bodies = crontab_steps.line_jobs(crontabs, owner.path, choices, self.nodes, self._host)
         copies = self._of_copies(owner, bodies)
         for name in copies:
             self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
-        names = [name for it in tables for name in self._earlier.names_of(it)]
-        known = {index: name for index, name in enumerate(names) if name}
+        names = [name for table in tables for name in self._earlier.names_of(table)]
+        recorded_names = {index: name for index, name in enumerate(names) if name}
         switched_off = [job for table in tables for job in self._earlier.in_state(table, "off")]
         fitted = crontab_steps.fit_quietly(
             bodies,
@@ -183,28 +197,35 @@ class Plan:
             owner,
             take_over=False,
             is_here=True,
-            known=known,
+            recorded_names=recorded_names,
             reserved={self._earlier.name(job) for job in switched_off},
         )
         self.remarks += fitted.remarks
-        self.alerts |= {it["name"]: it for it in fitted.alerts}
-        each = iter(fitted.bodies)
-        found = []
+        self.alerts |= {alert["name"]: alert for alert in fitted.alerts}
+        remaining_bodies = iter(fitted.bodies)
+        originals = []
         for path, data, crontab in tables:
             lines = moved.lines_of(data)
-            jobs = [self._earlier.moving(next(each), lines[it.line - 1]) for it in crontab.entries]
+            jobs = [
+                self._earlier.moving(next(remaining_bodies), lines[entry.line - 1])
+                for entry in crontab.entries
+            ]
             others = set(filter(moved.ENTRY.match, lines)) - {job.line for job in jobs}
             original = Original(
                 jobs=tuple(jobs),
                 path=str(path),
                 digest=record.digest(data),
                 other_lines=tuple(sorted(others)),
-                cron=self._found.cron,
+                cron=self._inventory.cron,
             )
             indexes = [entry.line - 1 for entry in crontab.entries]
-            found.append(places.with_lines(original, data, indexes))
+            originals.append(places.with_lines(original, data, indexes))
         take_over = fitted.take_over or bool(copies)
-        self._add(Batch(str(owner), fitted.bodies, crontab_steps.places_of(read), found, take_over))
+        self._add(
+            Batch(
+                str(owner), fitted.bodies, crontab_steps.places_of(crontabs), originals, take_over
+            )
+        )
 
     def _without_taken(self, table: Table, owner: str) -> Table:
         """Leave the lines whose moved job is unclear, or has another owner such as a jobs file."""
@@ -220,7 +241,7 @@ class Plan:
             elif lines[entry.line - 1] in unclear or entry.line in disputed:
                 why = f"it can't be told from identical moved lines; {places.UNCLEAR_HINT}"
             if why:
-                self._found.stays[f"{table.path}:{entry.line}"] = why
+                self._inventory.stays[f"{table.path}:{entry.line}"] = why
             else:
                 entries.append(entry)
         return table._replace(crontab=replace(table.crontab, entries=tuple(entries)))
@@ -229,13 +250,16 @@ class Plan:
         """Return the jobs that these lines have from a copy, as from ``crontab -l > FILE``."""
         lines = {_line(body) for body in bodies}
         lines -= {_line(job) for job in self._jobs.values() if job["owner"] == str(owner)}
-        found = []
+        names = []
         for name, job in self._jobs.items():
-            kind, host, _, path = [*job["owner"].split(":", 3), "", "", ""][:4]
+            job_owner = Owner.parse(job["owner"])
+            if job_owner is None or job_owner.host != owner.host:
+                continue
+            path = job_owner.path
             is_copy = not sources.is_crons(path) or Path(path) == Path(owner.path)
-            if (kind, host) == ("crontab", owner.host) and is_copy and _line(job) in lines:
-                found += [] if "copy_of" in job else [name]
-        return found
+            if is_copy and _line(job) in lines and "copy_of" not in job:
+                names.append(name)
+        return names
 
 
 def _line(job: Mapping[str, Any]) -> str:
@@ -244,10 +268,12 @@ def _line(job: Mapping[str, Any]) -> str:
 
 def _waiting(batch: Batch) -> list[Body]:
     """Return the jobs as they are stored until their originals are switched off."""
-    kept = {job.name for it in batch.originals for job in it.jobs if job.keeps_state}
-    return [
-        body
-        | {"enabled": body["name"] in kept and body["enabled"]}
-        | {"tags": list(dict.fromkeys([*body.get("tags", ()), moved.TAG]))}
-        for body in batch.bodies
-    ]
+    keeping_state = {
+        job.name for original in batch.originals for job in original.jobs if job.keeps_state
+    }
+    bodies = []
+    for body in batch.bodies:
+        is_enabled = body["name"] in keeping_state and body["enabled"]
+        tags = list(dict.fromkeys([*body.get("tags", ()), moved.TAG]))
+        bodies.append(body | {"enabled": is_enabled, "tags": tags})
+    return bodies

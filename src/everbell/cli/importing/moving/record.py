@@ -8,7 +8,7 @@ import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -163,11 +163,20 @@ def is_locked() -> bool:
         return True
 
 
-def unfinished(originals: Sequence[Original]) -> tuple[str, str] | None:
+class Interruption(NamedTuple):
+    """The warning about an unfinished move."""
+
+    message: str
+    hint: str
+
+
+def unfinished(originals: Sequence[Original]) -> Interruption | None:
     """Return what to say about a move that was interrupted, and the advice."""
-    left = [it for it in originals if not it.is_done]
-    if not left:
+    pending = [original for original in originals if not original.is_done]
+    if not pending:
         return None
-    names = ", ".join(it.name for it in left[:5]) + (", ..." if len(left) > 5 else "")
+    names = ", ".join(original.name for original in pending[:5])
+    if len(pending) > 5:
+        names += ", ..."
     text = f"a move was interrupted or is still running, so the jobs of {names} may not run"
-    return text, f"finish it: {left[-1].command}"
+    return Interruption(text, f"finish it: {pending[-1].command}")

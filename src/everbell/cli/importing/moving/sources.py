@@ -29,7 +29,7 @@ _RUN_PARTS = re.compile(
 )
 _PERIODIC = re.compile(r"run-parts\s+/etc/periodic/\w+\Z")
 """Alpine has these lines in root's own crontab."""
-_OWN = ("etc", "run")
+_ADMIN_FOLDERS = ("etc", "run")
 _WATCHED = re.compile(r"everbell'? (?:\S+ ){0,4}ping ")
 
 
@@ -67,10 +67,12 @@ class Sources:
         self._expired = expired(now_us, passwords=True)
         self._closed = expired(now_us)
         earlier = record.load()
-        done = {it.name for it in earlier}
+        done = {original.name for original in earlier}
         paths = _crontab_files()
-        timers = {it: links for it, links in self._timers() if links or label(it) not in done}
-        units = {it: it.units.file(it.name) or (*links, Path())[0] for it, links in timers.items()}
+        timers = {
+            timer: links for timer, links in self._timers() if links or label(timer) not in done
+        }
+        units = {timer: _unit_file(timer, links) for timer, links in timers.items()}
         packages = packages_of([*paths, *units.values()])
         packages.pop(record.ROOT / "etc/crontab", None)  # people add their own lines to it
         for path in paths:
@@ -86,13 +88,15 @@ class Sources:
         ):
             self.stays[str(other)] = "/var/spool/cron/crontabs is not a link to it"
         for timer, links in timers.items():
-            found = self._unwanted(units[timer], timer.name, packages) or self._timer(timer, links)
-            if isinstance(found, Stays):
-                self.stays[label(timer)] = found.why
+            verdict = self._unwanted(units[timer], timer.name, packages) or self._timer(
+                timer, links
+            )
+            if isinstance(verdict, Stays):
+                self.stays[label(timer)] = verdict.why
             else:
-                self.links[timer] = found
+                self.links[timer] = verdict
         # What is included may have been moved already.
-        moved = {name for it in earlier for name in _spellings(it.timer, it.path)}
+        moved = {name for original in earlier for name in _spellings(original.timer, original.path)}
         if unknown := sorted({*include, *exclude} - self._seen - moved):
             message = f"this machine has no crontab or enabled timer {unknown[0]!r:.200}"
             raise UsageError(message, hint="--dry-run without it lists them")
@@ -111,7 +115,8 @@ class Sources:
         cron = self.cron
         if cron == "unknown":
             return Stays("the installed cron is unknown; --dialect names the one that it is like")
-        if why := system and daemons.ignored_name(cron, path.name):
+        why = daemons.ignored_name(cron, path.name) if system else ""
+        if why:
             return Stays(why)
         try:
             with reading(str(path)):
@@ -126,7 +131,7 @@ class Sources:
         raw = data.decode(errors="surrogateescape")
         if why := daemons.ignored_text(cron, raw, system=system):
             return Stays(f"cron ignores the whole file, because {why}")
-        [found], _ = files.read_crontabs(
+        [crontab], _ = files.read_crontabs(
             str(path),
             lambda _: text,
             zone,
@@ -140,17 +145,26 @@ class Sources:
         bad = daemons.bad_lines(cron, raw, system=system)
         for number in daemons.unread_lines(cron, data, system=system):
             bad[number] = f"comes too late: {daemons.COMMENTS_LIMIT}"
-        different = meanings.different_lines(cron, found, text)
-        judged = {
-            it.line: self._line(it, author, bad.get(it.line, ""), different.get(it.line, ""))
-            for it in found.entries
-        }
-        left = {line: it.why for line, it in judged.items() if isinstance(it, Stays)}
-        for why in dict.fromkeys(left.values()):
-            self.stays[f"{path}:{','.join(str(it) for it in left if left[it] == why)}"] = why
-        entries = tuple(it for it in judged.values() if isinstance(it, Entry))
-        findings = tuple(it for it in found.findings if it.line not in left)
-        return Table(path, data, replace(found, entries=entries, findings=findings))
+        different = meanings.different_lines(cron, crontab, text)
+        entries = []
+        reasons = {}
+        for entry in crontab.entries:
+            fault = bad.get(entry.line, "")
+            difference = different.get(entry.line, "")
+            verdict = self._line(entry, author, fault, difference)
+            if isinstance(verdict, Stays):
+                reasons[entry.line] = verdict.why
+            else:
+                entries.append(verdict)
+        self._leave_lines(path, reasons)
+        findings = tuple(finding for finding in crontab.findings if finding.line not in reasons)
+        return Table(path, data, replace(crontab, entries=tuple(entries), findings=findings))
+
+    def _leave_lines(self, path: Path, reasons: dict[int, str]) -> None:
+        """Add lines to ``stays``, with one entry for all that have the same reason."""
+        for why in dict.fromkeys(reasons.values()):
+            numbers = ",".join(str(line) for line, reason in reasons.items() if reason == why)
+            self.stays[f"{path}:{numbers}"] = why
 
     def _line(self, entry: Entry, author: str, fault: str, difference: str) -> Entry | Stays:
         expiry = self._expired.get(entry.user or author)
@@ -159,8 +173,10 @@ class Sources:
             if why := self._closed.get(entry.user or author):
                 return Stays(f"its job would fail, because {why}")
             expiry = None
-        if why := expiry or (fault and f"it {fault}"):
-            return Stays(f"cron doesn't run it, because {why}")
+        if expiry:
+            return Stays(f"cron doesn't run it, because {expiry}")
+        if fault:
+            return Stays(f"cron doesn't run it, because it {fault}")
         if why := takes_secret(author, entry) or difference:
             return Stays(why)
         if (entry.user and _RUN_PARTS.search(entry.command)) or _PERIODIC.match(entry.command):
@@ -174,7 +190,8 @@ class Sources:
         if why := self._expired.get(user_of(timer)):
             return Stays(why)
         account = timer.units.account
-        homes = [record.ROOT / it for it in ([account.pw_dir.lstrip("/")] if account else _OWN)]
+        folders = [account.pw_dir.lstrip("/")] if account else _ADMIN_FOLDERS
+        homes = [record.ROOT / folder for folder in folders]
         for link in links:
             if not link.is_symlink() or not any(map(link.is_relative_to, homes)):
                 return Stays(f"{link.parent} enables it, so it can't be disabled")
@@ -182,7 +199,9 @@ class Sources:
 
     def _timers(self) -> Iterator[tuple[Timer, list[Path]]]:
         everyone = [Directories(import_systemd.DEFAULT, read_unit)]
-        for account in {it.pw_uid: it for it in reversed(pwd.getpwall())}.values():
+        # In reverse, so that the first of several accounts with one id wins.
+        accounts = {account.pw_uid: account for account in reversed(pwd.getpwall())}
+        for account in accounts.values():
             folder = record.ROOT / account.pw_dir.lstrip("/") / ".config/systemd/user"
             if not os.path.isdir(folder):  # noqa: PTH112 - also False without the right to look
                 continue
@@ -197,8 +216,8 @@ class Sources:
                 self.stays[f"the timers of {account.pw_name}"] = f"{units.user} owns {folder}"
         for units in everyone:
             links = units.links()
-            for name in sorted({*units.timers(), *(it.name for it in links)}):
-                yield Timer(name, units), [it for it in links if it.name == name]
+            for name in sorted({*units.timers(), *(link.name for link in links)}):
+                yield Timer(name, units), [link for link in links if link.name == name]
 
 
 PACKAGED = "installed by packages; --include NAME imports one"
@@ -217,7 +236,14 @@ def user_of(timer: Timer) -> str:
 def is_crons(path: str) -> bool:
     """Return whether a path is one that cron reads, and not a copy of a crontab."""
     places = ("etc/crontab", "etc/cron.d", "var/spool/cron")
-    return any(Path(path).is_relative_to(record.ROOT / it) for it in places)
+    return any(Path(path).is_relative_to(record.ROOT / place) for place in places)
+
+
+def _unit_file(timer: Timer, links: Sequence[Path]) -> Path:
+    """Return a timer's file, or else a link that enables it."""
+    if file := timer.units.file(timer.name):
+        return file
+    return links[0] if links else Path()
 
 
 def _spellings(name: str, path: str) -> set[str]:
@@ -229,11 +255,13 @@ def _crontab_files() -> list[Path]:
     cron_d = record.ROOT / "etc/cron.d"
     with reading(str(spool)):
         # A cron that has a directory below the spool reads only that one.
-        inner = [it for it in sorted(spool.glob("*")) if files.is_spool(it)] or [spool]
-        found = [it for folder in inner if folder.is_dir() for it in files.spool_files(folder)]
-    found.sort(key=lambda it: it.name != "root")  # the first one keeps the shorter names
-    found += [record.ROOT / "etc/crontab", *sorted(cron_d.glob("[!.]*"))]
-    return [it for it in found if it.is_file()]
+        folders = [path for path in sorted(spool.glob("*")) if files.is_spool(path)] or [spool]
+        paths = [
+            path for folder in folders if folder.is_dir() for path in files.spool_files(folder)
+        ]
+    paths.sort(key=lambda path: path.name != "root")  # the first one keeps the shorter names
+    paths += [record.ROOT / "etc/crontab", *sorted(cron_d.glob("[!.]*"))]
+    return [path for path in paths if path.is_file()]
 
 
 def _lines(path: Path) -> list[str]:
@@ -252,11 +280,15 @@ def expired(now_us: int, *, passwords: bool = False) -> dict[str, str]:
 def files_with_limits() -> list[Path]:
     """Return the files in which PAM sets limits for cron's commands."""
     folder = record.ROOT / "etc/security"
-    found = (folder / "limits.conf", *sorted(folder.glob("limits.d/*.conf")))
-    return [it for it in found if any(line.partition("#")[0].strip() for line in _lines(it))]
+    paths = (folder / "limits.conf", *sorted(folder.glob("limits.d/*.conf")))
+    return [path for path in paths if _has_settings(path)]
 
 
-def takes_secret(author: str, what: object) -> str:
+def _has_settings(path: Path) -> bool:
+    return any(line.partition("#")[0].strip() for line in _lines(path))
+
+
+def takes_secret(author: str, line_or_jobs: object) -> str:
     """Return why a line or job stays if it would give a user one of the project's secrets."""
-    is_taken = author != "root" and "${secret." in repr(what)
+    is_taken = author != "root" and "${secret." in repr(line_or_jobs)
     return f"it would give {author} a secret of Everbell" if is_taken else ""

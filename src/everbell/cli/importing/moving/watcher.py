@@ -36,10 +36,12 @@ def obstacle(runner: Mapping[str, Any] | None) -> str:
     if f"{USER_LABEL}=root" in runner["labels"] or (is_agent and _is_roots(runner["pid"])):
         return ""
     unit = (service.AGENT if is_agent else service.NODE).unit
-    if not (unit.is_file() if is_agent else importing.can_run_as(runner, "root")):
+    can_be_root = unit.is_file() if is_agent else importing.can_run_as(runner, "root")
+    if not can_be_root:
         return f"the {'agent' if is_agent else 'node'} can't run commands as root"
     if unit.is_file() and SANDBOX.encode() in unit.read_bytes():
-        command = f"everbell service install{' --agent' * is_agent} --no-sandbox"
+        agent_flag = " --agent" if is_agent else ""
+        command = f"everbell service install{agent_flag} --no-sandbox"
         return f"the service's sandbox hides the users' crontabs (`{command}` removes it)"
     return ""
 
@@ -95,9 +97,9 @@ class Watcher:
 
     def _free_name(self) -> str:
         job = self._named(NAME)
-        return (
-            NAME if job is None or job["owner"] == self._owner else f"{NAME}-{digest(self._host)}"
-        )
+        if job is None or job["owner"] == self._owner:
+            return NAME
+        return f"{NAME}-{digest(self._host)}"
 
     def _named(self, name: str) -> dict[str, Any] | None:
         jobs = importing.stored_jobs(self._api, self._project or "default", {"name": name})
@@ -113,8 +115,10 @@ class Watcher:
         name = self._free_name()
         if self._api.is_local:
             loaded = state().load(notes=False)
-            argv += ["--config", loaded.path] if loaded.path else []
-            cwd = cwd if loaded.path else loaded.directory
+            if loaded.path:
+                argv += ["--config", loaded.path]
+            else:
+                cwd = loaded.directory
         body = {
             "name": name,
             "description": _DESCRIPTION,
@@ -124,9 +128,9 @@ class Watcher:
         }
         importing.bind(self._nodes, [body], self._host)
         request = {"jobs": [body], "owner": self._owner, "prune": False, "plan": False}
-        self._api.call(
-            "jobs_apply", body=request | ({"project": self._project} if self._project else {})
-        )
+        if self._project:
+            request["project"] = self._project
+        self._api.call("jobs_apply", body=request)
         say(f"added `{name}`; your alerts report when it fails")
         return self._named(name)
 
