@@ -41,10 +41,10 @@ class JobField(NamedTuple):
 
 
 class Translated(NamedTuple):
-    """A job's body in our names; ``given`` maps these to the names that the caller used."""
+    """A job's body in our names; ``caller_names`` maps these to the names that the caller used."""
 
     body: dict[str, Any]
-    given: dict[str, str]
+    caller_names: dict[str, str]
     notes: tuple[str, ...]
 
 

@@ -111,7 +111,7 @@ def to_draft(body: Any, pointer: str = "", zone: str = "UTC") -> tuple[Draft, tu
     """
     _check_names(body, pointer)
     own = compat.job_in_own_names(body, pointer)
-    return _checked({"timezone": zone, **own.body}, own.given, pointer), own.notes
+    return _checked({"timezone": zone, **own.body}, own.caller_names, pointer), own.notes
 
 
 class Fallbacks(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,14 +133,14 @@ def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, fallbacks: Fal
     changed = dict(own.body)
     project = changed.pop("project", None)
     if project is not None and project not in (job.project_id, shown.project_uuid, shown.project):
-        name = own.given.get("project", "project")
+        name = own.caller_names.get("project", "project")
         problem = FieldProblem(f"/{name}", "can't change", hint="create the job there instead")
         raise ValidationError("a job stays in its project", problems=(problem,))
     if merge:
         changed = patched(job, changed, fallbacks)
     else:
         changed = {"timezone": fallbacks.zone, "enabled": job.enabled, **changed}
-    return _checked(changed, own.given, "")
+    return _checked(changed, own.caller_names, "")
 
 
 def patched(job: Job | Draft, patch: dict[str, Any], fallbacks: Fallbacks) -> dict[str, Any]:
