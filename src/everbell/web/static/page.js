@@ -1,55 +1,80 @@
 // What every page needs. All of it is comfort: links and forms work without scripts.
 (() => {
-  const $ = (q, from = document) => from.querySelector(q), $$ = (q, from = document) => [...from.querySelectorAll(q)];
-  const root = document.documentElement, zone = root.dataset.zone;
+  const $ = (selector, from = document) => from.querySelector(selector);
+  const $$ = (selector, from = document) => [...from.querySelectorAll(selector)];
+  const root = document.documentElement;
+  const zone = root.dataset.zone;
   const make = (tag, properties) => Object.assign(document.createElement(tag), properties);
   const link = path => new URL(root.dataset.base + path, location.href);
   root.classList.add("script");
 
   // Until a zone is chosen, times are in the browser's. This begins with the next page.
-  const own = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  if (zone === "UTC" && own && !document.cookie.includes("everbell_zone=")) {
+  const browserZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  if (zone === "UTC" && browserZone && !document.cookie.includes("everbell_zone=")) {
     // The browser ignores this if a zone was chosen, because that cookie is HttpOnly.
-    document.cookie = `everbell_zone=${encodeURIComponent(own)}; path=/; max-age=31536000; samesite=lax`;
+    document.cookie = `everbell_zone=${encodeURIComponent(browserZone)}; path=/; max-age=31536000; samesite=lax`;
   }
-  for (const input of $$("[data-zones], [name=timezone]")) input.addEventListener("focus", () => {
+  const suggestZones = input => {
     if (!$("#zones")) document.body.append(make("datalist", { id: "zones" }));
-    $("#zones").replaceChildren(...["UTC", ...Intl.supportedValuesOf("timeZone")].map(value => make("option", { value })));
+    const zones = ["UTC", ...Intl.supportedValuesOf("timeZone")];
+    $("#zones").replaceChildren(...zones.map(value => make("option", { value })));
     input.setAttribute("list", "zones");
-  }, { once: true });
+  };
+  for (const input of $$("[data-zones], [name=timezone]")) {
+    input.addEventListener("focus", () => suggestZones(input), { once: true });
+  }
 
   // Time: the server's, not this machine's. One timer for the clock and for "in 5 min".
   const ahead = root.dataset.now - Date.now();
   const now = () => Date.now() + ahead;
   const format = options => {
-    try { return new Intl.DateTimeFormat("en-GB", { timeZone: zone, ...options }); } catch { return null; }
+    try {
+      return new Intl.DateTimeFormat("en-GB", { timeZone: zone, ...options });
+    } catch {
+      return null;
+    }
   };
   const clock = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
-  const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];
-  const span = (s, most) => {
-    const first = units.findIndex(([size]) => s >= size);
-    return units.slice(first, first + most).map(([size, name]) => {
-      const n = Math.floor(s / size); s -= n * size;
-      return n ? `${n} ${name}` : "";
-    }).filter(Boolean).join(" ");
+  const units = [
+    [86400, "d"],
+    [3600, "h"],
+    [60, "min"],
+    [1, "s"],
+  ];
+  const span = (seconds, maxUnits) => {
+    const first = units.findIndex(([size]) => seconds >= size);
+    const parts = [];
+    for (const [size, name] of units.slice(first, first + maxUnits)) {
+      const amount = Math.floor(seconds / size);
+      seconds -= amount * size;
+      if (amount) parts.push(`${amount} ${name}`);
+    }
+    return parts.join(" ");
   };
-  const write = (it, text) => { if (text && it.textContent !== text && !isSelected(it)) it.firstChild.data = text; };
+  const relative = seconds => {
+    if (seconds > 0) return `in ${span(seconds, 2)}`;
+    return seconds > -2 ? "now" : `${span(-seconds, 1)} ago`;
+  };
+  const write = (element, text) => {
+    if (text && element.textContent !== text && !isSelected(element))
+      element.firstChild.data = text;
+  };
   const isSelected = node => !getSelection().isCollapsed && getSelection().containsNode(node, true);
   const tick = (from = document) => {
-    for (const it of $$("[data-clock]", from)) write(it, clock?.format(now()));
-    for (const it of $$("[data-rel]", from)) {
-      const s = Math.round((Date.parse(it.dateTime) - now()) / 1000);
-      write(it, s > 0 ? `in ${span(s, 2)}` : s > -2 ? "now" : `${span(-s, 1)} ago`);
+    for (const element of $$("[data-clock]", from)) write(element, clock?.format(now()));
+    for (const element of $$("[data-rel]", from)) {
+      const seconds = Math.round((Date.parse(element.dateTime) - now()) / 1000);
+      write(element, relative(seconds));
     }
   };
   setInterval(tick, 1000);
 
   const status = $(".status");
-  let clear;
+  let clearTimer;
   const say = (content, lasts = 8000) => {
     status.replaceChildren(content);
-    clearTimeout(clear);
-    if (lasts) clear = setTimeout(() => status.replaceChildren(), lasts);
+    clearTimeout(clearTimer);
+    if (lasts) clearTimer = setTimeout(() => status.replaceChildren(), lasts);
   };
   // A message with warnings needs more time to read.
   if (status.textContent) say(status.textContent, Math.max(8000, 150 * status.textContent.length));
@@ -57,8 +82,15 @@
   // Without scripts, the form of a dialog is its own page.
   const openDialog = async href => {
     const answer = await fetch(href).catch(() => null);
-    const form = answer?.ok && $(".sheet form", new DOMParser().parseFromString(await answer.text(), "text/html"));
-    if (!form) { location.href = href; return; }
+    let form = null;
+    if (answer?.ok) {
+      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+      form = $(".sheet form", page);
+    }
+    if (!form) {
+      location.href = href;
+      return;
+    }
     form.setAttribute("action", new URL(form.getAttribute("action"), answer.url));
     const title = make("h2", { id: "dialog-h", textContent: $("h1", form).textContent });
     $("h1", form).replaceWith(title);
@@ -71,22 +103,32 @@
   document.addEventListener("click", event => {
     const on = selector => event.target.closest(selector);
     if (event.ctrlKey || event.metaKey || event.shiftKey) return;
-    if (on("[data-dialog]")) { event.preventDefault(); openDialog(on("[data-dialog]").href); }
+    if (on("[data-dialog]")) {
+      event.preventDefault();
+      openDialog(on("[data-dialog]").href);
+    }
     if (on("[data-open]")) document.getElementById(on("[data-open]").dataset.open).showModal();
-    if (on("dialog [data-close]")) { event.preventDefault(); on("dialog").close(); }
-    for (const menu of $$(".menu[open]")) if (!menu.contains(event.target) || on("[data-dialog]")) menu.open = false;
+    if (on("dialog [data-close]")) {
+      event.preventDefault();
+      on("dialog").close();
+    }
+    for (const menu of $$(".menu[open]"))
+      if (!menu.contains(event.target) || on("[data-dialog]")) menu.open = false;
   });
 
   // Forms that arrive with an update have no token. A second click must not send a form twice.
   const token = $("[name=csrf]")?.value;
-  let sent = 0;
+  let sentAt = 0;
   document.addEventListener("submit", event => {
     const field = $("[name=csrf]", event.target);
     if (!field) return;
     field.value ||= token;
-    if (Date.now() - sent < 1500) event.preventDefault(); else sent = Date.now();
+    if (Date.now() - sentAt < 1500) event.preventDefault();
+    else sentAt = Date.now();
   });
-  addEventListener("pageshow", () => { sent = 0; });
+  addEventListener("pageshow", () => {
+    sentAt = 0;
+  });
 
   // A long change takes several requests. The pause lets a person read the progress, and stop.
   const unfinished = $("[data-continue]");
@@ -96,25 +138,32 @@
   }
 
   // Selection: the bar has its place from the start, so nothing moves.
-  const bar = $("[data-bulk]"), all = $("[data-all]"), rest = $("[data-bulk] output")?.textContent;
+  const bar = $("[data-bulk]");
+  const all = $("[data-all]");
+  const idleText = $("[data-bulk] output")?.textContent;
   const count = () => {
-    if (!rest) return;
-    const boxes = $$("[name=job][type=checkbox]"), n = boxes.filter(it => it.checked).length;
-    $("output", bar).textContent = n ? `${n} selected` : rest;
-    for (const it of $$("button", bar)) it.disabled = !n;
-    all.checked = n > 0 && n === boxes.length;
-    all.indeterminate = n > 0 && n < boxes.length;
+    if (!idleText) return;
+    const boxes = $$("[name=job][type=checkbox]");
+    const ticked = boxes.filter(box => box.checked).length;
+    $("output", bar).textContent = ticked ? `${ticked} selected` : idleText;
+    for (const button of $$("button", bar)) button.disabled = !ticked;
+    all.checked = ticked > 0 && ticked === boxes.length;
+    all.indeterminate = ticked > 0 && ticked < boxes.length;
   };
   document.addEventListener("change", event => {
-    if (event.target === all) for (const it of $$("[name=job][type=checkbox]")) it.checked = all.checked;
+    if (event.target === all)
+      for (const box of $$("[name=job][type=checkbox]")) box.checked = all.checked;
     count();
   });
   count();
 
-  for (const it of navigator.clipboard ? $$(".copy") : []) {
-    const button = make("button", { type: "button", className: "quiet", textContent: "Copy" });
-    button.onclick = () => navigator.clipboard.writeText($("code", it).textContent).then(() => say("Copied"));
-    it.append(button);
+  if (navigator.clipboard) {
+    for (const snippet of $$(".copy")) {
+      const button = make("button", { type: "button", className: "quiet", textContent: "Copy" });
+      button.onclick = () =>
+        navigator.clipboard.writeText($("code", snippet).textContent).then(() => say("Copied"));
+      snippet.append(button);
+    }
   }
 
   // Keys: never while typing, and they can be switched off (WCAG 2.1.4).
@@ -124,7 +173,9 @@
   const pages = { o: "", j: "jobs", r: "runs", n: "nodes" };
   const row = () => document.activeElement.closest("[data-row]");
   const step = by => {
-    const rows = $$("[data-row]"), next = rows[Math.max(0, Math.min(rows.length - 1, rows.indexOf(row()) + by))];
+    const rows = $$("[data-row]");
+    const index = rows.indexOf(row()) + by;
+    const next = rows[Math.max(0, Math.min(rows.length - 1, index))];
     if (next) $("th a", next)?.focus();
   };
   const actions = {
@@ -134,14 +185,20 @@
     k: () => step(-1),
     x: () => row() && $("[type=checkbox]", row())?.click(),
   };
-  let going = false;
+  let isAfterG = false;
   document.addEventListener("keydown", event => {
     const isTyping = event.target.closest("input:not([type=checkbox]), select, textarea, dialog");
     if (event.key === "Escape") for (const menu of $$(".menu[open]")) menu.open = false;
     if (event.ctrlKey || event.metaKey || event.altKey || isTyping || !keys.checked) return;
-    if (going && event.key in pages) { location.href = link(pages[event.key]); return; }
-    going = event.key === "g";
-    if (event.key in actions) { event.preventDefault(); actions[event.key](); }
+    if (isAfterG && event.key in pages) {
+      location.href = link(pages[event.key]);
+      return;
+    }
+    isAfterG = event.key === "g";
+    if (event.key in actions) {
+      event.preventDefault();
+      actions[event.key]();
+    }
   });
 
   window.everbell = { $, $$, make, link, now, format, tick, say, isSelected };
