@@ -63,8 +63,8 @@ async def _row(visit: Visit, job: Job) -> Row:
 
 
 async def _rows(visit: Visit, where: JobFilter, part: Page) -> tuple[list[Row], int]:
-    found, total = await jobs.list_all(visit.services, visit.actor, where, part)
-    alerts = [job for job in found if kind_of(job.definition.action).sends_messages]
+    listed_jobs, total = await jobs.list_all(visit.services, visit.actor, where, part)
+    alerts = [job for job in listed_jobs if kind_of(job.definition.action).sends_messages]
     return await asyncio.gather(*(_row(visit, job) for job in alerts)), total
 
 
@@ -72,8 +72,8 @@ async def failing(visit: Visit) -> list[Row]:
     """Return the enabled alerts whose last message didn't arrive."""
 
     async def search(_: Pause) -> list[Row]:
-        rows = await _rows(visit, JobFilter(notifies=True, enabled=True), Page(limit=SHOWN))
-        return [it for it in rows[0] if it.last and it.last.error]
+        rows, _total = await _rows(visit, JobFilter(notifies=True, enabled=True), Page(limit=SHOWN))
+        return [row for row in rows if row.last and row.last.error]
 
     key = ("failing alerts", visit.actor.project_id)
     return await visit.services.recent.get(visit.services.clock, key, search) or []
@@ -83,7 +83,7 @@ async def failing(visit: Visit) -> list[Row]:
 async def list_alerts(visit: Visit) -> Response:
     """List alerts, each with its last message."""
     rows, total = await _rows(visit, JobFilter(notifies=True, order="name"), wanted(visit))
-    owners = (it.job.project_id for it in rows)
+    owners = (row.job.project_id for row in rows)
     covered = {row.job.id: await _covered(visit, row.job) for row in rows}
     return await show_list(visit, "alerts.html", total, owners, rows=rows, covered=covered)
 
@@ -93,9 +93,12 @@ async def show_alert(visit: Visit) -> Response:
     """Show an alert with its latest messages."""
     job = await visit.job()
     to = masked_addresses(_action(job).to)
-    found = await deliveries.recent(visit.services, visit.actor, job, SHOWN)
-    about = await _subjects(visit, [it.run for it in found if it.run.parent])
-    messages = [(run_row(it.run, job), it.error, about.get(it.run.id, "")) for it in found]
+    latest = await deliveries.recent(visit.services, visit.actor, job, SHOWN)
+    about = await _subjects(visit, [delivery.run for delivery in latest if delivery.run.parent])
+    messages = [
+        (run_row(delivery.run, job), delivery.error, about.get(delivery.run.id, ""))
+        for delivery in latest
+    ]
     return await page(visit, "alert.html", job=job, to=to, messages=messages, events=EVENTS)
 
 
@@ -105,17 +108,17 @@ async def _subjects(visit: Visit, messages: list[Run]) -> dict[str, str]:
     actor = visit.actor
     events = await deliveries.reported(services, actor, messages)
     causes = {run.key: RunKey.parse(run.parent).job_id for run in messages}
-    known = await jobs.by_ids(services, actor, sorted(set(causes.values())))
-    by_id = {it.id: it.name for it in known}
-    found = {}
+    causing_jobs = await jobs.by_ids(services, actor, sorted(set(causes.values())))
+    job_names = {job.id: job.name for job in causing_jobs}
+    subjects = {}
     for run in messages:
-        names = sorted({it.job for it in events[run.key]})
+        names = sorted({event.job for event in events[run.key]})
         more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""
         listed = ", ".join(names[:NAMED]) + more
         is_summary = run.key.trigger_id == REST
-        cause = "A summary" if is_summary else by_id.get(causes[run.key], "A deleted job")
-        found[run.id] = listed or cause
-    return found
+        cause = "A summary" if is_summary else job_names.get(causes[run.key], "A deleted job")
+        subjects[run.id] = listed or cause
+    return subjects
 
 
 @Route("POST", "alerts/{id}/test", Needs("send test messages", "run"))
@@ -131,11 +134,14 @@ async def send_test(visit: Visit) -> Response:
 
 def _fields(alert: Job | Draft) -> list[Field]:
     texts = texts_of(FIELDS, shown_body(as_body(alert)))
-    about = "One on each line: `ops@example.com`, `slack://...`, or `https://...` for a request."
-    about += f" `{MASK}` keeps a stored address." if MASK in texts["to"] else ""
+    address_hint = (
+        "One on each line: `ops@example.com`, `slack://...`, or `https://...` for a request."
+    )
+    if MASK in texts["to"]:
+        address_hint += f" `{MASK}` keeps a stored address."
     fields = (
         Field("name", "Name"),
-        Field("to", "Send to", "area", hint=about),
+        Field("to", "Send to", "area", hint=address_hint),
         Field("on", "When", "checks", options=EVENTS),
         Field("after", "Failed runs in a row before a message"),
         Field("jobs", "Only these jobs", "area", hint="One name on each line."),
@@ -160,7 +166,8 @@ def _patch(visit: Visit, alert: Job | Draft, edited: Collection[str]) -> Body:
 
 def _new_draft(visit: Visit, blank: Draft) -> Draft:
     body = patched(blank, _patch(visit, blank, FIELDS), patches.fallbacks(visit.services))
-    return to_draft(body | {"project": project_of(visit)})[0]
+    draft, _ = to_draft(body | {"project": project_of(visit)})
+    return draft
 
 
 @Route("GET POST", "alerts/new", Needs("create alerts", "write"), long_fields=_LISTS)
@@ -175,8 +182,8 @@ async def create_alert(visit: Visit) -> Response:
             [job] = await jobs.create(visit.services, visit.actor, [draft])
         except ConflictError as error:
             raise invalid("name", error.message) from None
-        said = f"Created {job.name}. It covers {await _covered(visit, job)}"
-        return visit.done(said, "alerts", job.id)
+        message = f"Created {job.name}. It covers {await _covered(visit, job)}"
+        return visit.done(message, "alerts", job.id)
 
     name, *others = _fields(blank)
     fields = (name, await project_field(visit), *others)
@@ -193,8 +200,8 @@ async def edit_alert(visit: Visit) -> Response:
 
     async def save(edited: set[str]) -> Response:
         saved = await save_patch(visit, job, await compute(_patch, visit, job, edited))
-        said = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"
-        return visit.done(said, "alerts", job.id)
+        message = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"
+        return visit.done(message, "alerts", job.id)
 
     owner = job.definition.owner
     text = f"It comes from `{owner}`, which can undo your changes." if owner else ""

@@ -54,8 +54,11 @@ def routes(
     render.read_files()
     feed = live.Feed(services)
     by_path: dict[str, dict[str, Route]] = {}
-    for one in (*ROUTES, feed.route, _form_token, Route("GET", "{rest:path}")(_not_found)):
-        by_path.setdefault(one.path, {}).update(dict.fromkeys(one.methods.split(), one))
+    # `_not_found` matches every path, so it comes last.
+    for route in (*ROUTES, feed.route, _form_token, _not_found):
+        by_method = by_path.setdefault(route.path, {})
+        for method in route.methods.split():
+            by_method[method] = route
     return [
         routing.Route("/", _entrance),
         routing.Route("/ui", _entrance),
@@ -75,13 +78,15 @@ async def _entrance(request: Request) -> Response:
 
 
 async def _static(request: Request) -> Response:
-    found = render.static_files().get(request.path_params["name"])
-    if found is None:
+    static_file = render.static_files().get(request.path_params["name"])
+    if static_file is None:
         raise HTTPException(404)
     # During an upgrade, a page of one version may get its files from a node of another.
     is_current = request.query_params.get("v") == render.static_version()
     caching = {"cache-control": "max-age=31536000, immutable"} if is_current else {}
-    return Response(found[0], media_type=found[1], headers=HEADERS | caching)
+    return Response(
+        static_file.content, media_type=static_file.media_type, headers=HEADERS | caching
+    )
 
 
 @Route("GET", "form-token")
@@ -90,6 +95,7 @@ async def _form_token(visit: Visit) -> Response:
     return Response(visit.csrf, media_type="text/plain")
 
 
+@Route("GET", "{rest:path}")
 async def _not_found(_: Visit) -> Response:
     raise NotFoundError("there is no such page")
 
@@ -106,22 +112,10 @@ class _Resource:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request. What it holds is released after the response was sent."""
         request = Request(scope, receive, send)
-        services = self.services
-        request_id = f"req_{services.entropy.token_bytes(8).hex()}"
+        request_id = f"req_{self.services.entropy.token_bytes(8).hex()}"
         LOG_SUBJECT.set(request_id)
-        params = {name: quote(value) for name, value in request.path_params.items()}
-        path = next(iter(self.methods.values())).path.replace(":path", "").format(**params)
         async with AsyncExitStack() as held:
-            visit = Visit(
-                request,
-                services,
-                replace(_VISITOR, address=address_of(request), request_id=request_id),
-                request.app.state.limits.share(f"address {address_of(request)}"),
-                held,
-                base="../" * path.count("/") or "./",
-                path=path,
-                is_refresh=request.method == "GET" and "x-everbell-refresh" in request.headers,
-            )
+            visit = self._anonymous_visit(request, request_id, held)
             try:
                 response = await self._respond(visit)
             except ClientDisconnect:
@@ -131,6 +125,35 @@ class _Resource:
             for name, value in (HEADERS | {"x-request-id": request_id}).items():
                 response.headers.setdefault(name, value)
             await response(scope, receive, send)
+
+    def _anonymous_visit(self, request: Request, request_id: str, held: AsyncExitStack) -> Visit:
+        """Return a visit without rights, which is enough for a public page or an error page."""
+        params = {name: quote(value) for name, value in request.path_params.items()}
+        any_route = next(iter(self.methods.values()))  # they all have the same path
+        path = any_route.path.replace(":path", "").format(**params)
+        address = address_of(request)
+        return Visit(
+            request=request,
+            services=self.services,
+            actor=replace(_VISITOR, address=address, request_id=request_id),
+            share=request.app.state.limits.share(f"address {address}"),
+            held=held,
+            base="../" * path.count("/") or "./",
+            path=path,
+            is_refresh=request.method == "GET" and "x-everbell-refresh" in request.headers,
+        )
+
+    def _assign_person(self, visit: Visit, person: Actor) -> None:
+        """Give a visit the rights and limits of the signed-in person. Raises RateLimited."""
+        actor = replace(person, address=visit.actor.address, request_id=visit.actor.request_id)
+        visit.actor = actor
+        limits: RateLimiter = visit.request.app.state.limits
+        limits.take(str(actor.credential_id), self.services.clock.monotonic())
+        visit.share = limits.share(actor.caller)
+        visit.page_work = self.offload(f"pages of {actor.caller}")
+        visit.services = dataclasses.replace(
+            self.services, offload=self.offload(actor.caller), warn=visit.warnings.append
+        )
 
     async def _respond(self, visit: Visit) -> Response:
         request = visit.request
@@ -143,22 +166,14 @@ class _Resource:
             cookie = cookies.read(request, cookies.VISITOR)
         else:
             person, cookie = await sign_in.identify(visit)
-            visit.actor = actor = replace(
-                person, address=visit.actor.address, request_id=visit.actor.request_id
-            )
-            limits: RateLimiter = request.app.state.limits
-            limits.take(str(actor.credential_id), services.clock.monotonic())
-            visit.share = limits.share(actor.caller)
-            visit.page_work = self.offload(f"pages of {actor.caller}")
-            visit.services = dataclasses.replace(
-                services, offload=self.offload(actor.caller), warn=visit.warnings.append
-            )
+            self._assign_person(visit, person)
         visit.held.enter_context(visit.share.requesting())
         visit.csrf = cookies.csrf_token(services.secret_key, cookie) if cookie else ""
         if "\0" in "".join((*request.query_params.values(), *request.path_params.values())):
             raise UserError("the address has a NUL character")
         is_large = visit.is_post and bool(route.long_fields) and has_large_body(request)
-        async with visit.share.large if is_large else nullcontext(), visit.share.working:
+        large_body_turn = visit.share.large if is_large else nullcontext()
+        async with large_body_turn, visit.share.working:
             if route.needs:
                 route.needs.require_scopes(visit)
             if visit.is_post:
@@ -169,6 +184,7 @@ class _Resource:
                 return await self.feed.refreshed(visit, route.handler)
             response = await route.handler(visit)
         if visit.is_post and response.status_code == 303:
+            # A form redirects after a change, so the cached counts and banners may be outdated.
             services.recent.expire()
         return response
 
@@ -179,8 +195,8 @@ async def _error_page(visit: Visit, error: Exception, *, has_page: bool) -> Resp
     if isinstance(error, AuthenticationError) and not is_script:
         if not visit.is_post:
             return visit.go(visit.url("sign-in", back=visit.here))
-        said = "Your session has ended, so nothing was saved. Sign in, and send the form again."
-        return visit.go(visit.url("sign-in", back=visit.here if has_page else ""), said)
+        message = "Your session has ended, so nothing was saved. Sign in, and send the form again."
+        return visit.go(visit.url("sign-in", back=visit.here if has_page else ""), message)
     answer = answer_error(error, "", visit.actor.request_id)
     problem = msgspec.json.decode(answer.body, type=Problem)
     response = None

@@ -38,18 +38,18 @@ class Needy(NamedTuple):
 
 
 async def listed(
-    visit: Visit, problems: Sequence[Problem], lost: Mapping[int, int], most: int
+    visit: Visit, problems: Sequence[Problem], lost: Mapping[int, int], limit: int
 ) -> list[Needy]:
-    """Return at most ``most`` jobs; first those with planned runs that are ``lost``, by id."""
-    found = dict[int, Needy]()
+    """Return at most ``limit`` jobs; first those with planned runs that are ``lost``, by id."""
+    by_job = dict[int, Needy]()
     account = visit.url("account")
-    for job in await jobs.by_ids(visit.services, visit.actor, list(lost)[:most]):
+    for job in await jobs.by_ids(visit.services, visit.actor, list(lost)[:limit]):
         cause = f"{count(lost[job.id], 'planned run')} without a record"
-        found[job.id] = Needy(job, cause, account, Button("Show the check", account))
-    for it in problems:
-        if len(found) < most and it.job.id not in found:
-            found[it.job.id] = await described(visit, it)
-    return list(found.values())
+        by_job[job.id] = Needy(job, cause, account, Button("Show the check", account))
+    for problem in problems:
+        if len(by_job) < limit and problem.job.id not in by_job:
+            by_job[problem.job.id] = await described(visit, problem)
+    return list(by_job.values())
 
 
 async def described(visit: Visit, problem: Problem) -> Needy:
@@ -64,17 +64,21 @@ async def described(visit: Visit, problem: Problem) -> Needy:
         cause = next_start(job, ()).text + reason
     elif problem.is_stall:
         cause = f"Stalled: {visit.times.within(problem.cause)}"
-        if any(own.code == "cannot_write" for own in visit.services.own_problems()):
+        if any(
+            node_problem.code == "cannot_write" for node_problem in visit.services.own_problems()
+        ):
             cause = "Stalled: the server can't write to the database"
     elif problem.code == "failed":
         times = f" {problem.failures} times" if problem.failures > 1 else ""
         cause = f"Failed{times}{reason}"
     else:
         cause = sentence(visit.times.within(problem.cause[: 2 * TEXT_LENGTH]))
-    link = visit.url("runs", run.id) if run and has_failed else visit.url("jobs", job.id)
-    line = (
-        await output_lines.last_line(visit.services, visit.actor, run) if run and has_failed else ""
-    )
+    if run and has_failed:
+        link = visit.url("runs", run.id)
+        line = await output_lines.last_line(visit.services, visit.actor, run)
+    else:
+        link = visit.url("jobs", job.id)
+        line = ""
     since_us = None if problem.code == "hanging" else problem.since_us  # its cause says since when
     return Needy(job, cause, link, _button(visit, problem, link), line, since_us)
 

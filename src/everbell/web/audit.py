@@ -46,15 +46,18 @@ async def list_changes(visit: Visit) -> Response:
         except UserError as error:
             if kind and not ids:
                 visit.errors["target"] = error.message.capitalize()
-        filters += [AuditFilter(who=who, kind="job", target=str(it)) for it in ids]
-    parts = [await audit.list_all(services, actor, SHOWN + 1, before, it) for it in filters]
-    found = sorted({it for part in parts for it in part}, key=lambda it: -it.id)
+        filters += [AuditFilter(who=who, kind="job", target=str(job_id)) for job_id in ids]
+    matching = set()
+    for where in filters:
+        matching.update(await audit.list_all(services, actor, SHOWN + 1, before, where))
+    entries = sorted(matching, key=lambda entry: -entry.id)
     return await show_list(
         visit,
         "audit.html",
         0,
-        (it.project_id for it in found),
-        changes=await described(visit, found[:SHOWN]),
-        has_more=len(found) > SHOWN,
-        kinds={"": "Everything"} | {it: _PLURALS.get(it, f"{it.capitalize()}s") for it in KINDS},
+        (entry.project_id for entry in entries),
+        changes=await described(visit, entries[:SHOWN]),
+        has_more=len(entries) > SHOWN,
+        kinds={"": "Everything"}
+        | {name: _PLURALS.get(name, f"{name.capitalize()}s") for name in KINDS},
     )

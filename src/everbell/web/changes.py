@@ -87,20 +87,20 @@ async def described(visit: Visit, entries: Sequence[AuditEntry]) -> list[Describ
     """Return entries that the reader may see, with the names of their targets."""
     if not entries:
         return []
-    subjects = [audit.subject_of(it) for it in entries]
+    subjects = [audit.subject_of(entry) for entry in entries]
     ids = [int(key) for kind, key in subjects if kind == "job" and key.isdigit()]
     stored = await jobs.by_ids(visit.services, visit.actor, ids)
     existing = {("job", str(job.id)): job.name for job in stored}
     names = await audit.names(visit.services, visit.actor, entries) | existing
-    found = []
-    for it, (kind, key) in zip(entries, subjects, strict=True):
-        what = ".".join(it.what.split(".")[:2])
-        sentence = SENTENCES.get(what, f"changed the {it.kind} {{}} ({it.what})")
-        unnamed = "with the id {}" if what == "job.delete" else _UNNAMED.get(kind, "{}")
+    changes = []
+    for entry, (kind, key) in zip(entries, subjects, strict=True):
+        operation = ".".join(entry.what.split(".")[:2])
+        sentence = SENTENCES.get(operation, f"changed the {entry.kind} {{}} ({entry.what})")
+        unnamed = "with the id {}" if operation == "job.delete" else _UNNAMED.get(kind, "{}")
         before, has_target, after = sentence.partition("{}")
         name = names.get((kind, key), unnamed.format(key)) if has_target else ""
-        link = visit.url(f"{it.kind}s", it.target) if (kind, key) in existing else ""
-        if link and what == "job.change":  # the history says what has changed
-            link = visit.url("jobs", it.target, "history")
-        found.append(Described(it, before, name, after, link))
-    return found
+        link = visit.url(f"{entry.kind}s", entry.target) if (kind, key) in existing else ""
+        if link and operation == "job.change":  # the history says what has changed
+            link = visit.url("jobs", entry.target, "history")
+        changes.append(Described(entry, before, name, after, link))
+    return changes

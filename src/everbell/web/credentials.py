@@ -32,10 +32,10 @@ _SCOPES = {
 @Route("GET", "credentials")
 async def list_credentials(visit: Visit) -> Response:
     """List API keys."""
-    found, total = await credentials.list_all(visit.services, visit.actor, wanted(visit))
-    owners = (it.project_id for it in found)
+    api_keys, total = await credentials.list_all(visit.services, visit.actor, wanted(visit))
+    owners = (credential.project_id for credential in api_keys)
     return await show_list(
-        visit, "credentials.html", total, owners, found=found, creator_text=creator_text
+        visit, "credentials.html", total, owners, api_keys=api_keys, creator_text=creator_text
     )
 
 
@@ -44,20 +44,20 @@ async def list_sessions(visit: Visit) -> Response:
     """List sessions and unused links."""
     valid = await sessions.list_all(visit.services, visit.actor)
     first = wanted(visit).offset
-    found = [(it, sessions.method_of(it)) for it in valid[first : first + SHOWN]]
-    owners = (it.project_id for it, _ in found)
-    return await show_list(visit, "sessions.html", len(valid), owners, found=found)
+    rows = [(session, sessions.method_of(session)) for session in valid[first : first + SHOWN]]
+    owners = (session.project_id for session, _ in rows)
+    return await show_list(visit, "sessions.html", len(valid), owners, rows=rows)
 
 
 @Route("POST", "sessions/{id}/revoke")
 async def revoke_session(visit: Visit) -> Response:
     """End a session."""
-    it = await sessions.revoke(visit.services, visit.actor, visit.key)
-    return visit.done(f"Revoked the {it.kind} of {it.name}", "sessions")
+    session = await sessions.revoke(visit.services, visit.actor, visit.key)
+    return visit.done(f"Revoked the {session.kind} of {session.name}", "sessions")
 
 
 def _scopes(visit: Visit) -> list[Scope]:
-    return [it for it in SCOPES if it in visit.texts("scopes")]
+    return [scope for scope in SCOPES if scope in visit.texts("scopes")]
 
 
 def _scopes_field(chosen: tuple[Scope, ...]) -> Field:
@@ -73,7 +73,7 @@ async def create_credential(visit: Visit) -> Response:
     """Create an API key, and show its secret once."""
 
     async def create() -> Response:
-        it, secret = await credentials.create(
+        credential, secret = await credentials.create(
             visit.services,
             visit.actor,
             name=visit.text("name"),
@@ -81,7 +81,7 @@ async def create_credential(visit: Visit) -> Response:
             project=project_of(visit),
             expires_us=visit.instant("expires_at"),
         )
-        return bare(visit, "new-key.html", it=it, secret=secret)
+        return bare(visit, "new-key.html", credential=credential, secret=secret)
 
     fields = (
         Field("name", "Name", hint="The audit log shows it."),
@@ -95,38 +95,46 @@ async def create_credential(visit: Visit) -> Response:
 @Route("GET POST", "credentials/{id}/edit", Needs("change API keys", "admin"))
 async def edit_credential(visit: Visit) -> Response:
     """Replace the scopes of an API key."""
-    it = await credentials.get(visit.services, visit.actor, visit.key)
+    credential = await credentials.get(visit.services, visit.actor, visit.key)
 
     async def save() -> Response:
-        await credentials.set_scopes(visit.services, visit.actor, it.id, _scopes(visit))
+        await credentials.set_scopes(visit.services, visit.actor, credential.id, _scopes(visit))
         return visit.done("Saved the scopes", "credentials")
 
-    words = (f"Scopes of {it.name or it.api_key}", "They apply from the next request on.", "Save")
-    return await ask(visit, _sheet(visit, words, _scopes_field(it.scopes)), save)
+    words = (
+        f"Scopes of {credential.name or credential.api_key}",
+        "They apply from the next request on.",
+        "Save",
+    )
+    return await ask(visit, _sheet(visit, words, _scopes_field(credential.scopes)), save)
 
 
 @Route("GET POST", "credentials/{id}/rotate", Needs("rotate API keys", "admin"))
 async def rotate_credential(visit: Visit) -> Response:
     """Give an API key a new secret, and show it once."""
-    it = await credentials.get(visit.services, visit.actor, visit.key)
+    credential = await credentials.get(visit.services, visit.actor, visit.key)
 
     async def rotate() -> Response:
         grace_s = chosen_grace_s(visit)
-        _, secret = await credentials.rotate(visit.services, visit.actor, it.id, grace_s)
-        return bare(visit, "new-key.html", it=it, secret=secret)
+        _, secret = await credentials.rotate(visit.services, visit.actor, credential.id, grace_s)
+        return bare(visit, "new-key.html", credential=credential, secret=secret)
 
-    words = (f"Rotate {it.name or it.api_key}", "The key stays, and gets a new secret.", "Rotate")
+    words = (
+        f"Rotate {credential.name or credential.api_key}",
+        "The key stays, and gets a new secret.",
+        "Rotate",
+    )
     return await ask(visit, _sheet(visit, words, GRACE), rotate)
 
 
 @Route("GET POST", "credentials/{id}/revoke", Needs("revoke API keys", "admin"))
 async def revoke_credential(visit: Visit) -> Response:
     """Revoke an API key, after a confirmation."""
-    it = await credentials.get(visit.services, visit.actor, visit.key)
-    name = it.name or it.api_key
+    credential = await credentials.get(visit.services, visit.actor, visit.key)
+    name = credential.name or credential.api_key
 
     async def revoke() -> Response:
-        await credentials.revoke(visit.services, visit.actor, it.id)
+        await credentials.revoke(visit.services, visit.actor, credential.id)
         return visit.done(f"Revoked {name}", "credentials")
 
     text = "Programs that use it are refused, and its sessions end. This can't be undone."

@@ -38,13 +38,13 @@ async def paste_crontab(visit: Visit) -> Response:
             read = await crontabs.prepare(services, actor, _paste(visit))
             plan = await crontabs.perform(services, actor, read, dry_run=True)
             changes = {
-                step.name: [".".join(map(public_name, it.path[:2])) for it in step.fields]
+                step.name: [".".join(map(public_name, field.path[:2])) for field in step.fields]
                 for step in plan.planned.steps
             }
             seen = hashlib.sha256(msgspec.json.encode((read.bodies, changes))).hexdigest()
             explained = await services.offload.run(_explained, services, read.crontab)
             shown = {"read": read, "explained": explained, "seen": seen, "changes": changes}
-            shown |= {"remarks": plan.remarks, "new": _new(plan)}
+            shown |= {"remarks": plan.remarks, "new": _new_job_count(plan)}
             if visit.text("do") == "create":
                 if visit.text("seen") != seen:
                     raise UserError("the jobs differ from those that were shown; check them again")
@@ -73,30 +73,39 @@ def _paste(visit: Visit) -> Paste:
     )
 
 
-def _new(it: Imported) -> int:
-    return sum(step.what == "add" for step in it.planned.steps)
+def _new_job_count(imported: Imported) -> int:
+    return sum(step.what == "add" for step in imported.planned.steps)
 
 
 def _done(visit: Visit, plan: Imported, done: Imported) -> Response:
     """Go to the jobs. Say what was stored, and the warnings that the preview didn't have."""
     steps = done.planned.steps
-    new = _new(done)
-    said = [f"Created {count(new, 'job')}"] if new else []
-    said += [f"Changed {count(len(steps) - new, 'job')}"] if len(steps) > new else []
-    said += ["Remove the lines from the crontab"] if new else []
-    late = [it for it in done.remarks if it.level == "warning" and it not in plan.remarks]
-    said += [f"Warning: {it.message}".replace("`", "") for it in late]
-    project = steps[0].project.id if steps else 0
-    return visit.done(". ".join(said or ["Created the alert"]) + ".", "jobs", project=project or "")
+    created = _new_job_count(done)
+    changed = len(steps) - created
+    sentences = []
+    if created:
+        sentences.append(f"Created {count(created, 'job')}")
+    if changed:
+        sentences.append(f"Changed {count(changed, 'job')}")
+    if created:
+        sentences.append("Remove the lines from the crontab")
+    sentences.extend(
+        f"Warning: {remark.message}".replace("`", "")
+        for remark in done.remarks
+        if remark.level == "warning" and remark not in plan.remarks
+    )
+    message = ". ".join(sentences) or "Created the alert"
+    project_id = steps[0].project.id if steps else 0
+    return visit.done(f"{message}.", "jobs", project=project_id or "")
 
 
 def _explained(services: Services, crontab: Crontab) -> list[Any]:
     """Return the explanation of each entry's schedule."""
-    return [
-        {"words": "when its machine starts", "slots": ()}
-        if it.schedule == AT_BOOT
-        else preview.preview(
-            services, preview.PreviewRequest(schedule=it.schedule, timezone=it.timezone, count=1)
-        ).explained
-        for it in crontab.entries
-    ]
+    explanations: list[Any] = []
+    for entry in crontab.entries:
+        if entry.schedule == AT_BOOT:
+            explanations.append({"words": "when its machine starts", "slots": ()})
+            continue
+        request = preview.PreviewRequest(schedule=entry.schedule, timezone=entry.timezone, count=1)
+        explanations.append(preview.preview(services, request).explained)
+    return explanations

@@ -83,7 +83,9 @@ def _compare(form: MultiDict, stored: Mapping[str, str], layout: Layout) -> _Com
     posted = {name: form[name] for name in stored if name in form}
     posted |= {name: " ".join(form.getlist(name)) for name in layout.checkboxes}
     seen = {name: _digest(text) for name, text in stored.items()}
-    seen |= dict(entry.partition(":")[::2] for entry in form.get("seen", "").split())
+    for entry in form.get("seen", "").split():
+        name, _, digest = entry.partition(":")
+        seen[name] = digest
     typed = {name for name, text in posted.items() if _digest(text) != seen[name]}
     mine = typed.difference(layout.unused)
     theirs = {name for name, text in stored.items() if _digest(text) != seen[name]}

@@ -125,11 +125,12 @@ async def retry_failed(visit: Visit) -> Response:
         text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
     fields = [Field("cursor", "", "hidden", cursor.text)]
     # Of a long list, only the beginning was examined, so any of the risks may still come.
-    risks = {
-        risk: f"If {OBSTACLES[risk]}" + ("" if preview.next else f" ({preview.left_out[risk]:,})")
-        for risk in get_args(Risk)
-        if preview.next or preview.left_out[risk]
-    }
+    risks = {}
+    for risk in get_args(Risk):
+        if preview.next:
+            risks[risk] = f"If {OBSTACLES[risk]}"
+        elif preview.left_out[risk]:
+            risks[risk] = f"If {OBSTACLES[risk]} ({preview.left_out[risk]:,})"
     if risks:
         fields.append(Field("include", "Also retry", "checks", options=risks))
     back = visit.url("failed", **_filters(visit))
@@ -172,17 +173,17 @@ async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
     handled = await _some_pages(step, _cursor(visit))
     amount = amount + handled.amount
     left_out = left_out + handled.left_out.total()
-    said = f"{count(amount, 'failed run')} {verb}" + (
-        f", {left_out:,} left out" if left_out else ""
-    )
+    message = f"{count(amount, 'failed run')} {verb}"
+    if left_out:
+        message += f", {left_out:,} left out"
     if handled.next is None:
-        return visit.done(said, "failed", **_filters(visit))
+        return visit.done(message, "failed", **_filters(visit))
     fields = [("cursor", handled.next.text), ("amount", amount), ("left_out", left_out)]
     fields += [("include", risk) for risk in visit.texts("include")]
     return await page(
         visit,
         "progress.html",
-        said=said,
+        status_message=message,
         fields=fields,
         stop=visit.url("failed", **_filters(visit)),
     )

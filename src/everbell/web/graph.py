@@ -63,33 +63,45 @@ def draw(graph: Graph) -> Drawing | None:
         return None
     depths = _depths(steps)
     sources = {
-        key: [it for it in step.needs if it in steps and depths[it] < depths[key]]
+        key: [source for source in step.needs if source in steps and depths[source] < depths[key]]
         for key, step in steps.items()
     }
     rows: list[Row] = []
     above: dict[StepKey, float] = {}
     for depth in range(max(depths.values()) + 1):
-        own = {key: sources[key] for key in steps if depths[key] == depth}
+        in_row = {key: sources[key] for key in steps if depths[key] == depth}
         # A step that is needed further down is carried through this row.
-        later = {it for key in steps if depths[key] > depth for it in sources[key]}
-        parents = own | {key: [key] for key in above if key in later}
-        order = sorted(
-            parents, key=lambda key: (fmean([above[it] for it in parents[key]] or [0]), key[0])
-        )
-        widths = [STEP_WIDTH if key in own else 1 for key in order]
+        later = {source for key in steps if depths[key] > depth for source in sources[key]}
+        parents = in_row | {key: [key] for key in above if key in later}
+        order = _left_to_right(parents, above)
+        widths = [STEP_WIDTH if key in in_row else 1 for key in order]
         places = {
             key: round((end - width / 2) / sum(widths) * 100, 2)
             for key, width, end in zip(order, widths, accumulate(widths), strict=True)
         }
         lines = [
-            Line(above[it], places[key], steps[it].need.state == "succeeded")
+            Line(above[parent], places[key], steps[parent].need.state == "succeeded")
             for key in order
-            for it in parents[key]
+            for parent in parents[key]
         ]
-        rows.append(Row(lines, [_cell(steps[key], is_own=key in own) for key in order]))
+        rows.append(Row(lines, [_cell(steps[key], is_own=key in in_row) for key in order]))
         above = places
     runs = (step.need.run for step in steps.values())
-    return Drawing(rows, graph.is_complete, any(it and has_given_up(it) for it in runs))
+    return Drawing(rows, graph.is_complete, any(run and has_given_up(run) for run in runs))
+
+
+def _left_to_right(
+    parents: Mapping[StepKey, list[StepKey]], above: Mapping[StepKey, float]
+) -> list[StepKey]:
+    """Sort the cells of a row by the mean place of their parents, so that few lines cross."""
+
+    def place_and_name(key: StepKey) -> tuple[float, str]:
+        name, _ = key
+        places = [above[parent] for parent in parents[key]]
+        mean_place = fmean(places) if places else 0
+        return mean_place, name
+
+    return sorted(parents, key=place_and_name)
 
 
 def _depths(steps: Mapping[StepKey, Step]) -> dict[StepKey, int]:
@@ -98,8 +110,9 @@ def _depths(steps: Mapping[StepKey, Step]) -> dict[StepKey, int]:
 
     def depth(key: StepKey) -> int:
         if key not in depths:
-            depths[key] = -1
-            depths[key] = 1 + max((depth(it) for it in steps[key].needs if it in steps), default=-1)
+            depths[key] = -1  # ends the recursion if a cycle leads back here
+            source_depths = (depth(source) for source in steps[key].needs if source in steps)
+            depths[key] = 1 + max(source_depths, default=-1)
         return depths[key]
 
     for key in steps:

@@ -25,26 +25,31 @@ MOST = 1000
 _NAMES = {"action.text": "script", "action.argv": "command", "action.url": "URL"}
 
 
-def field_name(it: FieldChange) -> str:
+def field_name(change: FieldChange) -> str:
     """Return the name of a changed field, in people's words if it has one."""
-    name = field_out(it).field
+    name = field_out(change).field
     return _NAMES.get(name, name.removeprefix("action."))
 
 
 def _differences(fields: Sequence[FieldChange]) -> list[tuple[str, list[str]]]:
-    found = []
-    for it in fields:
-        shown = field_out(it)
+    differences = []
+    for change in fields:
+        shown = field_out(change)
         values = [shown.before, shown.after]
-        if it.path[-1].endswith("_s"):
-            values = [duration_text(one) if isinstance(one, float) else one for one in values]
-        found.append((field_name(it), difference(shown.field, *values)))
-    return found
+        if change.path[-1].endswith("_s"):
+            values = [
+                duration_text(value) if isinstance(value, float) else value for value in values
+            ]
+        differences.append((field_name(change), difference(shown.field, *values)))
+    return differences
 
 
-def changed_names(it: versions.Entry) -> list[str]:
+def changed_names(entry: versions.Entry) -> list[str]:
     """Return the names of what a version changed."""
-    return [*map(field_name, it.fields), *(["action or data"] if it.hides_work else [])]
+    names = [field_name(change) for change in entry.fields]
+    if entry.hides_work:
+        names.append("action or data")
+    return names
 
 
 @Route("GET", "jobs/{id}/history")
@@ -54,18 +59,18 @@ async def show_history(visit: Visit) -> Response:
     actor = visit.actor
     job = await visit.job()
     limit = MOST if visit.text("all") else SHOWN
-    found = await versions.entries(services, actor, job, limit)
+    entries = await versions.entries(services, actor, job, limit)
     return await page(
         visit,
         "history.html",
         job=job,
         entries=await services.offload.run(
-            lambda: [(it, changed_names(it), _differences(it.fields)) for it in found]
+            lambda: [(entry, changed_names(entry), _differences(entry.fields)) for entry in entries]
         ),
-        unknown=next((it.before for it in found if not it.is_whole), 0),
+        unknown=next((entry.before for entry in entries if not entry.is_whole), 0),
         is_editable=bool(await control.controlled(services, actor, [job])) and not job.copy_of,
-        has_more=len(found) == SHOWN == limit and found[-1].stored.version > 1,
-        kept=KEPT_ACTIONS,
+        has_more=len(entries) == SHOWN == limit and entries[-1].stored.version > 1,
+        kept_actions=KEPT_ACTIONS,
     )
 
 
@@ -132,12 +137,15 @@ async def undo_version(visit: Visit) -> Response:
         return done
     reversal = await versions.undoing(services, actor, job, version)
     changes = field_changes(job.definition, reversal.definition)
-    paths = {it.path for it in changes}
+    paths = {change.path for change in changes}
+    entries = await versions.entries(services, actor, job, min(job.version - version, MOST) + 1)
+    later_entries = [entry for entry in entries if entry.stored.version > version]
     later = [
-        f"this also removes the later change of `{field_name(field)}` in version {number}"
-        for it in await versions.entries(services, actor, job, min(job.version - version, MOST) + 1)
-        for field in it.fields
-        if (number := it.stored.version) > version and field.path in paths
+        f"this also removes the later change of `{field_name(field)}`"
+        f" in version {entry.stored.version}"
+        for entry in later_entries
+        for field in entry.fields
+        if field.path in paths
     ]
     return await page(
         visit,

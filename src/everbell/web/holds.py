@@ -35,39 +35,42 @@ async def hold_jobs(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     keys = visit.text("job").split(",")[:MAX_JOBS]
-    found = [await jobs.get(services, actor, key) for key in keys if key]
-    owner = found[0].project_id if found else visit.text("project") or actor.project_id
+    selected_jobs = [await jobs.get(services, actor, key) for key in keys if key]
+    owner = (
+        selected_jobs[0].project_id if selected_jobs else visit.text("project") or actor.project_id
+    )
     project = await projects.get(services, actor, owner) if owner else None
 
     async def hold() -> Response:
         scope = visit.choice("scope", SCOPES)
         why = reason(visit)
         end = None
-        waits = bool(visit.text("pause_retries"))
+        pause_retries = bool(visit.text("pause_retries"))
         if visit.text("ends") == "until":
             if (until_us := visit.instant("until")) is None:
                 raise invalid("until", "is missing")
             end = holds.End(until_us, visit.choice("then", CHOICES))
-        if scope != "job" or len(found) == 1:
+        if scope != "job" or len(selected_jobs) == 1:
             target = {"all": None, "project": owner, "job": keys[0]}[scope]
-            made = await holds.add(
-                services, actor, scope, target, reason=why, end=end, pause_retries=waits
+            new_hold = await holds.add(
+                services, actor, scope, target, reason=why, end=end, pause_retries=pause_retries
             )
-            notes = await holds.warnings_of(services, actor, made, with_hint=False)
-            return visit.done(
-                ". ".join(("The hold is on", *notes)), *(("jobs", keys[0]) if found else ())
-            )
+            notes = await holds.warnings_of(services, actor, new_hold, with_hint=False)
+            destination = ("jobs", keys[0]) if selected_jobs else ()
+            return visit.done(". ".join(("The hold is on", *notes)), *destination)
         results = await batches.perform(
-            services, actor, "hold", keys, reason=why, end=end, pause_retries=waits
+            services, actor, "hold", keys, reason=why, end=end, pause_retries=pause_retries
         )
-        errors = [it.error for it in results if it.error is not None]
+        errors = [result.error for result in results if result.error is not None]
         if len(errors) == len(results):
             raise errors[0]
-        said = f"{count(len(results) - len(errors), 'job')} on hold"
-        return visit.done(said + (f". Not held: {errors[0].message}" if errors else ""), "jobs")
+        message = f"{count(len(results) - len(errors), 'job')} on hold"
+        if errors:
+            message += f". Not held: {errors[0].message}"
+        return visit.done(message, "jobs")
 
     done = await submit(visit, hold, ("scope", "reason", "until", "then"))
-    return done or await page(visit, "hold.html", jobs=found, project=project)
+    return done or await page(visit, "hold.html", jobs=selected_jobs, project=project)
 
 
 @Route("GET POST", "holds/{id}/release", Needs("release holds", "write"))
@@ -76,7 +79,7 @@ async def release_hold(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     held = await holds.list_all(services, actor)
-    hold = next((it for it in held if str(it.id) == visit.key), None)
+    hold = next((candidate for candidate in held if str(candidate.id) == visit.key), None)
     if hold is None:
         raise missing("hold", visit.key)
     if not visit.is_post and not visit.can_release(hold):
@@ -87,13 +90,17 @@ async def release_hold(visit: Visit) -> Response:
         # The form has no choice if no slot had passed. One that passes meanwhile runs.
         choice = visit.choice("missed", CHOICES, "once" if visit.text("none_passed") else None)
         await holds.release(services, actor, hold.id, choice)
-        said = f"; of the planned runs that passed, {_RELEASED[choice]}" if passed.slots else ""
+        outcome = f"; of the planned runs that passed, {_RELEASED[choice]}" if passed.slots else ""
         where = ("jobs", hold.target_id) if hold.scope == "job" else ()
-        return visit.done(f"Released the hold{said}", *where)
+        return visit.done(f"Released the hold{outcome}", *where)
 
     if done := await submit(visit, release, ("missed",)):
         return done
     times = visit.times
-    axis = Axis(times, max(3600 * US, (times.now_us - hold.created_us) * 5 // 4 // US * US))
-    rows = await asyncio.gather(*(job_row(visit, axis, it, held) for it, _ in passed.jobs[:SHOWN]))
+    held_us = times.now_us - hold.created_us
+    shown_s = held_us * 5 // 4 // US  # a quarter more, to show the runs before the hold
+    axis = Axis(times, max(3600, shown_s) * US)
+    rows = await asyncio.gather(
+        *(job_row(visit, axis, job, held) for job, _ in passed.jobs[:SHOWN])
+    )
     return await page(visit, "release.html", passed=passed, axis=axis, rows=rows)

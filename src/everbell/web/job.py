@@ -6,6 +6,7 @@ import asyncio
 import difflib
 from collections.abc import Callable, Sequence
 from itertools import groupby
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from starlette.responses import Response
@@ -63,6 +64,15 @@ SEARCHED = 1000
 """How many jobs are compared with a name that doesn't exist."""
 
 
+class _ChartMark(NamedTuple):
+    """A slot in the chart. ``place`` counts from the left; ``figure`` is what its bar shows."""
+
+    place: int
+    slot: Stretch
+    title: str
+    figure: float | None
+
+
 @Route("GET", "jobs/{id}")
 async def show_job(visit: Visit) -> Response:
     """Show a job; ``at`` is the time to explain, by default that of its last slot."""
@@ -88,18 +98,19 @@ async def show_job(visit: Visit) -> Response:
     chosen = why.slot.run if why.slot else None
     causes = await causes_of_waits(services, [chosen] if chosen else [])
     has_slots = job.enabled and timeline.schedule_of(job) is not None
-    started = [it.run for it in past if it.run is not None and it.run.started_us]
+    started = [slot.run for slot in past if slot.run is not None and slot.run.started_us]
     last = max(started, key=lambda run: run.started_us or 0, default=None)
     shown_definition = replace(job.definition, action=masked(job.definition.action))
     # The graph is that of the run that is explained, or else of the latest or the first one.
-    planned = (chosen, *(it.run for it in reversed(past)))
-    slots_us = (it.key.slot_us for it in planned if it and is_of_slot(it.key))
+    planned = (chosen, *(slot.run for slot in reversed(past)))
+    slots_us = (run.key.slot_us for run in planned if run and is_of_slot(run.key))
     graph_us = next(slots_us, job.next_slot_us)
     later = RunFilter(job_id=job.id, future=True)
     future = await future_runs.soonest(services, actor, later, FUTURE)
     # A long run can be older than all slots of the strip.
     running = RunFilter(job_id=job.id, states=("running",), future=None)
     is_plain = bool(problems) or not why.slot or (chosen is not None and mark_of(chosen) in _PLAIN)
+    bars = visit.choice("bars", BARS, "duration")
     return await page(
         visit,
         "job.html",
@@ -111,25 +122,17 @@ async def show_job(visit: Visit) -> Response:
         is_controlled=bool(await control.controlled(services, actor, [job])),
         next=next_start(job, held, future[0].key.slot_us if future else None),
         hold=holds.held_by(job, held),
-        problems=[await attention.described(visit, it) for it in problems],
+        problems=[await attention.described(visit, problem) for problem in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
         output=last and await output_lines.end_of_output(services, actor, last, OUTPUT_LINES),
-        bars=(bars := visit.choice("bars", BARS, "duration")),
+        bars=bars,
         bar_names={
             key: name
             for key, (name, figure) in BARS.items()
             if any(slot.run and figure(slot.run) for slot in past)
         },
-        marks=[
-            (
-                PAST - len(past) + number,
-                it,
-                strips.title(visit.times, [it]),
-                it.run and BARS[bars][1](it.run),
-            )
-            for number, it in enumerate((*past, *coming))
-        ],
+        marks=_chart_marks(visit, past, coming, bars),
         why=why,
         silence_hint=silence_hint,
         is_explained=at_us is not None or not is_plain,
@@ -138,7 +141,7 @@ async def show_job(visit: Visit) -> Response:
         names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
-        changes=[(it, changed_names(it)) for it in changes],
+        changes=[(change, changed_names(change)) for change in changes],
         running=await runs.list_all(services, actor, running, RUNNING),
         future=future,
         future_count=await future_runs.count(services, actor, later),
@@ -148,21 +151,34 @@ async def show_job(visit: Visit) -> Response:
     )
 
 
+def _chart_marks(
+    visit: Visit, past: Sequence[Stretch], coming: Sequence[Stretch], bars: str
+) -> list[_ChartMark]:
+    """Return the slots of the chart. The first coming one is always at the place ``PAST``."""
+    _, figure_of = BARS[bars]
+    marks = []
+    for place, slot in enumerate((*past, *coming), start=PAST - len(past)):
+        title = strips.title(visit.times, [slot])
+        figure = figure_of(slot.run) if slot.run else None
+        marks.append(_ChartMark(place, slot, title, figure))
+    return marks
+
+
 async def _history(
     visit: Visit, job: Job, past: Sequence[Stretch]
 ) -> list[tuple[str, RunRow, bool]]:
     """Return the runs, newest first: their slots in words, and whether several are one line."""
     times = visit.times
-    found = list[tuple[str, RunRow, bool]]()
+    lines = list[tuple[str, RunRow, bool]]()
     past_runs = [stretch.run for stretch in reversed(past) if stretch.run is not None]
     causes = await causes_of_waits(visit.services, past_runs)
     rows = [run_row(run, job, cause=causes.get(run.key, "")) for run in past_runs]
-    found += [(times.when(row.run.key.slot_us), row, False) for row in rows[:1]]
+    lines += [(times.when(row.run.key.slot_us), row, False) for row in rows[:1]]
     for says, group in groupby(rows[1:], lambda row: row.says):
         same = list(group)
         result, colon, cause = says.partition(":")
         if result not in {"Succeeded", "Failed"} or len(same) < FOLDED:
-            found += [(times.when(row.run.key.slot_us), row, False) for row in same]
+            lines += [(times.when(row.run.key.slot_us), row, False) for row in same]
             continue
         took = sorted(took_s(row.run) or 0 for row in same)
         slots = " to ".join(times.clock(row.run.key.slot_us) for row in (same[-1], same[0]))
@@ -170,15 +186,17 @@ async def _history(
         folded = same[0]._replace(
             says=f"{result} {len(same)} times{colon}{cause}", late="", took=between
         )
-        found.append((slots, folded, True))
-    return found[:HISTORY]
+        lines.append((slots, folded, True))
+    return lines[:HISTORY]
 
 
 async def _not_found(visit: Visit) -> Response:
     """Show jobs with a similar name."""
     where = JobFilter(without_alerts=True)
-    found, _ = await jobs.list_all(visit.services, visit.actor, where, Page(limit=SEARCHED))
-    by_name = {job.name: job for job in found}
+    candidates, _ = await jobs.list_all(visit.services, visit.actor, where, Page(limit=SEARCHED))
+    by_name = {job.name: job for job in candidates}
     name = visit.key[:200]
     close = await visit.services.offload.run(difflib.get_close_matches, name, list(by_name))
-    return await page(visit, "no-job.html", 404, name=name, close=[by_name[it] for it in close])
+    return await page(
+        visit, "no-job.html", 404, name=name, close=[by_name[similar] for similar in close]
+    )

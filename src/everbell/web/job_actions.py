@@ -36,7 +36,8 @@ _RUN_JOBS = Needs("run jobs", "run")
 
 def reason(visit: Visit) -> str:
     """Return the form's reason. Raises ValidationError if it is too long."""
-    if len(text := visit.text("reason")) > REASON_LENGTH:
+    text = visit.text("reason")
+    if len(text) > REASON_LENGTH:
         raise invalid("reason", f"is longer than {REASON_LENGTH} characters")
     return text
 
@@ -65,15 +66,17 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
     job = await visit.job()
 
     async def start() -> Response:
-        given = await visit.services.offload.run(_run_input, visit)
+        run_input = await visit.services.offload.run(_run_input, visit)
         if is_later:
-            return await _queue_for_later(visit, job, given)
+            return await _queue_for_later(visit, job, run_input)
         run = await runs.trigger(
-            visit.services, job, reason=reason(visit), given=given, actor=visit.actor
+            visit.services, job, reason=reason(visit), given=run_input, actor=visit.actor
         )
         warnings = await job_warnings.of_manual_run(visit.services, visit.actor, job)
-        said = "; ".join([f"{job.name} started", *(it.replace("`", "") for it in warnings)])
-        return visit.done(said, "runs", run.id)
+        message = "; ".join(
+            [f"{job.name} started", *(warning.replace("`", "") for warning in warnings)]
+        )
+        return visit.done(message, "runs", run.id)
 
     fields = [Field("data", "Data", "area", hint="JSON. It replaces the job's own data.")]
     if hasattr(job.definition.action, "env"):
@@ -102,14 +105,14 @@ def _run_input(visit: Visit) -> RunInput:
     return RunInput(**values)
 
 
-async def _queue_for_later(visit: Visit, job: Job, given: RunInput) -> Response:
+async def _queue_for_later(visit: Visit, job: Job, run_input: RunInput) -> Response:
     if (at_us := visit.instant("at")) is None:
         raise invalid("at", "is missing")
     run = await future_runs.run_at(
-        visit.services, visit.actor, job, at_us, reason=reason(visit), given=given
+        visit.services, visit.actor, job, at_us, reason=reason(visit), given=run_input
     )
-    said = f"{job.name} runs at {visit.times.clock(run.key.slot_us)}"
-    return visit.done("; ".join([said, *future_runs.notes(job, run, at_us)]), "jobs", job.id)
+    message = f"{job.name} runs at {visit.times.clock(run.key.slot_us)}"
+    return visit.done("; ".join([message, *future_runs.notes(job, run, at_us)]), "jobs", job.id)
 
 
 @Route("GET POST", "jobs/{id}/skip", Needs("skip runs", "write"))
@@ -123,9 +126,9 @@ async def skip_slot(visit: Visit) -> Response:
             visit.number("slot", MAX_TIME_US), reason(visit), at_us is not None, at_us
         )
         done = await skipping.skip(visit.services, visit.actor, job, request)
-        said = f"Skipped {job.name} at {visit.times.clock(done.row.key.slot_us)}"
+        message = f"Skipped {job.name} at {visit.times.clock(done.row.key.slot_us)}"
         instead = f"; it runs at {visit.times.clock(at_us)} instead" if at_us else ""
-        return visit.done(said + instead, "jobs", job.id)
+        return visit.done(message + instead, "jobs", job.id)
 
     words = (f"Skip the next run of {job.name}", "Later runs start as planned.", "Skip the run")
     instead = Field("at", "Run instead at", hint="Optional: now, 18:00, or tomorrow 09:00.")
@@ -233,14 +236,14 @@ async def delete_job(visit: Visit) -> Response:
         return visit.done(f"Deleted {job.name}", "jobs")
 
     text = "Its runs and their output are deleted too. To keep them, disable the job instead."
-    if future := await future_runs.count(
-        visit.services, visit.actor, RunFilter(job_id=job.id, future=True)
-    ):
-        text += f" This cancels {count(future, 'future run')}."
-    if others := [
-        f"`{it.name}`" for it in await referrers.of_job(visit.services, visit.actor, job)
-    ]:
-        text += f" These jobs and alerts refer to it: {', '.join(others[:NAMED])}."
+    future_filter = RunFilter(job_id=job.id, future=True)
+    future_count = await future_runs.count(visit.services, visit.actor, future_filter)
+    if future_count:
+        text += f" This cancels {count(future_count, 'future run')}."
+    referring_jobs = await referrers.of_job(visit.services, visit.actor, job)
+    if referring_jobs:
+        names = ", ".join(f"`{referrer.name}`" for referrer in referring_jobs[:NAMED])
+        text += f" These jobs and alerts refer to it: {names}."
     return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
 
 

@@ -34,16 +34,16 @@ _ANY_LENGTH = sys.maxsize
 
 def pairs_of(text: str, separator: str) -> dict[str, str]:
     """Return the name and value of each line. Raises ValueError."""
-    found: dict[str, str] = {}
+    pairs: dict[str, str] = {}
     for number, line in enumerate(text.split("\n"), 1):
         name, has_value, value = line.partition(separator)
         if line.strip() and not has_value:
             raise ValueError(f"line {number} has no `{separator}` after the name")
-        if name.strip() in found:
+        if name.strip() in pairs:
             raise ValueError(f"line {number} repeats `{name.strip()[:40]}`")
         if has_value:
-            found[name.strip()] = value.strip()
-    return found
+            pairs[name.strip()] = value.strip()
+    return pairs
 
 
 def _needs_shell(text: str) -> bool:
@@ -126,14 +126,14 @@ def _check(text: str) -> Any:
     return {"kind": "command", "argv": _argv(text)}
 
 
-def _check_text(it: Body) -> str:
+def _check_text(check: Body) -> str:
     """Return a check as a command or a URL if that says everything, or else as JSON."""
-    text: str = command_text(it["argv"]) if "argv" in it else it.get("url", "")
+    text: str = command_text(check["argv"]) if "argv" in check else check.get("url", "")
     if "\n" not in text and len(text) <= MAX_FIELD_CHARS:
         with suppress(ValueError, msgspec.ValidationError):
-            if msgspec.convert(_check(text), Action) == msgspec.convert(it, Action):
+            if msgspec.convert(_check(text), Action) == msgspec.convert(check, Action):
                 return text
-    return json_text(it)
+    return json_text(check)
 
 
 def _pairs(path: str, separator: str, *kinds: str) -> Field:
@@ -262,7 +262,7 @@ FIELDS = {
     "retry_jitter": Field("retry/jitter", _number, "{:g}".format),
     "retry_on": Field("retry/on", lambda text: [] if text == "none" else [text], _retried_text),
 }
-MAIN = {kind: name for name, it in reversed(FIELDS.items()) for kind in it.kinds}
+MAIN = {kind: name for name, field in reversed(FIELDS.items()) for kind in field.kinds}
 """The first field of each kind of action."""
 _OPTIONAL_RECORDS = {
     "retry": [name for name, field in FIELDS.items() if field.path.startswith("retry/")],
@@ -307,5 +307,7 @@ def _has_only_crlf(text: str) -> bool:
 
 def field_of(pointer: str, kind: str) -> str:
     """Return the field for a place in a job; "" = the form has none."""
-    own = ((name, it) for name, it in FIELDS.items() if it.belongs_to(kind))
-    return next((name for name, it in own if f"{pointer}/".startswith(f"/{it.path}/")), "")
+    for name, field in FIELDS.items():
+        if field.belongs_to(kind) and f"{pointer}/".startswith(f"/{field.path}/"):
+            return name
+    return ""

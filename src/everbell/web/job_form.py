@@ -86,16 +86,20 @@ def _schedule(visit: Visit) -> str | None:
 
 
 def _at_times(text: str, days: list[str]) -> str:
-    found = [_TIME.fullmatch(it) for it in text.replace(",", " ").split()]
-    times = sorted({(int(it[1]), int(it[2])) for it in found if it})
-    if not all(found) or not times:
+    matches = [_TIME.fullmatch(word) for word in text.replace(",", " ").split()]
+    times = sorted({(int(match[1]), int(match[2])) for match in matches if match})
+    if not all(matches) or not times:
         raise invalid("schedule", "is not a list of times", "write 02:00, or 02:00, 14:30")
     if not days:
         raise invalid("schedule", "has no day", "choose at least one")
-    hours, minutes = (sorted(set(part)) for part in zip(*times, strict=True))
+    hours = sorted({hour for hour, _ in times})
+    minutes = sorted({minute for _, minute in times})
+    # A cron expression runs at each combination of its hours and minutes.
     if len(hours) * len(minutes) == len(times):
-        parts = (",".join(map(str, part)) for part in (minutes, hours))
-        return f"{' '.join(parts)} * * {'*' if len(days) == 7 else ','.join(days)}"
+        minute_field = ",".join(map(str, minutes))
+        hour_field = ",".join(map(str, hours))
+        day_field = "*" if len(days) == 7 else ",".join(days)
+        return f"{minute_field} {hour_field} * * {day_field}"
     if len(days) < 7:
         hint = "use the same minutes in each hour, or create a job for each time"
         raise invalid("schedule", "these times can only be used on all days", hint)
@@ -118,11 +122,19 @@ async def _duplicate(visit: Visit) -> Job | None:
     if not visit.text("from"):
         return None
     job = await _as_seen(visit, visit.text("from"))
-    it = job.definition
-    if job.copy_of or kind_of(it.action).sends_messages:
+    original = job.definition
+    if job.copy_of or kind_of(original.action).sends_messages:
         raise UserError("an alert, or the copy of a job for one machine, can't be duplicated")
-    own = replace(it, name=f"{it.name}-copy", owner="", start_by_url=False, start_url_number=1)
-    return replace(job, definition=replace(own, schedule=it.override or it.schedule, override=None))
+    definition = replace(
+        original,
+        name=f"{original.name}-copy",
+        owner="",
+        start_by_url=False,
+        start_url_number=1,
+        schedule=original.override or original.schedule,
+        override=None,
+    )
+    return replace(job, definition=definition)
 
 
 def _texts(job: Job | Draft) -> dict[str, str]:
@@ -190,7 +202,8 @@ async def _create(visit: Visit, draft: Draft) -> Job:
         on = (await alerts.new_alert(services, actor)).on
         action = {"kind": "notify", "to": to, "on": list(on), "jobs": [name]}
         body = {"name": f"{name[:150]}-alert", "timezone": draft.definition.timezone}
-        alert = replace(to_draft(body | {"action": action})[0], project=draft.project)
+        alert, _ = to_draft(body | {"action": action})
+        alert = replace(alert, project=draft.project)
         with contextlib.suppress(NameTaken):
             return (await jobs.create(services, actor, [draft, alert]))[0]
         # A deleted job of this name may have left its alert, which isn't ours to change.
@@ -217,12 +230,12 @@ async def edit_job(visit: Visit) -> Response:
 
 async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
-    said = [f"{verb} {job.name}"]
+    messages = [f"{verb} {job.name}"]
     if verb != "Saved":
-        said += job_warnings.of_new([job.definition])
+        messages += job_warnings.of_new([job.definition])
     if parts or visit.text("back"):
-        said += await job_warnings.of_jobs(visit.services, visit.actor, [job])
-    return visit.done("; ".join(said).replace("`", ""), *(parts or ("jobs", job.id)))
+        messages += await job_warnings.of_jobs(visit.services, visit.actor, [job])
+    return visit.done("; ".join(messages).replace("`", ""), *(parts or ("jobs", job.id)))
 
 
 async def _refuse(visit: Visit, error: UserError) -> None:
@@ -276,10 +289,11 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
     if not visit.is_post:
         visit.form = await services.offload.run(_first_form, visit, job, is_new=is_new)
     kinds = settings_words.KINDS
-    allowed = {it.name for it in KINDS if it.rights <= actor.rights}
-    offered = {it: kinds[it] for it in kinds if it in allowed}
+    allowed = {kind.name for kind in KINDS if kind.rights <= actor.rights}
+    offered = {kind: kinds[kind] for kind in kinds if kind in allowed}
     if job is not None:
-        offered.setdefault(kind := settings_words.kind_of(definition.action), kinds.get(kind, kind))
+        stored_kind = settings_words.kind_of(definition.action)
+        offered.setdefault(stored_kind, kinds.get(stored_kind, stored_kind))
     settings = services.settings
     defaults = job_defaults(services.settings)
     set_up = {
@@ -287,17 +301,16 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
         "python": settings.python.allow,
         "queue": settings.queues.drivers,
     }
-    unused = {it for it, value in set_up.items() if not value and it != visit.text("kind")}
+    unused = {kind for kind, value in set_up.items() if not value and kind != visit.text("kind")}
+    without_timeout = replace(definition, timeout_s=None)
     return await page(
         visit,
         "job-form.html",
         job=None if is_new else job,
-        kinds={it: name for it, name in offered.items() if it not in unused},
-        other_kinds={it: name for it, name in offered.items() if it in unused},
+        kinds={kind: name for kind, name in offered.items() if kind not in unused},
+        other_kinds={kind: name for kind, name in offered.items() if kind in unused},
         COMMON=COMMON,
-        usual_timeout=settings_words.policies(replace(definition, timeout_s=None), defaults)[
-            "timeout"
-        ],
+        usual_timeout=settings_words.policies(without_timeout, defaults)["timeout"],
         is_set=await services.offload.run(_set_fields, visit, definition),
         when=WHEN,
         days=DAYS,
@@ -312,13 +325,16 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
 def _set_fields(visit: Visit, definition: Definition) -> set[str]:
     """Return the fields that have an error, or a value other than their default."""
     action = definition.action
-    required = {it.name: getattr(action, it.name) for it in fields(action) if it.required}
+    required = {
+        field.name: getattr(action, field.name) for field in fields(action) if field.required
+    }
     plain = replace(_NEW, action=type(action)(**required))
     usual = job_fields.texts_of(msgspec.to_builtins(show(JobIn, plain)))
     usual |= {"format": "everbell", "mode": "auto"}  # every kind sends these choices
     if definition.owner.startswith("crontab:"):  # the import sets these for every line
         usual = {name: text for name, text in usual.items() if name not in _SET_BY_IMPORT}
-    return {it for it, text in usual.items() if visit.text(it) not in {"", text}} | {*visit.errors}
+    changed = {name for name, text in usual.items() if visit.text(name) not in {"", text}}
+    return changed.union(visit.errors)
 
 
 @Route("POST", "jobs/preview", long_fields=("exclude",))
@@ -335,7 +351,8 @@ def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
     names = ("timezone", "gap", "twice", "exclude", "start", "end", "week_start", "on_day_off")
     patch = job_fields.patch_of(_shown(_BLANK), {name: visit.text(name) for name in names}, names)
     body = patched(_BLANK, patch | {"name": "job"}, patches.fallbacks(visit.services))
-    definition = to_draft(body)[0].definition
+    draft, _ = to_draft(body)
+    definition = draft.definition
     return preview.PreviewRequest(
         schedule=schedule,
         timezone=definition.timezone,
@@ -351,16 +368,16 @@ def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
 async def _preview(visit: Visit) -> dict[str, Any]:
     """Return the schedule's explanation and the starts around its next slot, or its problem."""
     services = visit.services
-    found: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
+    blank: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
     try:
         request = await services.offload.run(_preview_request, visit)
         if request is None:
-            return found
+            return blank
         seen = await services.offload.run(preview.preview, services, request)
     except UserError as error:
-        return found | {"problem": error.problems[0] if error.problems else error}
+        return blank | {"problem": error.problems[0] if error.problems else error}
     slots = seen.explained.slots
     zoned = Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us)
     is_rare = len(slots) == 1 or (slots and slots[1].at_us - slots[0].at_us >= 60 * MINUTE_US)
     herd = await outlook.herd(services, visit.actor, slots[0].at_us) if is_rare else None
-    return found | {"seen": seen, "herd": herd, "zoned": zoned}
+    return blank | {"seen": seen, "herd": herd, "zoned": zoned}

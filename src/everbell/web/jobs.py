@@ -44,7 +44,9 @@ GROUPS: dict[Group, tuple[str, str]] = {
 }
 ORDERS: dict[JobOrder, str] = {"attention": "Problems first", "next": "Next start", "name": "Name"}
 _DONE = {"run": "started", "enable": "enabled", "disable": "disabled"}
-_ASKED = {"hold": ("holds", "new")} | {it: ("selected", it) for it in ("release", "tag", "delete")}
+_FORM_PAGES = {"hold": ("holds", "new")} | {
+    action: ("selected", action) for action in ("release", "tag", "delete")
+}
 """The pages of the actions that ask first."""
 
 
@@ -81,20 +83,22 @@ async def list_jobs(visit: Visit) -> Response:
     where = await job_filter(visit, group)
     size = int(visit.choice("size", SIZES, SIZES[0]))
     part = counted(overview.in_group(where, group), Page(size, offset, PAGE_BYTES))
-    (found, total), sizes, held, (known, project_count) = await asyncio.gather(
+    (listed_jobs, total), sizes, held, (listed_projects, project_count) = await asyncio.gather(
         jobs.list_all(services, actor, overview.in_group(where, group), part),
         overview.group_sizes(services, actor, where, list(GROUPS)),
         holds.list_all(services, actor),
         projects.list_all(services, actor, Page(limit=PROJECTS)),
     )
-    future = await future_starts(visit, [job.id for job in found]) if found else {}
+    future = await future_starts(visit, [job.id for job in listed_jobs]) if listed_jobs else {}
     return await page(
         visit,
         "jobs.html",
-        rows=await asyncio.gather(*(row(visit, job, held, future.get(job.id)) for job in found)),
-        owners=await projects.by_ids(services, {job.project_id for job in found}),
-        zones=_zones(visit, found),
-        projects=known,
+        rows=await asyncio.gather(
+            *(row(visit, job, held, future.get(job.id)) for job in listed_jobs)
+        ),
+        owners=await projects.by_ids(services, {job.project_id for job in listed_jobs}),
+        zones=_zones(visit, listed_jobs),
+        projects=listed_projects,
         project_count=project_count,
         inside=await _inside(visit, overview.in_group(where, group)),
         group=group,
@@ -144,18 +148,19 @@ async def job_filter(visit: Visit, group: Group) -> JobFilter:
 
 async def _inside(visit: Visit, where: JobFilter) -> text_search.FoundJobs | None:
     """Return the jobs that have the searched text elsewhere than in their name."""
-    if not (text := where.search):
+    text = where.search
+    if not text:
         return None
     where = replace(where, search="", after=visit.number("cursor") or 0)
-    found, after = await text_search.jobs_with(visit.services, visit.actor, where, text, INSIDE)
-    others = [it for it in found if text.casefold() not in it[0].name.casefold()]
+    matches, after = await text_search.jobs_with(visit.services, visit.actor, where, text, INSIDE)
+    others = [(job, line) for job, line in matches if text.casefold() not in job.name.casefold()]
     return text_search.FoundJobs(others, after)
 
 
 async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | None = None) -> Row:
     """Return a job with its last 24 and next 4 slots."""
     past, coming = await timeline.by_slot(visit.services, visit.actor, job, held, (24, 4))
-    ran = [it.run for it in past if it.run is not None]
+    ran = [slot.run for slot in past if slot.run is not None]
     causes = await causes_of_waits(visit.services, ran[-1:])
     took = [took_s(run) for run in ran if run.state == "succeeded"]
     return Row(
@@ -163,7 +168,7 @@ async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | Non
         strips.summary([*past, *coming]),
         strips.line(visit.times, (past, coming), links(visit, job)),
         run_row(ran[-1], job, cause=causes.get(ran[-1].key, "")) if ran else None,
-        usual_s([it for it in took if it is not None]),
+        usual_s([seconds for seconds in took if seconds is not None]),
         next_start(job, held, future_us),
         holds.held_by(job, held),
     )
@@ -173,16 +178,20 @@ async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | Non
 async def change_jobs(visit: Visit) -> Response:
     """Change or run the selected jobs; the button ``run`` names one."""
     keys = visit.texts("run") or visit.texts("job")
-    what = "run" if visit.text("run") else visit.choice("do", (*_DONE, *_ASKED))
+    verb = "run" if visit.text("run") else visit.choice("do", (*_DONE, *_FORM_PAGES))
     if not keys:
         raise invalid("job", "no job is selected", "tick the box in front of a job")
-    if what in _ASKED:
-        return visit.go(visit.url(*_ASKED[what], job=",".join(keys), back=visit.text("back")))
-    action = next(it for it in batches.ACTIONS if it == what)
+    if verb in _FORM_PAGES:
+        return visit.go(visit.url(*_FORM_PAGES[verb], job=",".join(keys), back=visit.text("back")))
+    action = next(name for name in batches.ACTIONS if name == verb)
     results = await batches.perform(visit.services, visit.actor, action, keys)
-    done = [it.job.name for it in results if it.job is not None and it.error is None]
-    said = (
-        [f"{done[0] if len(done) == 1 else count(len(done), 'job')} {_DONE[what]}."] if done else []
-    )
-    said += [f"Not {_DONE[what]}: {it.error.message}." for it in results if it.error is not None]
-    return visit.done(" ".join(said[:4]), "jobs")
+    done = [
+        result.job.name for result in results if result.job is not None and result.error is None
+    ]
+    sentences = []
+    if done:
+        subject = done[0] if len(done) == 1 else count(len(done), "job")
+        sentences.append(f"{subject} {_DONE[verb]}.")
+    errors = [result.error for result in results if result.error is not None]
+    sentences += [f"Not {_DONE[verb]}: {error.message}." for error in errors]
+    return visit.done(" ".join(sentences[:4]), "jobs")

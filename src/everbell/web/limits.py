@@ -17,13 +17,15 @@ from everbell.web.visit import Needs, Route, Visit, invalid
 @Route("GET", "limits")
 async def list_limits(visit: Visit) -> Response:
     """List limits with their runs."""
-    found, total = await limits.list_all(visit.services, visit.actor, wanted(visit))
+    listed_limits, total = await limits.list_all(visit.services, visit.actor, wanted(visit))
     runs: dict[tuple[int, str, bool], list[tuple[Run, Job]]] = {}
-    for run, job in await limits.open_runs(visit.services, visit.actor) if found else ():
-        for name in job.definition.limits:
-            runs.setdefault((job.project_id, name, not has_place(run)), []).append((run, job))
-    owners = (it.project_id for it in found)
-    return await show_list(visit, "limits.html", total, owners, found=found, runs=runs)
+    if listed_limits:
+        for run, job in await limits.open_runs(visit.services, visit.actor):
+            for name in job.definition.limits:
+                is_waiting = not has_place(run)
+                runs.setdefault((job.project_id, name, is_waiting), []).append((run, job))
+    owners = (limit.project_id for limit in listed_limits)
+    return await show_list(visit, "limits.html", total, owners, limits=listed_limits, runs=runs)
 
 
 @Route("GET POST", "limits/set", Needs("set limits", "write"))
@@ -33,8 +35,8 @@ async def set_limit(visit: Visit) -> Response:
     name = visit.text("name")
 
     async def store(*, is_new: bool) -> None:
-        most = visit.number("most") or 0
-        await limits.put(services, visit.actor, name, most, project_of(visit), is_new=is_new)
+        max_runs = visit.number("most") or 0
+        await limits.put(services, visit.actor, name, max_runs, project_of(visit), is_new=is_new)
 
     async def create() -> Response:
         try:
@@ -50,15 +52,15 @@ async def set_limit(visit: Visit) -> Response:
             await store(is_new=False)
         return visit.done(f"Saved {name}", "limits")
 
-    most = Field("most", "Runs at the same time, at most", value="1")
+    max_runs_field = Field("most", "Runs at the same time, at most", value="1")
     text = "Jobs that name this limit share it. Further runs wait; active ones continue."
     if "name" not in visit.request.query_params:
-        fields = [Field("name", "Name", "code"), await project_field(visit), most]
+        fields = [Field("name", "Name", "code"), await project_field(visit), max_runs_field]
         return await ask(
             visit, Sheet("New limit", text, "Save", visit.url("limits"), fields), create
         )
     limit = await limits.get(services, visit.actor, name, project_of(visit))
-    fields = [most._replace(value=str(limit.most))]
+    fields = [max_runs_field._replace(value=str(limit.most))]
     sheet = Sheet(f"Change {limit.name}", text, "Save", visit.url("limits"), fields)
     return await ask_for_edits(visit, sheet, save)
 
@@ -66,13 +68,13 @@ async def set_limit(visit: Visit) -> Response:
 @Route("GET POST", "limits/delete", Needs("delete limits", "write"))
 async def delete_limit(visit: Visit) -> Response:
     """Delete the limit ``name``, after a confirmation."""
-    it = await limits.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
+    limit = await limits.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
 
     async def delete() -> Response:
-        await limits.delete(visit.services, visit.actor, it.name, it.project_id)
-        return visit.done(f"Deleted {it.name}", "limits")
+        await limits.delete(visit.services, visit.actor, limit.name, limit.project_id)
+        return visit.done(f"Deleted {limit.name}", "limits")
 
     text = "Jobs that name it will run one at a time."
     return await ask(
-        visit, Sheet(f"Delete {it.name}?", text, "Delete", visit.url("limits")), delete
+        visit, Sheet(f"Delete {limit.name}?", text, "Delete", visit.url("limits")), delete
     )

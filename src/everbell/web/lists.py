@@ -39,20 +39,25 @@ async def show_list(
     visit: Visit, template: str, total: int, project_ids: Iterable[int | None], **values: Any
 ) -> Response:
     """Return a page of a list; ``owners`` has the names of the projects."""
-    found = await projects.by_ids(visit.services, {it for it in project_ids if it})
-    owners = {key: it.name for key, it in found.items()}
+    by_id = await projects.by_ids(
+        visit.services, {project_id for project_id in project_ids if project_id}
+    )
+    owners = {key: project.name for key, project in by_id.items()}
     return await page(visit, template, part=wanted(visit), total=total, owners=owners, **values)
 
 
 async def project_field(visit: Visit, *, everything: str = "") -> Field:
     """Return the field that chooses a project. ``everything``: the label for choosing none."""
-    found, total = await projects.list_all(visit.services, visit.actor, Page(limit=PROJECTS))
-    if visit.actor.project_id is not None or not found:
+    choices, total = await projects.list_all(visit.services, visit.actor, Page(limit=PROJECTS))
+    if visit.actor.project_id is not None or not choices:
         return Field("project", "", "hidden")
     if total > PROJECTS:
         return Field("project", "Project", hint=f"Empty = {everything.lower() or 'the default'}.")
-    options = ({"": everything} if everything else {}) | {str(it.id): it.name for it in found}
-    default = next((str(it.id) for it in found if it.name == projects.DEFAULT_PROJECT), "")
+    options = {"": everything} if everything else {}
+    options |= {str(project.id): project.name for project in choices}
+    default = next(
+        (str(project.id) for project in choices if project.name == projects.DEFAULT_PROJECT), ""
+    )
     return Field("project", "Project", "select", "" if everything else default, options=options)
 
 

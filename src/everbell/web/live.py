@@ -53,23 +53,24 @@ class Feed:
 
         async def render() -> Response:
             began_s = clock.monotonic()
-            made = await handler(visit)
-            made.headers["x-everbell-pause"] = f"{PAUSES * (clock.monotonic() - began_s):.2f}"
-            return made
+            response = await handler(visit)
+            response.headers["x-everbell-pause"] = f"{PAUSES * (clock.monotonic() - began_s):.2f}"
+            return response
 
-        if (now := (self._changes.number, clock.monotonic() // EVERY_S)) != self._round:
-            self._round = now
+        current_round = (self._changes.number, clock.monotonic() // EVERY_S)
+        if current_round != self._round:
+            self._round = current_round
             self._pages = {}
         key = (visit.here, visit.zone, actor.project_id, actor.scopes)
         if key not in self._pages:
             self._pages[key] = asyncio.ensure_future(render())
-        made = await asyncio.shield(self._pages[key])
-        return Response(made.body, made.status_code, dict(made.headers))
+        shared = await asyncio.shield(self._pages[key])
+        return Response(shared.body, shared.status_code, dict(shared.headers))
 
     async def _events(self, visit: Visit) -> Response:
         """Send what changes; with ``run``, its output first, until it ends."""
-        wanted = visit.text("run")
-        run = await runs.get(visit.services, visit.actor, wanted) if wanted else None
+        run_id = visit.text("run")
+        run = await runs.get(visit.services, visit.actor, run_id) if run_id else None
         visit.held.enter_context(visit.share.following())
         visit.request.scope[ENDLESS] = True
         stream = await visit.held.enter_async_context(aclosing(self._stream(visit, run)))
@@ -84,10 +85,10 @@ class Feed:
                     yield sent
             checked_s = visit.services.clock.monotonic()
             async with aclosing(self._changes.follow(visit.actor)) as changes:
-                async for it in changes:
+                async for change in changes:
                     checked_s = await _recheck(visit, checked_s)
-                    is_wide = it.others or not it.jobs or len(it.jobs) > NAMED_JOBS
-                    yield event("changed", None if is_wide else it.jobs)
+                    is_wide = change.others or not change.jobs or len(change.jobs) > NAMED_JOBS
+                    yield event("changed", None if is_wide else change.jobs)
         except EverbellError:
             return  # the browser connects again, and gets the status of the problem then
 
@@ -110,8 +111,9 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
     """
     services = visit.services
     splitter = Splitter()
-    given = _POSITION.fullmatch(visit.request.headers.get("last-event-id") or visit.text("at"))
-    attempt, offset = (int(given[1]), int(given[2])) if given else (run.attempt, 0)
+    position = _POSITION.fullmatch(visit.request.headers.get("last-event-id") or visit.text("at"))
+    attempt = int(position[1]) if position else run.attempt
+    offset = int(position[2]) if position else 0
     shown = None
     checked_s = services.clock.monotonic()
     while True:
@@ -120,13 +122,17 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
         async for chunk in chunks(services, run, attempt, offset):
             offset = chunk.offset + len(chunk.data)
             lines = splitter.feed(chunk)
-            rest = splitter.open
-            for at in range(0, len(lines) or 1, log.LINES):
-                some = lines[at : at + log.LINES]
-                later = lines[at + log.LINES : at + log.LINES + 1]
-                last = None if later else rest
-                html = part(visit, "lines.html", lines=log.shown(some, last))
-                resume = next((it.offset for it in (*later, rest) if it), offset)
+            open_line = splitter.open
+            # A chunk that ends no line still needs an event, because the open line has grown.
+            for start in range(0, len(lines) or 1, log.LINES):
+                end = start + log.LINES
+                if end < len(lines):
+                    batch = log.shown(lines[start:end])
+                    resume = lines[end].offset
+                else:
+                    batch = log.shown(lines[start:], open_line)
+                    resume = open_line.offset if open_line else offset
+                html = part(visit, "lines.html", lines=batch)
                 yield event("lines", html, f"{attempt}-{resume}")
         # The next attempt begins with a pause, in which the output of this one is still of use.
         if run.attempt > attempt and (run.started_us is not None or run.state in FINAL):
@@ -136,7 +142,8 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
             yield event("attempt", attempt, f"{attempt}-0")
             continue
         checked_s = await _recheck(visit, checked_s)
-        if (state := (run.state, run.attempt, run.cancel_requested, checked_s)) != shown:
+        state = (run.state, run.attempt, run.cancel_requested, checked_s)
+        if state != shown:
             shown = state
             yield event("now", None)
         if run.state in FINAL:

@@ -34,20 +34,22 @@ class Shown(NamedTuple):
 
 def shown(lines: Sequence[Line], last: Line | None = None) -> list[Shown]:
     """Return lines for a page; ``last`` is one that hasn't ended."""
-    found = []
+    shown_lines = []
     style = ("", "")
-    for line in (*lines, *([last] if last else [])):
+    all_lines = [*lines, last] if last else lines
+    for line in all_lines:
         first, *rest = _ESCAPE.split(_text(line.data))
         pieces = [(" ".join(style).strip(), first)]
         for codes, piece in zip(rest[::2], rest[1::2], strict=True):
-            style = style if codes is None else _styled(style, codes)
+            if codes is not None:
+                style = _styled(style, codes)
             pieces.append((" ".join(style).strip(), piece))
-        pieces = [it for it in pieces if it[1]]
+        pieces = [(classes, piece) for classes, piece in pieces if piece]
         if len(pieces) > _PIECES:
             pieces = [("", "".join(piece for _, piece in pieces))]
         end = _ESCAPE.sub("", _text(line.end)) if line.end else ""
-        found.append(Shown(line, pieces, line is last, end))
-    return found
+        shown_lines.append(Shown(line, pieces, line is last, end))
+    return shown_lines
 
 
 def _text(data: bytes) -> str:
@@ -56,12 +58,13 @@ def _text(data: bytes) -> str:
     if "\b" not in text:
         return text
     cells = list[str]()
-    at = 0
-    for one in text:
-        if one == "\b":
-            at = max(0, at - 1)
+    column = 0
+    for character in text:
+        if character == "\b":
+            column = max(0, column - 1)
         else:
-            cells[at : at + 1], at = [one], at + 1
+            cells[column : column + 1] = [character]  # a slice also appends at the end
+            column += 1
     return "".join(cells)
 
 
@@ -71,6 +74,8 @@ def _styled(style: tuple[str, str], codes: str) -> tuple[str, str]:
     numbers = iter(codes.split(";"))
     for text in numbers:
         code = text.lstrip("0")
+        # "" resets everything, and 39 the color. 1 and 22 switch bold on and off. 38 and 48 choose
+        # from a larger palette, which isn't shown. 30 to 37 and 90 to 97 are the basic colors.
         if code in {"38", "48"}:
             for _ in range(_EXTENDED.get(next(numbers, ""), 0)):
                 next(numbers, "")

@@ -24,17 +24,18 @@ EVEN = 1.25
 async def list_nodes(visit: Visit) -> Response:
     """Show the live nodes, and those that are gone and haven't returned."""
     cluster = await nodes.survey(visit.services, visit.actor)
-    members = [it for it in cluster.members if not it.node.is_agent]
-    alive = [it for it in members if it.node.state in LIVING]
-    gone = {it.node.name: it for it in sorted(members, key=lambda it: it.node.heartbeat_us)}
-    is_whole = visit.actor.project_id is None
-    found = await agents.list_all(visit.services, visit.actor) if is_whole else []
-    found.sort(key=lambda it: it.state == "up")  # those that need attention first
+    members = [member for member in cluster.members if not member.node.is_agent]
+    alive = [member for member in members if member.node.state in LIVING]
+    oldest_first = sorted(members, key=lambda member: member.node.heartbeat_us)
+    gone = {member.node.name: member for member in oldest_first}  # the latest of each name
+    sees_all_projects = visit.actor.project_id is None
+    all_agents = await agents.list_all(visit.services, visit.actor) if sees_all_projects else []
+    all_agents.sort(key=lambda agent: agent.state == "up")  # those that need attention first
     part = wanted(visit)
-    shown = found[part.offset : part.offset + part.limit]
-    owners = {it.credential.project_id for it in shown if it.credential.project_id}
-    for it in alive:
-        gone.pop(it.node.name, None)
+    shown = all_agents[part.offset : part.offset + part.limit]
+    owners = {agent.credential.project_id for agent in shown if agent.credential.project_id}
+    for member in alive:
+        gone.pop(member.node.name, None)
     is_shared = cluster.alive > 1 and cluster.assigned > 0
     node_shares = (
         await shares.of_nodes(visit.services, visit.actor, alive[:SHOWN]) if is_shared else {}
@@ -48,8 +49,8 @@ async def list_nodes(visit: Visit) -> Response:
         gone=list(gone.values())[-SHOWN // 4 :],
         agents=shown,
         part=part,
-        total=len(found),
-        offline=sum(it.state == "offline" for it in found),
+        total=len(all_agents),
+        offline=sum(agent.state == "offline" for agent in all_agents),
         owners=await projects.by_ids(visit.services, owners),
         is_even=(cluster.ratio or 1) <= EVEN,
     )
@@ -77,7 +78,8 @@ async def change_node(visit: Visit) -> Response:
     if name := visit.text("resume"):
         await nodes.resume(visit.services, visit.actor, name)
         return visit.done(f"Node {name} resumed", "nodes")
-    await nodes.remove(visit.services, visit.actor, name := visit.text("remove"))
+    name = visit.text("remove")
+    await nodes.remove(visit.services, visit.actor, name)
     return visit.done(f"Node {name} removed", "nodes")
 
 

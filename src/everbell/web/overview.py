@@ -81,25 +81,28 @@ async def show_overview(visit: Visit) -> Response:
     visit.is_pending = None in sums or sizes is None or needy is None or undone is None
     lost = sums.check.unaccounted if sums.check else Counter[int]()
     unsent = await failing_alerts(visit) if alerts else []
-    known = {it.job.id: it for it in needy.problems} if needy else {}
-    failing = (needy.total if needy else 0) + len(lost.keys() - known.keys())
+    problem_by_job = {problem.job.id: problem for problem in needy.problems} if needy else {}
+    failing = (needy.total if needy else 0) + len(lost.keys() - problem_by_job.keys())
     # Alerts that can't send have their own line.
-    failing -= sum(known.pop(it.job.id, None) is not None for it in unsent)
-    problems = await attention.listed(visit, list(known.values()), lost, ATTENTION)
-    ids = {it.job.id for it in problems}
+    for alert in unsent:
+        if problem_by_job.pop(alert.job.id, None) is not None:
+            failing -= 1
+    problems = await attention.listed(visit, list(problem_by_job.values()), lost, ATTENTION)
+    needy_ids = {problem.job.id for problem in problems}
     future = await future_starts(visit)
     requested = await jobs.by_ids(services, actor, list(future)[:NEXT])
-    paused = {it.target_id: it for it in held if it.scope == "job"}
-    starts = {
-        job.id: (next_start(job, held, future.get(job.id)).at_us or math.inf, job.name, job)
-        for job in (*soon, *requested)
-        if job.id not in ids
-    }
+    paused = {hold.target_id: hold for hold in held if hold.scope == "job"}
+    candidates = {job.id: job for job in (*soon, *requested) if job.id not in needy_ids}
+
+    def start_and_name(job: Job) -> tuple[float, str]:
+        return next_start(job, held, future.get(job.id)).at_us or math.inf, job.name
+
     room = NEXT - len(problems) if total <= BY_PROJECT else 0
-    room += total == NEXT + 1  # the row for one more job has room for that job
-    others = [it[2] for it in sorted(starts.values(), key=lambda it: it[:2])[:room]]
+    if total == NEXT + 1:  # the row for one more job has room for that job
+        room += 1
     # In a long list, the jobs that need attention share the last row: they are named above it.
-    shown = [*(it.job for it in problems if total <= NEXT + 1), *others]
+    shown = [problem.job for problem in problems] if total <= NEXT + 1 else []
+    shown += sorted(candidates.values(), key=start_and_name)[:room]
     rows = await asyncio.gather(
         *(job_row(visit, axis, job, held, future.get(job.id)) for job in shown)
     )
@@ -125,7 +128,9 @@ async def show_overview(visit: Visit) -> Response:
         rest=await _rest(visit, axis, sums, rows, total),
         is_by_project=total > BY_PROJECT,
         running=running,
-        changes=await described(visit, [it for it in changes if it.kind not in _QUIET][:LINES]),
+        changes=await described(
+            visit, [entry for entry in changes if entry.kind not in _QUIET][:LINES]
+        ),
         has_alerts=bool(alerts),
         unsent=unsent,
         paused=paused,
@@ -150,9 +155,9 @@ async def job_row(
         lambda pause: timeline.recorded(services, actor, job, times, axis.step_us, pause=pause),
     )
     visit.is_pending |= recorded is None
-    slots = [it for it in recorded or () if it.last_us >= axis.from_us]
+    slots = [slot for slot in recorded or () if slot.last_us >= axis.from_us]
     slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
-    placed = [(axis.place(it), it) for it in slots]
+    placed = [(axis.place(slot), slot) for slot in slots]
     strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
     link = visit.url("jobs", job.id)
     says = next_start(job, held, future_us)
@@ -165,7 +170,7 @@ async def _rest(
     """Return rows for the jobs without their own, so that the rows add up to everything."""
     if total <= BY_PROJECT:
         name = count(total - len(shown), "more job")
-        without = (it for row in shown for it in row.slots)
+        without = (slot for row in shown for slot in row.slots)
         columns = _columns(axis, sums, without=without)
         return [_many("rest", name, visit.url("jobs"), columns)] if total > len(shown) else []
     by_project = sums.counted.projects if sums.counted else {}
@@ -174,12 +179,12 @@ async def _rest(
     owners = await projects.by_ids(visit.services, set(ids))
     rows = [
         _many(
-            f"project-{it.id}",
-            it.name,
-            visit.url("jobs", project=it.id),
-            _columns(axis, sums, {it.id}),
+            f"project-{project.id}",
+            project.name,
+            visit.url("jobs", project=project.id),
+            _columns(axis, sums, {project.id}),
         )
-        for it in sorted(owners.values(), key=lambda it: it.name)
+        for project in sorted(owners.values(), key=lambda project: project.name)
     ]
     if more := sizes.keys() - set(ids):
         name = count(len(more), "more project")
@@ -188,8 +193,8 @@ async def _rest(
 
 
 def _many(key: str, name: str, link: str, columns: Sequence[Column]) -> Row:
-    slots = sum(it.slots for it in columns)
-    wrong = sum(it.wrong for it in columns)
+    slots = sum(column.slots for column in columns)
+    wrong = sum(column.wrong for column in columns)
     says = Next(text=f"{wrong:,} failed or missed" if wrong else "No failures")
     return Row(key, name, link, count(slots, "planned run"), strips.columns(columns, 30), says)
 
@@ -207,16 +212,20 @@ def _columns(
     shown = Steps()
     planned = Counter[int]()
     shown_planned = Steps()
-    for project_id, steps in sums.counted.projects.items() if sums.counted else ():
-        if project_ids is None or project_id in project_ids:
-            past.slots.update(steps.slots)
-            past.wrong.update(steps.wrong)
-    for project_id, slots in sums.outlook.slots.items() if sums.outlook else ():
-        if project_ids is None or project_id in project_ids:
-            planned.update(slots)
-    for it in without:
-        if it.run is not None or it.mark == "planned":
-            (shown_planned if it.run is None else shown).add(it, step_us)
+    if sums.counted:
+        for project_id, steps in sums.counted.projects.items():
+            if project_ids is None or project_id in project_ids:
+                past.slots.update(steps.slots)
+                past.wrong.update(steps.wrong)
+    if sums.outlook:
+        for project_id, slots in sums.outlook.slots.items():
+            if project_ids is None or project_id in project_ids:
+                planned.update(slots)
+    for stretch in without:
+        if stretch.run is not None:
+            shown.add(stretch, step_us)
+        elif stretch.mark == "planned":
+            shown_planned.add(stretch, step_us)
     slots = past.slots - shown.slots
     wrong = past.wrong - shown.wrong
     planned -= shown_planned.slots

@@ -62,7 +62,7 @@ async def change_password(visit: Visit) -> Response:
         except AuthenticationError:
             raise invalid("current", "is wrong") from None
         person = await people.set_password(services, visit.actor, person, password)
-        return await sign_in.enter_as(visit, person, said="Changed your password")
+        return await sign_in.enter_as(visit, person, message="Changed your password")
 
     fields = (Field("current", "Current password", "password"), *_NEW, sign_in.STAY)
     text = "This signs you out everywhere else."

@@ -38,7 +38,7 @@ def _show(visit: Visit, invitation: people.Invitation) -> Response:
     server = visit.services.settings.server
     url = visit.request.url
     address = server.url if server.public_url else f"{url.scheme}://{url.netloc}"
-    return bare(visit, "invitation.html", it=invitation.person, link=address + invitation.path)
+    return bare(visit, "invitation.html", person=invitation.person, link=address + invitation.path)
 
 
 @Route("GET", "people")
@@ -47,9 +47,9 @@ async def list_people(visit: Visit) -> Response:
     everyone = await people.list_all(visit.services, visit.actor)
     first = wanted(visit).offset
     part = everyone[first : first + SHOWN]
-    found = [(it, people.role_of(it), people.invited_until_us(it)) for it in part]
-    owners = (it.project_id for it in part)
-    return await show_list(visit, "people.html", len(everyone), owners, found=found)
+    rows = [(person, people.role_of(person), people.invited_until_us(person)) for person in part]
+    owners = (person.project_id for person in part)
+    return await show_list(visit, "people.html", len(everyone), owners, rows=rows)
 
 
 @Route("GET POST", "people/new", _MANAGE)
@@ -74,38 +74,40 @@ async def invite_person(visit: Visit) -> Response:
 @Route("GET POST", "people/{id}/edit", _MANAGE)
 async def edit_person(visit: Visit) -> Response:
     """Change a person's role."""
-    it = await people.get(visit.services, visit.actor, visit.key)
+    person = await people.get(visit.services, visit.actor, visit.key)
 
     async def save(edited: set[str]) -> Response:
         if edited:
-            await people.set_role(visit.services, visit.actor, it.id, visit.text("role"))
-        return visit.done(f"Saved the role of {it.name}", "people")
+            await people.set_role(visit.services, visit.actor, person.id, visit.text("role"))
+        return visit.done(f"Saved the role of {person.name}", "people")
 
-    words = (f"Role of {it.name}", "A change signs them out.", "Save")
-    sheet = _sheet(visit, words, _role_field(people.role_of(it)))
+    words = (f"Role of {person.name}", "A change signs them out.", "Save")
+    sheet = _sheet(visit, words, _role_field(people.role_of(person)))
     return await ask_for_edits(visit, sheet, save)
 
 
 @Route("GET POST", "people/{id}/reset", _MANAGE)
 async def reset_person(visit: Visit) -> Response:
     """Replace a person's password by a new link, and show it once."""
-    it = await people.get(visit.services, visit.actor, visit.key)
+    person = await people.get(visit.services, visit.actor, visit.key)
 
     async def reset() -> Response:
-        return _show(visit, await people.reset(visit.services, visit.actor, it.id))
+        return _show(visit, await people.reset(visit.services, visit.actor, person.id))
 
     text = "Their password, their sessions and any earlier link end at once."
-    return await ask(visit, _sheet(visit, (f"New link for {it.name}?", text, "Create link")), reset)
+    return await ask(
+        visit, _sheet(visit, (f"New link for {person.name}?", text, "Create link")), reset
+    )
 
 
 @Route("GET POST", "people/{id}/remove", _MANAGE)
 async def remove_person(visit: Visit) -> Response:
     """Remove a person, after a confirmation."""
-    it = await people.get(visit.services, visit.actor, visit.key)
+    person = await people.get(visit.services, visit.actor, visit.key)
 
     async def remove() -> Response:
-        await people.remove(visit.services, visit.actor, it.id)
-        return visit.done(f"Removed {it.name}", "people")
+        await people.remove(visit.services, visit.actor, person.id)
+        return visit.done(f"Removed {person.name}", "people")
 
     text = "Their sessions end. Jobs and API keys that they created stay."
-    return await ask(visit, _sheet(visit, (f"Remove {it.name}?", text, "Remove")), remove)
+    return await ask(visit, _sheet(visit, (f"Remove {person.name}?", text, "Remove")), remove)

@@ -19,8 +19,8 @@ from everbell.web.visit import Needs, Route, Visit, invalid
 @Route("GET", "projects")
 async def list_projects(visit: Visit) -> Response:
     """List projects."""
-    found, total = await projects.list_all(visit.services, visit.actor, wanted(visit))
-    return await show_list(visit, "projects.html", total, (), found=found)
+    listed_projects, total = await projects.list_all(visit.services, visit.actor, wanted(visit))
+    return await show_list(visit, "projects.html", total, (), projects=listed_projects)
 
 
 def _fields(name: str = "", description: str = "") -> list[Field]:
@@ -50,37 +50,42 @@ async def create_project(visit: Visit) -> Response:
 @Route("GET POST", "projects/{id}/edit", Needs("change projects", "write"))
 async def edit_project(visit: Visit) -> Response:
     """Change the name or description of a project."""
-    it = await projects.get(visit.services, visit.actor, visit.key)
+    project = await projects.get(visit.services, visit.actor, visit.key)
 
     async def save(edited: set[str]) -> Response:
         changes: dict[str, Any] = {name: visit.text(name) for name in edited}
-        saved = (
-            await projects.change(visit.services, visit.actor, it.id, **changes) if edited else it
-        )
+        saved = project
+        if edited:
+            saved = await projects.change(visit.services, visit.actor, project.id, **changes)
         return visit.done(f"Saved {saved.name}", "projects")
 
     text = "Files, programs and access rules that name it need the new name too."
-    fields = _fields(it.name, it.description)
+    fields = _fields(project.name, project.description)
     return await ask_for_edits(
-        visit, Sheet(f"Edit {it.name}", text, "Save", visit.url("projects"), fields), save
+        visit, Sheet(f"Edit {project.name}", text, "Save", visit.url("projects"), fields), save
     )
 
 
 @Route("GET POST", "projects/{id}/delete", Needs("delete projects", "write", all_projects=True))
 async def delete_project(visit: Visit) -> Response:
     """Delete a project without jobs, after a confirmation."""
-    it = await projects.get(visit.services, visit.actor, visit.key)
+    project = await projects.get(visit.services, visit.actor, visit.key)
 
     async def delete() -> Response:
-        await projects.delete(visit.services, visit.actor, it.id)
-        return visit.done(f"Deleted {it.name}", "projects")
+        await projects.delete(visit.services, visit.actor, project.id)
+        return visit.done(f"Deleted {project.name}", "projects")
 
     text = "Only a project without jobs can be deleted. Its secrets and limits go with it."
     # Only an administrator sees keys, and can delete a project that has some.
-    if visit.actor.has("admin") and (ended := await credentials_of(visit.services, it)):
-        names = ", ".join(f"{one.kind} {one.name or one.api_key}" for one in ended)
-        text += f" These stop working: {names}."
-    sheet = Sheet(f"Delete {it.name}?", text, "Delete", visit.url("projects"))
+    if visit.actor.has("admin"):
+        credentials = await credentials_of(visit.services, project)
+        if credentials:
+            names = ", ".join(
+                f"{credential.kind} {credential.name or credential.api_key}"
+                for credential in credentials
+            )
+            text += f" These stop working: {names}."
+    sheet = Sheet(f"Delete {project.name}?", text, "Delete", visit.url("projects"))
     return await ask(visit, sheet, delete)
 
 

@@ -38,8 +38,8 @@ def person_of(visit: Visit) -> Person | None:
         return None
     # Never both: a group named `a|admins` must not become two.
     separator = "|" if settings.groups_header.lower() == "x-authentik-groups" else ","
-    named = sorted({it.strip() for it in groups.split(separator)} - {""})
-    return Person(subject=user, email=user if "@" in user else "", groups=plain_groups(named))
+    group_names = sorted({group.strip() for group in groups.split(separator)} - {""})
+    return Person(subject=user, email=user if "@" in user else "", groups=plain_groups(group_names))
 
 
 def _header(visit: Visit, name: str) -> str:

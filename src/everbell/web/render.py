@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from markupsafe import Markup
 from starlette.responses import HTMLResponse, Response
@@ -29,17 +29,27 @@ THEMES = {"": "As the system", "light": "Light", "dark": "Dark"}
 _MEDIA = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
+class StaticFile(NamedTuple):
+    """A style sheet, a script or an icon."""
+
+    content: bytes
+    media_type: str
+
+
 @cache
-def static_files() -> dict[str, tuple[bytes, str]]:
-    """Return the content and media type of each style sheet, script and icon, by name."""
-    found = Path(__file__).with_name("static").iterdir()
-    return {it.name: (it.read_bytes(), _MEDIA[it.name.rpartition(".")[2]]) for it in found}
+def static_files() -> dict[str, StaticFile]:
+    """Return the static files by name."""
+    files = {}
+    for path in Path(__file__).with_name("static").iterdir():
+        _, _, extension = path.name.rpartition(".")
+        files[path.name] = StaticFile(path.read_bytes(), _MEDIA[extension])
+    return files
 
 
 @cache
 def _templates() -> dict[str, bytes]:
-    found = Path(__file__).with_name("templates").iterdir()
-    return {it.name: it.read_bytes() for it in found}
+    paths = Path(__file__).with_name("templates").iterdir()
+    return {path.name: path.read_bytes() for path in paths}
 
 
 def read_files() -> None:
@@ -51,7 +61,7 @@ def read_files() -> None:
 @cache
 def static_version() -> str:
     """Return a text that changes with the static files, so that browsers can keep them."""
-    contents = (content for _, (content, _) in sorted(static_files().items()))
+    contents = (file.content for _, file in sorted(static_files().items()))
     return hashlib.sha256(b"".join(contents)).hexdigest()[:10]
 
 
@@ -63,7 +73,7 @@ def _finalize(value: object) -> object:
 def _environment() -> Environment:
     import jinja2  # only nodes whose dashboard is used need it
 
-    made = jinja2.Environment(
+    environment = jinja2.Environment(
         loader=jinja2.FunctionLoader(lambda name: _templates()[name].decode()),
         autoescape=True,
         auto_reload=False,
@@ -72,13 +82,16 @@ def _environment() -> Environment:
         lstrip_blocks=True,
         undefined=jinja2.StrictUndefined,
     )
-    made.filters |= {
+    environment.filters |= {
         "num": "{:,}".format,
         "iso": time_text,
         "exact_iso": iso,
-        **{it.__name__: it for it in (words.prose, words.sentence, words.size, words.span)},
+        "prose": words.prose,
+        "sentence": words.sentence,
+        "size": words.size,
+        "span": words.span,
     }
-    made.globals |= {
+    environment.globals |= {
         "count": words.count,
         "managed": navigation.managed,
         "schedule_words": words.schedule_words,
@@ -88,13 +101,13 @@ def _environment() -> Environment:
         "THEMES": THEMES,
         "VERSION": static_version(),
     }
-    return made
+    return environment
 
 
 def part(visit: Visit, template: str, **values: Any) -> Markup:
     """Return a template without the frame."""
-    found = _environment().get_template(template)
-    text = found.render(v=visit, t=visit.times, url=visit.url, **values)
+    compiled = _environment().get_template(template)
+    text = compiled.render(v=visit, t=visit.times, url=visit.url, **values)
     return Markup(text)  # noqa: S704 - the template has escaped its values
 
 
@@ -121,17 +134,20 @@ async def page(visit: Visit, template: str, status: int = 200, **values: Any) ->
 
 async def _banners(visit: Visit, _: Pause) -> list[overview.Passed]:
     """Return the holds of projects and of everything; a job's own hold shows in its row."""
-    wide = [it for it in await holds.list_all(visit.services, visit.actor) if it.scope != "job"]
-    return [await overview.passed(visit.services, visit.actor, it) for it in wide[:BANNERS]]
+    wide = [
+        hold for hold in await holds.list_all(visit.services, visit.actor) if hold.scope != "job"
+    ]
+    return [await overview.passed(visit.services, visit.actor, hold) for hold in wide[:BANNERS]]
 
 
 def bare(visit: Visit, template: str, status: int = 200, **values: Any) -> Response:
     """Return a page that needs no database; without ``frame``, it has no navigation."""
-    said = "" if visit.is_refresh else cookies.read(visit.request, cookies.SAID)
+    message = "" if visit.is_refresh else cookies.read(visit.request, cookies.SAID)
     theme = cookies.read(visit.request, cookies.THEME)
-    shared = {"frame": None, "said": said, "theme": theme if theme in THEMES else ""}
-    status = 422 if visit.errors and status == 200 else status
+    shared = {"frame": None, "status_message": message, "theme": theme if theme in THEMES else ""}
+    if visit.errors and status == 200:
+        status = 422
     response = HTMLResponse(str(part(visit, template, **shared | values)), status)
-    if said:
+    if message:
         cookies.write(visit.request, response, cookies.SAID, "", lasts_s=0)
     return response

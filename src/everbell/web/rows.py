@@ -129,9 +129,9 @@ def run_row(
 def links(visit: Visit, job: Job) -> Callable[[Stretch], str]:
     """Return what gives the link of a mark: its run, or the answer to why it has none."""
 
-    def link(it: Stretch) -> str:
-        if it.run is not None:
-            return visit.url("runs", it.run.id)
-        return visit.url("jobs", job.id, at=visit.times.field(it.first_us))
+    def link(stretch: Stretch) -> str:
+        if stretch.run is not None:
+            return visit.url("runs", stretch.run.id)
+        return visit.url("jobs", job.id, at=visit.times.field(stretch.first_us))
 
     return link

@@ -78,7 +78,8 @@ async def show_run(visit: Visit) -> Response:
         runs.input_of(services, actor, run),
     )
     is_between = bool(earlier) and run.started_us is None  # the next attempt hasn't begun
-    attempt = min(visit.number("attempt") or run.attempt - is_between, run.attempt)
+    latest_attempt = run.attempt - 1 if is_between else run.attempt
+    attempt = min(visit.number("attempt") or latest_attempt, run.attempt)
     before = visit.number("before")
     excerpt = None
     if not (visit.is_refresh and run.state not in FINAL):  # the stream updates the output
@@ -90,20 +91,20 @@ async def show_run(visit: Visit) -> Response:
     if run.due_us > services.clock.now_us():
         hold = None  # it waits for its time
     work = (await runs.works_of(services, actor, [run]))[run.key]
+    is_covered = work.deciding.key != run.key and work.deciding.state in {"succeeded", *UNFINISHED}
+    wait_cause = why if waits(run, services.clock.now_us()) else ""
+    silence = silence_hint(job.definition.action, run.state) if run.version == job.version else ""
     return await page(
         visit,
         "run.html",
         work=work,
-        is_covered=work.deciding.key != run.key
-        and work.deciding.state in {"succeeded", *UNFINISHED},
+        is_covered=is_covered,
         job=job,
-        it=run_row(run, job, length=None, cause=why if waits(run, services.clock.now_us()) else ""),
+        run_row=run_row(run, job, length=None, cause=wait_cause),
         hold=hold if hold and holding(run, job, [hold]) else None,
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),
-        silence=silence_hint(job.definition.action, run.state)
-        if run.version == job.version
-        else "",
+        silence=silence,
         comparison=await explain_run.comparison(services, actor, run),
         is_final=run.state in FINAL,
         is_followed=run.state not in FINAL and before is None and not visit.text("attempt"),
@@ -113,7 +114,9 @@ async def show_run(visit: Visit) -> Response:
         attempt=attempt,
         excerpt=excerpt,
         lines=log.shown(lines[:-1], lines[-1]) if is_open else log.shown(lines),
-        names=await nodes.names(services, actor, (run.node, *(it.node for it in earlier))),
+        names=await nodes.names(
+            services, actor, (run.node, *(previous.node for previous in earlier))
+        ),
         origin=_ORIGINS[run.trigger],
         note=_note(run),
         parameters=_parameters(received),
@@ -144,19 +147,24 @@ def _note(run: Run) -> str:
 async def _followers(visit: Visit, run: Run, job: Job) -> list[tuple[Run, Job]]:
     """Return the runs that a run has started, with their jobs."""
     services = visit.services
-    found = list[tuple[Run, Job]]()
-    if job.definition.then and run.finished_us is not None:
-        # Their slots are at the end of the run, or after their delay.
-        delay_us = int(max(it.delay_s for it in job.definition.then) * US)
-        times = {
-            "from_us": run.finished_us - 60 * US,
-            "to_us": run.finished_us + delay_us + 60 * US,
-        }
-        where = RunFilter(parent=run.id, triggers=("chain",), **times)  # type: ignore[arg-type]
-        started = await runs.list_all(services, visit.actor, where, FOLLOWERS)
-        owners = await jobs.by_ids(services, visit.actor, [it.key.job_id for it in started])
-        found = [(it, owner) for owner in owners for it in started if it.key.job_id == owner.id]
-    return found
+    if not job.definition.then or run.finished_us is None:
+        return []
+    # Their slots are at the end of the run, or after their delay.
+    delay_us = int(max(link.delay_s for link in job.definition.then) * US)
+    where = RunFilter(
+        parent=run.id,
+        triggers=("chain",),
+        from_us=run.finished_us - 60 * US,
+        to_us=run.finished_us + delay_us + 60 * US,
+    )
+    started = await runs.list_all(services, visit.actor, where, FOLLOWERS)
+    owners = await jobs.by_ids(services, visit.actor, [follower.key.job_id for follower in started])
+    return [
+        (follower, owner)
+        for owner in owners
+        for follower in started
+        if follower.key.job_id == owner.id
+    ]
 
 
 def _bars(
@@ -164,32 +172,37 @@ def _bars(
 ) -> tuple[list[Bar], list[tuple[int, str]]]:
     """Return the attempts that started, and the labels of their axis with their places."""
     last = msgspec.convert(run, Attempt, from_attributes=True)
-    started = [(it, it.started_us) for it in (*earlier, last) if it.started_us is not None]
+    started = [
+        (attempt, attempt.started_us)
+        for attempt in (*earlier, last)
+        if attempt.started_us is not None
+    ]
     if not started:
         return [], []
     now_us = visit.times.now_us
-    from_us = started[0][1]
-    ends = [it.finished_us or now_us for it, _ in started]
-    expected_us = (
-        started[-1][1] + int((usual or 0) * US) if started[-1][0].finished_us is None else 0
-    )
+    _, from_us = started[0]
+    latest, latest_start_us = started[-1]
+    ends = [attempt.finished_us or now_us for attempt, _ in started]
+    expected_us = 0
+    if latest.finished_us is None:
+        expected_us = latest_start_us + int((usual or 0) * US)
     length_us = max(max(*ends, expected_us) - from_us, 1000) * 1.08
 
     def x(at_us: int) -> float:
         return round(max(0, at_us - from_us) / length_us * 100, 1)
 
     bars = []
-    for (it, start_us), end_us, wait_us in zip(started, ends, (from_us, *ends), strict=False):
+    for (attempt, start_us), end_us, wait_us in zip(started, ends, (from_us, *ends), strict=False):
         took = span(max(0, end_us - start_us) / US)
-        result = it.error.partition(": ")[0][:80] or it.state.replace("_", " ")
+        result = attempt.error.partition(": ")[0][:80] or attempt.state.replace("_", " ")
         says = f"{sentence(result)}, after {took}"
         kind = "bad"
-        if it.finished_us is None or it.state == "succeeded":
-            says = f"{'Ran' if it.finished_us else 'Running'} for {took}"
+        if attempt.finished_us is None or attempt.state == "succeeded":
+            says = f"{'Ran' if attempt.finished_us else 'Running'} for {took}"
             kind = "live"
-        rest = max(0, x(expected_us) - x(end_us)) if it.finished_us is None else 0
+        rest = max(0, x(expected_us) - x(end_us)) if attempt.finished_us is None else 0
         width = max(x(end_us) - x(start_us), 0.4)
-        bars.append(Bar(it, says, kind, x(wait_us), x(start_us), width, rest))
+        bars.append(Bar(attempt, says, kind, x(wait_us), x(start_us), width, rest))
     ticks = [(at, f"+{span(length_us * at / 100 / US)}") for at in (25, 50, 75)]
     return bars, [(0, f"{visit.times.local(from_us):%H:%M:%S}"), *ticks]
 
@@ -225,20 +238,19 @@ async def repair_run(visit: Visit) -> Response:
 
     async def repair() -> Response:
         done = await runs.retry_downstream(services, actor, run.id)
-        said = f"Retrying {job.name:.80}, and {count(len(done.downstream), 'run')} after it"
+        message = f"Retrying {job.name:.80}, and {count(len(done.downstream), 'run')} after it"
         more = "; more have given up, so retry it again" if done.has_more else ""
-        return visit.done(said + more, "runs", done.run.id)
+        return visit.done(message + more, "runs", done.run.id)
 
-    found = await slot_graph.run_downstream(services, actor, job, run)
-    names = list(dict.fromkeys(f"{other.name:.80}" for _, other in found.runs))
+    downstream = await slot_graph.run_downstream(services, actor, job, run)
+    names = list(dict.fromkeys(f"{other.name:.80}" for _, other in downstream.runs))
     listed = ", ".join(names[:NAMED_JOBS]) + (" and others" if len(names) > NAMED_JOBS else "")
     text = (
         "It runs again for the same planned time. Runs that wait for it continue when it succeeds."
     )
     if names:
-        text += (
-            f" This also retries {count(len(found.runs), 'run')} that gave up waiting: {listed}."
-        )
+        amount = count(len(downstream.runs), "run")
+        text += f" This also retries {amount} that gave up waiting: {listed}."
     sheet = Sheet(f"Retry from {job.name:.80}?", text, "Retry", visit.url("runs", run.id))
     return await ask(visit, sheet, repair)
 

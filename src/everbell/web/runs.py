@@ -44,25 +44,26 @@ async def list_runs(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     group = visit.choice("show", GROUPS, "all")
-    found = text_search.FoundRuns([], {}, None)
+    matches = text_search.FoundRuns([], {}, None)
+    _, _, group_filter = GROUPS[group]
     try:
-        found = await _search(visit, GROUPS[group][2])
+        matches = await _search(visit, group_filter)
     except UserError as error:
         visit.refuse(error)
-    owners = await jobs.by_ids(services, actor, [run.key.job_id for run in found.runs])
+    owners = await jobs.by_ids(services, actor, [run.key.job_id for run in matches.runs])
     by_id = {job.id: job for job in owners}
-    causes = await causes_of_waits(services, found.runs)
+    causes = await causes_of_waits(services, matches.runs)
     return await page(
         visit,
         "runs.html",
         rows=[
             (run_row(run, job, cause=causes.get(run.key, "")), job)
-            for run in found.runs
+            for run in matches.runs
             if (job := by_id.get(run.key.job_id))
         ],
-        names=await nodes.names(services, actor, (run.node for run in found.runs)),
-        before=found.before,
-        lines=found.lines,
+        names=await nodes.names(services, actor, (run.node for run in matches.runs)),
+        before=matches.before,
+        lines=matches.lines,
         group=group,
         future=await future_runs.count(services, actor, RunFilter(future=True)),
         groups=GROUPS,
@@ -96,9 +97,8 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
         return await text_search.runs_with(services, actor, where, text, limit=SHOWN, before=before)
     if group.future:
         soonest = await list_all(services, actor, where, SHOWN + 1, before)
-        return text_search.FoundRuns(
-            soonest[:SHOWN], {}, soonest[SHOWN - 1].key if soonest[SHOWN:] else None
-        )
+        next_cursor = soonest[SHOWN - 1].key if len(soonest) > SHOWN else None
+        return text_search.FoundRuns(soonest[:SHOWN], {}, next_cursor)
     runs, rest = await ledger.search(services, actor, where, SHOWN, before)
     return text_search.FoundRuns(runs, {}, rest)
 

@@ -31,21 +31,21 @@ async def list_secrets(visit: Visit) -> Response:
         )
 
     if name := visit.text("name"):
-        found = [await secrets.get(services, actor, name, project_of(visit))]
+        listed_secrets = [await secrets.get(services, actor, name, project_of(visit))]
         total = 1
     else:
-        found, total = await secrets.list_all(services, actor, wanted(visit))
-    ids = list({it.project_id for it in found})
+        listed_secrets, total = await secrets.list_all(services, actor, wanted(visit))
+    ids = list({secret.project_id for secret in listed_secrets})
     used = dict(zip(ids, await asyncio.gather(*map(users, ids)), strict=True))
-    return await show_list(visit, "secrets.html", total, ids, found=found, used=used)
+    return await show_list(visit, "secrets.html", total, ids, secrets=listed_secrets, used=used)
 
 
-async def _put(visit: Visit, said: str) -> Response:
+async def _put(visit: Visit, verb: str) -> Response:
     name = visit.text("name")
     hosts = visit.text("hosts").replace(",", " ").split()
     value = visit.form.get("value", "").removesuffix("\n")
     await secrets.put(visit.services, visit.actor, name, value, hosts, project=project_of(visit))
-    return visit.done(f"{said} {name}", "secrets")
+    return visit.done(f"{verb} {name}", "secrets")
 
 
 @Route("GET POST", "secrets/new", Needs("create secrets", "write"), long_fields=("value",))
@@ -66,18 +66,18 @@ async def create_secret(visit: Visit) -> Response:
 @Route("GET POST", "secrets/rotate", Needs("rotate secrets", "write"), long_fields=("value",))
 async def rotate_secret(visit: Visit) -> Response:
     """Replace the value of the secret ``name``. Its hosts change only together with the value."""
-    it = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
+    secret = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
 
     async def rotate(edited: set[str]) -> Response:
         if "hosts" in edited:
             return await _put(visit, "Rotated")
         value = visit.form.get("value", "").removesuffix("\n")
-        await secrets.rotate(visit.services, visit.actor, it.name, value, it.project_id)
-        return visit.done(f"Rotated {it.name}", "secrets")
+        await secrets.rotate(visit.services, visit.actor, secret.name, value, secret.project_id)
+        return visit.done(f"Rotated {secret.name}", "secrets")
 
     text = "Runs that start from now on use the new value."
-    fields = (_VALUE, Field("hosts", "Hosts", value=" ".join(it.hosts), hint=_HOSTS))
-    sheet = Sheet(f"Rotate {it.name}", text, "Rotate", visit.url("secrets"), fields)
+    fields = (_VALUE, Field("hosts", "Hosts", value=" ".join(secret.hosts), hint=_HOSTS))
+    sheet = Sheet(f"Rotate {secret.name}", text, "Rotate", visit.url("secrets"), fields)
     return await ask_for_edits(visit, sheet, rotate)
 
 
@@ -86,16 +86,18 @@ async def delete_secret(visit: Visit) -> Response:
     """Delete the secret ``name``, after a confirmation."""
     services = visit.services
     actor = visit.actor
-    it = await secrets.get(services, actor, visit.text("name"), project_of(visit))
+    secret = await secrets.get(services, actor, visit.text("name"), project_of(visit))
 
     async def delete() -> Response:
         await secrets.delete(
-            services, actor, it.name, it.project_id, force=bool(visit.text("force"))
+            services, actor, secret.name, secret.project_id, force=bool(visit.text("force"))
         )
-        return visit.done(f"Deleted {it.name}", "secrets")
+        return visit.done(f"Deleted {secret.name}", "secrets")
 
     force = Field("force", "If jobs use it", "checks", options={"yes": "Delete it anyway"})
     text = "Its value can't be restored, and runs of jobs that use it will fail."
     return await ask(
-        visit, Sheet(f"Delete {it.name}?", text, "Delete", visit.url("secrets"), [force]), delete
+        visit,
+        Sheet(f"Delete {secret.name}?", text, "Delete", visit.url("secrets"), [force]),
+        delete,
     )

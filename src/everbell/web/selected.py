@@ -34,19 +34,19 @@ _MISSED: dict[ReleaseChoice, str] = {
 async def _selected(visit: Visit) -> list[Job]:
     """Return the jobs ``job`` (ids with commas) that still exist. Raises UserError."""
     keys = dict.fromkeys(filter(None, visit.text("job").split(",")))
-    found = list[Job]()
+    selected_jobs = list[Job]()
     if len(keys) > MAX_JOBS:
         raise LimitError(f"{len(keys)} jobs are selected", hint=f"select at most {MAX_JOBS}")
     for key in keys:
         with suppress(NotFoundError):
-            found.append(await jobs.get(visit.services, visit.actor, key))
-    if not found:
+            selected_jobs.append(await jobs.get(visit.services, visit.actor, key))
+    if not selected_jobs:
         raise NotFoundError("none of the selected jobs exists")
-    return found
+    return selected_jobs
 
 
-def _names(found: Sequence[Job]) -> str:
-    return ", ".join(f"`{it.name}`" for it in found[:MAX_JOBS])
+def _names(named_jobs: Sequence[Job]) -> str:
+    return ", ".join(f"`{job.name}`" for job in named_jobs[:MAX_JOBS])
 
 
 def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
@@ -55,16 +55,16 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
 
 def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
     """Say what was done. If nothing was, raise the first error, so that the form shows it."""
-    failed = [(it.job.name, it.error) for it in results if it.job and it.error]
-    if failed and len(failed) == len(results):
-        raise failed[0][1]
-    said = f"{count(len(results) - len(failed), 'job')} {verb}."
+    failed = [(result.job.name, result.error) for result in results if result.job and result.error]
+    message = f"{count(len(results) - len(failed), 'job')} {verb}."
     if failed:
         name, error = failed[0]
-        others = f" and {len(failed) - 1} more" if failed[1:] else ""
+        if len(failed) == len(results):
+            raise error
+        others = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
         why = error.problems[0].message if error.problems else error.message
-        said += f" Not {verb}: {name:.80}{others}: {why}."
-    return visit.done(said, "jobs")
+        message += f" Not {verb}: {name:.80}{others}: {why}."
+    return visit.done(message, "jobs")
 
 
 @Route("GET POST", "selected/delete", Needs("delete jobs", "write"))
@@ -72,21 +72,25 @@ async def delete_jobs(visit: Visit) -> Response:
     """Delete jobs and their runs, after naming them."""
     services = visit.services
     actor = visit.actor
-    found = await _selected(visit)
+    selected_jobs = await _selected(visit)
 
     async def delete() -> Response:
-        return _done(visit, "deleted", await batches.delete(services, actor, found))
+        return _done(visit, "deleted", await batches.delete(services, actor, selected_jobs))
 
-    others = {it.id: it for job in found for it in await referrers.of_job(services, actor, job)}
-    text = f"This deletes {_names(found)}, with all runs and their output."
-    if future := await future_runs.count(
-        services, actor, RunFilter(job_ids=tuple(it.id for it in found), future=True)
-    ):
-        text += f" It cancels {count(future, 'future run')}."
-    if staying := [others[key] for key in sorted(others.keys() - {it.id for it in found})]:
+    referring_jobs = {}
+    for job in selected_jobs:
+        for referrer in await referrers.of_job(services, actor, job):
+            referring_jobs[referrer.id] = referrer
+    text = f"This deletes {_names(selected_jobs)}, with all runs and their output."
+    job_ids = tuple(job.id for job in selected_jobs)
+    future_count = await future_runs.count(services, actor, RunFilter(job_ids=job_ids, future=True))
+    if future_count:
+        text += f" It cancels {count(future_count, 'future run')}."
+    staying = [referring_jobs[job_id] for job_id in sorted(referring_jobs.keys() - job_ids)]
+    if staying:
         text += f" These jobs and alerts refer to them: {_names(staying)}."
-    what = f"Delete {count(len(found), 'job')}"
-    return await ask(visit, _sheet(visit, (f"{what}?", text, what)), delete)
+    label = f"Delete {count(len(selected_jobs), 'job')}"
+    return await ask(visit, _sheet(visit, (f"{label}?", text, label)), delete)
 
 
 @Route("GET POST", "finished/delete", Needs("delete jobs", "write"))
@@ -100,42 +104,50 @@ async def delete_finished(visit: Visit) -> Response:
     )
     if not visit.is_post:
         first, total, _, is_cut = await job_pages.read(services, actor, where, Page(limit=10))
-        more = " and more" * (total > len(first))
+        more = " and more" if total > len(first) else ""
         text = f"This deletes {_names(first) or 'no job'}{more}, with all runs and their output."
-        words = (f"Delete {'at least ' * is_cut}{count(total, 'finished job')}?", text, "Delete")
+        at_least = "at least " if is_cut else ""
+        words = (f"Delete {at_least}{count(total, 'finished job')}?", text, "Delete")
         sheet = _sheet(visit, words, Field("before", "", "hidden", str(before_us)))
         return await page(visit, "sheet.html", sheet=sheet)
     part = await finished.delete(services, actor, replace(where, after=visit.number("cursor") or 0))
     deleted = (visit.number("deleted") or 0) + part.deleted
-    kept = (visit.number("kept") or 0) + len(part.kept)
-    said = f"{count(deleted, 'job')} deleted"
-    said += f", {kept:,} kept for other jobs or for lack of rights" if kept else ""
+    kept_count = (visit.number("kept") or 0) + len(part.kept)
+    message = f"{count(deleted, 'job')} deleted"
+    if kept_count:
+        message += f", {kept_count:,} kept for other jobs or for lack of rights"
     if part.next is None:
-        return visit.done(said, "jobs")
-    fields = {"cursor": part.next, "before": before_us, "deleted": deleted, "kept": kept}
+        return visit.done(message, "jobs")
+    fields = {"cursor": part.next, "before": before_us, "deleted": deleted, "kept": kept_count}
     return await page(
-        visit, "progress.html", said=said, fields=fields.items(), stop=visit.url("jobs")
+        visit,
+        "progress.html",
+        status_message=message,
+        fields=fields.items(),
+        stop=visit.url("jobs"),
     )
 
 
 @Route("GET POST", "selected/tag", Needs("tag jobs", "write"))
 async def tag_jobs(visit: Visit) -> Response:
     """Add tags to jobs, and remove some."""
-    found = await _selected(visit)
+    selected_jobs = await _selected(visit)
 
     async def tag() -> Response:
-        typed = (it.strip().removeprefix("#") for it in visit.text("tags").split(","))
-        added = [it for it in typed if it]
+        typed = (word.strip().removeprefix("#") for word in visit.text("tags").split(","))
+        added = [name for name in typed if name]
         removed = visit.texts("remove")
         if not (added or removed):
             raise invalid("tags", "is missing")
-        results = await batches.tag(visit.services, visit.actor, found, added, removed)
+        results = await batches.tag(visit.services, visit.actor, selected_jobs, added, removed)
         return _done(visit, "changed", results)
 
     fields = [Field("tags", "Add tags", hint="Separate them with commas.")]
-    if used := sorted({tag for job in found for tag in job.definition.tags}):
-        fields.append(Field("remove", "Remove tags", "checks", options={it: it for it in used}))
-    words = (f"Tags of {count(len(found), 'job')}", f"{_names(found)}.", "Save")
+    if used := sorted({tag for job in selected_jobs for tag in job.definition.tags}):
+        fields.append(
+            Field("remove", "Remove tags", "checks", options={name: name for name in used})
+        )
+    words = (f"Tags of {count(len(selected_jobs), 'job')}", f"{_names(selected_jobs)}.", "Save")
     return await ask(visit, _sheet(visit, words, *fields), tag)
 
 
@@ -144,17 +156,17 @@ async def release_jobs(visit: Visit) -> Response:
     """Release the holds of jobs, with one choice about the runs that were planned meanwhile."""
     services = visit.services
     actor = visit.actor
-    found = await _selected(visit)
+    selected_jobs = await _selected(visit)
     held = await holds.list_all(services, actor)
-    found = [job for job in found if holds.held_by(job, held)]
-    if not found:
+    held_jobs = [job for job in selected_jobs if holds.held_by(job, held)]
+    if not held_jobs:
         return visit.done("None of the selected jobs is on hold", "jobs")
 
     async def release() -> Response:
         choice = visit.choice("missed", _MISSED)
-        return _done(visit, "released", await batches.release(services, actor, found, choice))
+        return _done(visit, "released", await batches.release(services, actor, held_jobs, choice))
 
     label = "What should happen to the runs that were planned meanwhile?"
     field = Field("missed", label, "radio", options=dict(_MISSED.items()))
-    words = (f"Release {count(len(found), 'job')}", f"On hold: {_names(found)}.", "Release")
+    words = (f"Release {count(len(held_jobs), 'job')}", f"On hold: {_names(held_jobs)}.", "Release")
     return await ask(visit, _sheet(visit, words, field), release)

@@ -13,6 +13,6 @@ from everbell.web.visit import Route, Visit
 @Route("GET", "settings")
 async def list_settings(visit: Visit) -> Response:
     """Show the settings, beginning with those that were changed."""
-    found = await settings.visible(visit.services, visit.actor)
-    shown = [it._replace(value=toml.value(it.value)) for it in found]
-    return await page(visit, "settings.html", found=shown)
+    visible = await settings.visible(visit.services, visit.actor)
+    shown = [setting._replace(value=toml.value(setting.value)) for setting in visible]
+    return await page(visit, "settings.html", settings=shown)

@@ -66,8 +66,11 @@ def target(action: Action) -> str:
         return command_text(fields["argv"])
     if "url" in fields:
         return f"{fields['method']} {fields['url']}"
-    names = ("text", "function", "driver")
-    return next((fields[name] for name in names if name in fields), ", ".join(fields.get("to", ())))
+    for name in ("text", "function", "driver"):
+        if name in fields:
+            text: str = fields[name]
+            return text
+    return ", ".join(fields.get("to", ()))
 
 
 def what_it_runs(action: Action) -> tuple[str, str]:
@@ -77,57 +80,71 @@ def what_it_runs(action: Action) -> tuple[str, str]:
     return KINDS.get(kind, kind), text if len(text) <= SHOWN else f"{text[:SHOWN]}…"
 
 
-def policies(it: Definition, defaults: Defaults) -> dict[str, str]:
+def policies(definition: Definition, defaults: Defaults) -> dict[str, str]:
     """Return what a job does if something isn't as planned, by the name of the field."""
-    window = "" if it.misfire.policy == "skip" else f", up to {span(it.misfire.window_s)} late"
-    rule = retry_of(it, defaults)
-    timeout_s = timeout_of(it, defaults)
-    retry = f"Retry {count(rule.max, 'time')}, first after {span(rule.delay_s)}"
-    retry = retry if rule.max else "Don't retry"
-    if park_after := it.on_failure.park_after:
+    window = (
+        ""
+        if definition.misfire.policy == "skip"
+        else f", up to {span(definition.misfire.window_s)} late"
+    )
+    rule = retry_of(definition, defaults)
+    timeout_s = timeout_of(definition, defaults)
+    retry = "Don't retry"
+    if rule.max:
+        retry = f"Retry {count(rule.max, 'time')}, first after {span(rule.delay_s)}"
+    if park_after := definition.on_failure.park_after:
         retry += f"; stop the job after {count(park_after, 'failure')} in a row"
     return {
-        "overlap": OVERLAP[it.overlap],
-        "misfire": MISFIRE[it.misfire.policy] + window,
+        "overlap": OVERLAP[definition.overlap],
+        "misfire": MISFIRE[definition.misfire.policy] + window,
         "retry": retry,
         "timeout": f"Stop after {span(timeout_s)}" if timeout_s < NO_LIMIT_S else "No limit",
-        "delivery": DELIVERY[it.delivery],
+        "delivery": DELIVERY[definition.delivery],
     }
 
 
-def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
+def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
     """Return the settings that aren't defaults: a label, a value to show as code, and words."""
-    usual = policies(Definition(name="", action=it.action), defaults)
-    said = {
-        name: "" if text == usual[name] else text for name, text in policies(it, defaults).items()
+    usual = policies(Definition(name="", action=definition.action), defaults)
+    unusual = {
+        name: "" if text == usual[name] else text
+        for name, text in policies(definition, defaults).items()
     }
-    fields = msgspec.structs.asdict(it.action)
-    waits = f"waits up to {span(it.needs.wait_s)}" if it.needs else ""
-    conditions = tested_by(msgspec.structs.asdict(it.check)) if it.check else []
-    found = [
+    fields = msgspec.structs.asdict(definition.action)
+    waits = f"waits up to {span(definition.needs.wait_s)}" if definition.needs else ""
+    conditions = tested_by(msgspec.structs.asdict(definition.check)) if definition.check else []
+    rows = [
         ("Directory", fields.get("cwd") or "", ""),
         ("User", fields.get("user") or "", ""),
         ("Umask", fields.get("umask") or "", ""),
         ("Background programs", "", BACKGROUND["keep"] if fields.get("keep_background") else ""),
-        ("Processes that are left", "", LEFTOVERS[it.leftovers] if it.leftovers else ""),
+        (
+            "Processes that are left",
+            "",
+            LEFTOVERS[definition.leftovers] if definition.leftovers else "",
+        ),
         ("Body", (fields.get("body") or "")[:SHOWN], ""),
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
-        ("Schedule", it.schedule or "", ""),
-        ("Override", it.override or "", ""),
-        ("Holidays", ", ".join(it.exclude)[:SHOWN], ""),
-        ("On a day off", "", ON_DAY_OFF[it.on_day_off] if it.on_day_off else ""),
-        ("Machines", it.run_on, ""),
-        ("Needs", ", ".join(needed_names(it))[:SHOWN], waits),
+        ("Schedule", definition.schedule or "", ""),
+        ("Override", definition.override or "", ""),
+        ("Holidays", ", ".join(definition.exclude)[:SHOWN], ""),
+        ("On a day off", "", ON_DAY_OFF[definition.on_day_off] if definition.on_day_off else ""),
+        ("Machines", definition.run_on, ""),
+        ("Needs", ", ".join(needed_names(definition))[:SHOWN], waits),
         ("Conditions", ", ".join(conditions)[:SHOWN], ""),
-        ("Check first", target(it.check)[:SHOWN] if it.check and not conditions else "", ""),
-        ("Expects", "", in_words(it.expect) if it.expect else ""),
-        ("Previous run still active", "", said["overlap"]),
-        ("No node was up", "", said["misfire"]),
-        ("Fails", "", said["retry"]),
-        ("Runs too long", "", said["timeout"]),
-        ("Its node dies", "", said["delivery"]),
-        ("Shared limits", ", ".join(it.limits), ""),
-        *(("Then", one.job, THEN[one.on]) for one in it.then),
-        ("From the file", it.owner, ""),
+        (
+            "Check first",
+            target(definition.check)[:SHOWN] if definition.check and not conditions else "",
+            "",
+        ),
+        ("Expects", "", in_words(definition.expect) if definition.expect else ""),
+        ("Previous run still active", "", unusual["overlap"]),
+        ("No node was up", "", unusual["misfire"]),
+        ("Fails", "", unusual["retry"]),
+        ("Runs too long", "", unusual["timeout"]),
+        ("Its node dies", "", unusual["delivery"]),
+        ("Shared limits", ", ".join(definition.limits), ""),
+        *(("Then", link.job, THEN[link.on]) for link in definition.then),
+        ("From the file", definition.owner, ""),
     ]
-    return [row for row in found if row[1] or row[2]]
+    return [(label, code, words) for label, code, words in rows if code or words]

@@ -48,8 +48,12 @@ async def submit(
     except UserError as error:
         if isinstance(error, ForbiddenError) and not any(map(visit.text, fields)):
             raise  # nothing was typed that the form could keep
-        parts = set(fields).intersection
-        visit.refuse(error, lambda pointer: min(parts(pointer.split("/")), default=""))
+
+        def field_of(pointer: str) -> str:
+            named_fields = set(fields) & set(pointer.split("/"))
+            return min(named_fields, default="")
+
+        visit.refuse(error, field_of)
         return None
 
 

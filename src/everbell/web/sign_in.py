@@ -126,10 +126,9 @@ async def attempt(visit: Visit, name: str, browser: str = "") -> AsyncIterator[S
     services = visit.services
     mark = cookies.read(visit.request, _BROWSER)
     if mark and not browser:
-        known = await people.browser_mark(services, name)
-        browser = (
-            known if hmac.compare_digest(mark.encode(errors="replace"), known.encode()) else ""
-        )
+        expected_mark = await people.browser_mark(services, name)
+        if hmac.compare_digest(mark.encode(errors="replace"), expected_mark.encode()):
+            browser = expected_mark
     guesses: Guesses = visit.request.app.state.guesses
     async with guesses.attempt(
         people.key_of(services, name), visit.actor.address, browser
@@ -144,19 +143,19 @@ async def _with_password(visit: Visit) -> Credential:
             return await people.authenticate(services, name, visit.form["password"])
 
 
-async def enter_as(visit: Visit, person: Credential, said: str = "") -> Response:
+async def enter_as(visit: Visit, person: Credential, message: str = "") -> Response:
     """Start a session for a person whose password was checked, and remember their browser."""
     services = visit.services
     stay = bool(visit.text("stay"))
     token = await sessions.start_with_password(services, visit.actor, person, stay=stay)
-    response = await enter(visit, token, visit.text("back"), said=said)
+    response = await enter(visit, token, visit.text("back"), message=message)
     mark = await people.browser_mark(services, person.name)
     cookies.write(visit.request, response, _BROWSER, mark, lasts_s=cookies.YEAR_S, path=None)
     return response
 
 
 async def enter(
-    visit: Visit, token: str, back: str, path: str | None = None, said: str = ""
+    visit: Visit, token: str, back: str, path: str | None = None, message: str = ""
 ) -> Response:
     """Go to the page ``back`` with a new session; first to the choice of a project, if any.
 
@@ -167,7 +166,7 @@ async def enter(
     has_choice = len(sessions.choices(visit.services, session.origin)) > 1
     url = visit.url("switch", back=back) if has_choice else visit.base + back
     lasts_s = ((session.stored.expires_us or 0) - session.stored.created_us) / US
-    return _with_session(visit, visit.go(url, said), token, path, round(lasts_s))
+    return _with_session(visit, visit.go(url, message), token, path, round(lasts_s))
 
 
 def _with_session(
@@ -188,7 +187,8 @@ async def switch_project(visit: Visit) -> Response:
     if not rules:
         return visit.go(visit.url())
     options = {
-        str(n): f"{it.project or 'All projects'}, as {it.role}" for n, it in enumerate(rules)
+        str(index): f"{rule.project or 'All projects'}, as {rule.role}"
+        for index, rule in enumerate(rules)
     }
 
     async def switch() -> Response:
@@ -196,7 +196,7 @@ async def switch_project(visit: Visit) -> Response:
         token = await sessions.switch(visit.services, visit.actor, session, project)
         return _with_session(visit, visit.done(""), token)
 
-    current = str([it.text for it in rules].index(session.origin.rule))
+    current = str([rule.text for rule in rules].index(session.origin.rule))
     field = Field("rule", "Project", "radio", current, options=options)
     text = "You can switch at any time, in the menu under your name."
     return await ask(
@@ -233,6 +233,6 @@ async def _sign_out_at(visit: Visit, provider: IdentityProvider) -> Response:
     return bare(visit, "signed-out.html", provider_url=url)
 
 
-def _to_sign_in(visit: Visit, said: str) -> Response:
+def _to_sign_in(visit: Visit, message: str) -> Response:
     # Without `out`, the proxy's headers would start the next session at once.
-    return visit.go(visit.url("sign-in", out="yes" if proxy.person_of(visit) else ""), said)
+    return visit.go(visit.url("sign-in", out="yes" if proxy.person_of(visit) else ""), message)

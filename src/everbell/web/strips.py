@@ -92,9 +92,9 @@ class Axis:
         """Return the place of a time, within the axis."""
         return min(max((at_us - self.from_us) / (self.to_us - self.from_us), 0), 1) * UNITS
 
-    def place(self, it: Stretch) -> tuple[float, float]:
+    def place(self, stretch: Stretch) -> tuple[float, float]:
         """Return where slots begin and end."""
-        return self.x(it.first_us), self.x(it.last_us)
+        return self.x(stretch.first_us), self.x(stretch.last_us)
 
     @property
     def ticks(self) -> list[Tick]:
@@ -102,41 +102,44 @@ class Axis:
         length_s = (self.to_us - self.from_us) / US
         hours = next(hours for most_s, hours in _HOURS_APART if length_s < most_s)
         at = self.times.local(self.from_us).replace(minute=0, second=0)
-        at = at.replace(hour=0) if hours >= 4 else at
-        found = []
+        if hours >= 4:
+            at = at.replace(hour=0)
+        ticks = []
         while (x := self.x(int(at.timestamp()) * US)) < UNITS - 15:
             is_day = at.hour == at.minute == 0
             day = f"{at:%a} {at.day}" if hours < 100 else f"{at.day} {at:%b}"
             if x > 12:
-                found.append(Tick(x, day if is_day else f"{at:%H:%M}", is_day))
+                ticks.append(Tick(x, day if is_day else f"{at:%H:%M}", is_day))
             at += timedelta(hours=hours)
-        return found
+        return ticks
 
 
 def summary(slots: Iterable[Stretch]) -> str:
     """Return a strip in words, for people who don't see it."""
-    found = Counter[Mark]()
-    for it in slots:
-        found[it.mark] += it.slots
-    return ", ".join(f"{found[it]:,} {WORDS[it]}" for it in WORDS if found[it]) or "no runs"
+    counts = Counter[Mark]()
+    for stretch in slots:
+        counts[stretch.mark] += stretch.slots
+    return (
+        ", ".join(f"{counts[mark]:,} {WORDS[mark]}" for mark in WORDS if counts[mark]) or "no runs"
+    )
 
 
 def title(times: Times, group: Sequence[Stretch]) -> str:
     """Return what happened to neighboring slots of one kind: when, what and why."""
     first = group[0]
     last_us = group[-1].last_us
-    slots = sum(it.slots for it in group)
-    what = WORDS[first.mark]
+    slots = sum(stretch.slots for stretch in group)
+    outcome = WORDS[first.mark]
     # Runs that wait side by side can have different causes.
     is_mixed = first.mark == "waiting" and any(other.why != first.why for other in group)
     why = f": {visible(first.why[:WHY_LENGTH])}" if first.why and not is_mixed else ""
-    if why and first.why.startswith(what):  # as in "waiting for a free worker"
-        what = why.removeprefix(": ")
+    if why and first.why.startswith(outcome):  # as in "waiting for a free worker"
+        outcome = why.removeprefix(": ")
         why = ""
     if slots == 1:
-        return f"{times.when(first.first_us)}, {what}{why}"
+        return f"{times.when(first.first_us)}, {outcome}{why}"
     until = times.clock(last_us)
-    return f"{times.when(first.first_us)} to {until}, {count(slots, 'run')} {what}{why}"
+    return f"{times.when(first.first_us)} to {until}, {count(slots, 'run')} {outcome}{why}"
 
 
 class _Group(NamedTuple):
@@ -147,14 +150,35 @@ class _Group(NamedTuple):
 
 def _groups(placed: Iterable[tuple[tuple[float, float], Stretch]]) -> list[_Group]:
     """Join neighbors that would touch."""
-    found: list[_Group] = []
-    for (left, right), it in placed:
-        if found and left - found[-1].right < NEAR:
-            found[-1].slots.append(it)
-            found[-1] = found[-1]._replace(right=max(right, found[-1].right))
+    groups: list[_Group] = []
+    for (left, right), stretch in placed:
+        if groups and left - groups[-1].right < NEAR:
+            groups[-1].slots.append(stretch)
+            groups[-1] = groups[-1]._replace(right=max(right, groups[-1].right))
         else:
-            found.append(_Group(left, right, [it]))
-    return found
+            groups.append(_Group(left, right, [stretch]))
+    return groups
+
+
+def _base_paths(
+    placed: Sequence[tuple[tuple[float, float], Stretch]], middle: int
+) -> dict[str, str]:
+    """Return the paths of started and planned slots by CSS class, as bands and single strokes."""
+    paths = dict.fromkeys("brqp", "")
+    for band, single, marks, length in (("b", "r", _STARTED, 9), ("q", "p", {"planned"}, 3)):
+        previous_x = -UNITS
+        matching = ((ends, stretch) for ends, stretch in placed if stretch.mark in marks)
+        for left, right, slots in _groups(matching):
+            if right - left >= NEAR:
+                paths[band] += f"M{left:.0f} {middle}H{right:.0f}"
+            elif any(stretch.mark in {"ran", "planned"} for stretch in slots):
+                if previous_x < 0:
+                    move = f"M{left:.0f} {middle - length // 2}"
+                else:  # a relative move takes fewer bytes
+                    move = f"m{round(left) - previous_x}-{length}"
+                paths[single] += f"{move}v{length}"
+                previous_x = round(left)
+    return paths
 
 
 def draw(
@@ -167,22 +191,11 @@ def draw(
 ) -> Markup:
     """Return a strip of slots, each with its left and right end; ``grid``: the background's id."""
     middle = height // 2
-    paths = dict.fromkeys("brqp", "")
-    for band, single, marks, length in (("b", "r", _STARTED, 9), ("q", "p", {"planned"}, 3)):
-        drawn = -UNITS
-        for left, right, slots in _groups(it for it in placed if it[1].mark in marks):
-            if right - left >= NEAR:
-                paths[band] += f"M{left:.0f} {middle}H{right:.0f}"
-            elif any(it.mark in {"ran", "planned"} for it in slots):
-                # Relative to the mark before, which is shorter.
-                move = f"M{left:.0f} {middle - length // 2}"
-                paths[single] += move if drawn < 0 else f"m{round(left) - drawn}-{length}"
-                paths[single] += f"v{length}"
-                drawn = round(left)
+    paths = _base_paths(placed, middle)
     groups = [
         (mark, group)
-        for mark in list(SIGNS)[2:]
-        for group in _groups(it for it in placed if it[1].mark == mark)
+        for mark in list(SIGNS)[2:]  # "ran" and "planned" have only the base paths
+        for group in _groups((ends, stretch) for ends, stretch in placed if stretch.mark == mark)
     ]
     over = Markup()
     for mark, sign in SIGNS.items():  # too many for a link each: one path for each kind
@@ -190,8 +203,8 @@ def draw(
         length = 21 if mark in WRONG else 9
         paths[f"x x{sign}"] = "".join(
             f"M{x} {middle - length // 2}v{length}"
-            for it in plain
-            for x in range(round(it.left), round(it.right) + 1, 3)
+            for group in plain
+            for x in range(round(group.left), round(group.right) + 1, 3)
         )
     for mark, (left, right, slots) in groups[-LINKED:]:
         shape = Markup('<use href="#{}" x="{:.1f}%"/>').format(SIGNS[mark], left / 10)
@@ -219,7 +232,7 @@ def line(
     """Return the last 24 and the next 4 slots of a job, one step each, whatever its rhythm."""
     past, coming = slots
     places = ((24 - len(past) + number + 0.5) / 28 * UNITS for number in range(28))
-    placed = [((x, x), it) for x, it in zip(places, [*past, *coming], strict=False)]
+    placed = [((x, x), stretch) for x, stretch in zip(places, [*past, *coming], strict=False)]
     return draw(times, placed, link, grid="g4", height=26)
 
 
@@ -232,17 +245,20 @@ class Column(NamedTuple):
     planned: int
 
 
-def columns(found: Sequence[Column], height: int) -> Markup:
+def columns(steps: Sequence[Column], height: int) -> Markup:
     """Return many jobs in one row: a column's height is their slots, its red top the bad ones."""
-    most = max((it.slots + it.planned for it in found), default=0) or 1
+    tallest = max((column.slots + column.planned for column in steps), default=0) or 1
     paths = dict.fromkeys(("k", "kf", "kp"), "")
-    for it in found:
-        total = max(2, round((height - 8) * (it.slots + it.planned) / most))
-        if not it.slots:
-            paths["kp"] += f"M{it.x:.0f} {height}v-{total}" if it.planned else ""
+    for column in steps:
+        total = max(2, round((height - 8) * (column.slots + column.planned) / tallest))
+        if not column.slots:
+            if column.planned:
+                paths["kp"] += f"M{column.x:.0f} {height}v-{total}"
             continue
-        red = max(3, round(total * it.wrong / it.slots)) if it.wrong else 0
+        red = max(3, round(total * column.wrong / column.slots)) if column.wrong else 0
         fine = max(total - red, 0)
-        paths["k"] += f"M{it.x:.0f} {height}v-{fine}" if fine else ""
-        paths["kf"] += f"M{it.x:.0f} {height - fine}v-{red}" if red else ""
+        if fine:
+            paths["k"] += f"M{column.x:.0f} {height}v-{fine}"
+        if red:
+            paths["kf"] += f"M{column.x:.0f} {height - fine}v-{red}"
     return _svg(" cols", height, "g", paths)

@@ -38,10 +38,10 @@ _MODULES = (
 )
 ROUTES: list[Route] = sorted(
     (
-        one
+        member
         for name in _MODULES
-        for one in vars(import_module(name)).values()
-        if isinstance(one, Route)
+        for member in vars(import_module(name)).values()
+        if isinstance(member, Route)
     ),
     key=lambda route: "{" in route.path,
 )

@@ -96,13 +96,14 @@ class Visit:
     @property
     def back(self) -> str:
         """The link to the page that a form was opened from; "" = unknown."""
-        return self.base + back if is_page(back := self.text("back")) else ""
+        back = self.text("back")
+        return self.base + back if is_page(back) else ""
 
     def url(self, *parts: object, **query: object) -> str:
         """Return the link to a page; empty values of the query are left out."""
         path = "/".join(quote(str(part), safe="") for part in parts)
-        given = {name: value for name, value in query.items() if value not in {None, ""}}
-        return self.base + path + (f"?{urlencode(given)}" if given else "")
+        parameters = {name: value for name, value in query.items() if value not in {None, ""}}
+        return self.base + path + (f"?{urlencode(parameters)}" if parameters else "")
 
     def same(self, **changed: object) -> str:
         """Return the link to the first page of this list, with other values in its query."""
@@ -118,20 +119,20 @@ class Visit:
         """Return all values of a field of the form, or else of the query."""
         return self.form.getlist(name) or self.request.query_params.getlist(name)
 
-    def choice(self, name: str, known: Collection[Word], default: Word | None = None) -> Word:
+    def choice(self, name: str, words: Collection[Word], default: Word | None = None) -> Word:
         """Return one of some words. Raises ValidationError; without a default, for none too."""
         text = self.text(name) or default
-        for word in known:
+        for word in words:
             if word == text:
                 return word
-        message = f"is not one of {', '.join(known)}" if text else "needs a choice"
+        message = f"is not one of {', '.join(words)}" if text else "needs a choice"
         raise invalid(name, message)
 
-    def number(self, name: str, most: int = MAX_NUMBER) -> int | None:
+    def number(self, name: str, maximum: int = MAX_NUMBER) -> int | None:
         """Return a whole number that isn't negative; None = empty. Raises ValidationError."""
         text = self.text(name)
         number = whole_number(text)
-        if text and (number is None or number > most):
+        if text and (number is None or number > maximum):
             raise invalid(name, "is not a whole number")
         return number
 
@@ -155,12 +156,12 @@ class Visit:
         """Return whether the person may release a hold."""
         return holds.can_release(self.actor, hold)
 
-    def cannot(self, what: str, why: str = "") -> ForbiddenError:
+    def cannot(self, action: str, why: str = "") -> ForbiddenError:
         """Return the error in place of a form that the person has no right to send."""
         if self.actor.is_person:
             hint = "ask an administrator for a role that can"
-            return ForbiddenError(f"your role can't {what}", hint=hint)
-        return ForbiddenError(f"this API key can't {what}", hint=why)
+            return ForbiddenError(f"your role can't {action}", hint=hint)
+        return ForbiddenError(f"this API key can't {action}", hint=why)
 
     def refuse(self, error: UserError, field_of: Callable[[str], str] | None = None) -> None:
         """Show an error in the form. ``field_of`` returns the field of a JSON pointer, or ""."""
@@ -169,19 +170,21 @@ class Visit:
             text = _message(problem.message, problem.hint)
             self.errors.setdefault(name, text if name else f"{problem.pointer[1:]}: {text}")
         first = error.problems[0].message if error.problems else ""
-        if not first or (first not in error.message and "" not in self.errors):
-            self.errors.setdefault("", _message(error.message, "" if first else error.hint))
+        if not first:
+            self.errors.setdefault("", _message(error.message, error.hint))
+        elif first not in error.message:
+            self.errors.setdefault("", _message(error.message, ""))
 
-    def done(self, said: str, *parts: object, **query: object) -> Response:
+    def done(self, message: str, *parts: object, **query: object) -> Response:
         """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
-        said = "; ".join((said, *(it.replace("`", "") for it in self.warnings)))
-        return self.go(self.back or self.url(*parts, **query), said)
+        message = "; ".join((message, *(warning.replace("`", "") for warning in self.warnings)))
+        return self.go(self.back or self.url(*parts, **query), message)
 
-    def go(self, url: str, said: str = "") -> Response:
+    def go(self, url: str, message: str = "") -> Response:
         """Go to a page, and say what was done there."""
         response = Response(status_code=303, headers={"location": url})
-        if said:
-            cookies.write(self.request, response, cookies.SAID, said[:500], lasts_s=30)
+        if message:
+            cookies.write(self.request, response, cookies.SAID, message[:500], lasts_s=30)
         return response
 
 
@@ -232,13 +235,17 @@ class Needs:
         services = visit.services
         actor = visit.actor
         name = self._control_of
-        if key := name and (visit.request.path_params.get(name) or visit.text(name)):
-            job = await jobs.get(services, actor, key)
-            if not await control.controlled(services, actor, [job]):
-                verb = "change" if name == "id" else "duplicate"
-                needed = "the scope 'exec'" + (" for all projects" if actor.has("exec") else "")
-                why = f"what it runs, or what runs after it, needs {needed}"
-                raise visit.cannot(f"{verb} {job.name:.80}", why)
+        if not name:
+            return
+        key = visit.request.path_params.get(name) or visit.text(name)
+        if not key:
+            return
+        job = await jobs.get(services, actor, key)
+        if not await control.controlled(services, actor, [job]):
+            verb = "change" if name == "id" else "duplicate"
+            needed = "the scope 'exec'" + (" for all projects" if actor.has("exec") else "")
+            why = f"what it runs, or what runs after it, needs {needed}"
+            raise visit.cannot(f"{verb} {job.name:.80}", why)
 
 
 CHANGE_JOB = Needs("change jobs", "write", control_of="id")

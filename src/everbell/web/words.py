@@ -24,7 +24,7 @@ _CODE = re.compile(r"`([^`]+)`")
 
 def visible(text: str) -> str:
     """Return a text with escapes for control characters, and for those that reorder other text."""
-    return _HIDDEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _HIDDEN.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def prose(text: str) -> Markup:
@@ -72,14 +72,14 @@ class Times:
 
     def hour(self, at_us: int) -> str:
         """Return ``14:03``, with seconds if there are any."""
-        it = self.local(at_us)
-        return f"{it:%H:%M:%S}" if it.second else f"{it:%H:%M}"
+        local = self.local(at_us)
+        return f"{local:%H:%M:%S}" if local.second else f"{local:%H:%M}"
 
     def day(self, at_us: int) -> str:
         """Return ``Thu 25 Mar``, with the year if it is far from now."""
-        it = self.local(at_us)
+        local = self.local(at_us)
         is_far = abs(at_us - self.now_us) > 300 * 86_400 * US
-        return f"{it:%a} {it.day} {it:%b}" + (f" {it.year}" if is_far else "")
+        return f"{local:%a} {local.day} {local:%b}" + (f" {local.year}" if is_far else "")
 
     def when(self, at_us: int) -> str:
         """Return ``Thu 25 Mar 02:00``."""
@@ -112,11 +112,11 @@ class Times:
     def within(self, message: str) -> str:
         """Return a message of Everbell with its UTC times in the reader's zone."""
 
-        def written(found: re.Match[str]) -> str:
+        def written(match: re.Match[str]) -> str:
             try:
-                return self.clock(int(datetime.fromisoformat(found[0]).timestamp()) * US)
+                return self.clock(int(datetime.fromisoformat(match[0]).timestamp()) * US)
             except ValueError:  # part of a person's note
-                return found[0]
+                return match[0]
 
         return _TIME.sub(written, message)
 
