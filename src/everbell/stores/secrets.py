@@ -98,7 +98,7 @@ async def earlier_actions(sql: Sql, job_id: int) -> list[EarlierAction]:
     ]
 
 
-async def erase_actions(sql: Sql, job_id: int, kept: int = 0) -> None:
+async def erase_actions(sql: Sql, job_id: int, kept_count: int = 0) -> None:
     """See SecretStore.erase_actions.
 
     The newest erased action stays as an empty row, which says up to which version they are unknown.
@@ -111,14 +111,14 @@ async def erase_actions(sql: Sql, job_id: int, kept: int = 0) -> None:
     await sql.execute(
         f"DELETE FROM earlier_actions WHERE job_id = $1 AND version < ({newest_erased})",
         job_id,
-        kept,
+        kept_count,
     )
     # `substr` is the way to write empty bytes that all databases accept.
     await sql.execute(
         "UPDATE earlier_actions SET key_id = '', sealed = substr(sealed, 1, 0)"
         f" WHERE job_id = $1 AND key_id <> '' AND version = ({newest_erased})",
         job_id,
-        kept,
+        kept_count,
     )
 
 
