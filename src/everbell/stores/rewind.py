@@ -55,10 +55,24 @@ async def ahead_jobs(sql: Sql, now_us: int, limit: int) -> list[AheadJob]:
 
 async def set_back_waits(sql: Sql, now_us: int) -> None:
     """Correct the requested runs, retries and releases of holds that have a time ahead."""
+    # `parent` is a run's id, JOB-SLOT or JOB-SLOT-TRIGGER, and its follower has the same slot.
+    # The search needs the whole key, because thousands of runs can share that slot.
+    digit_count = "length(runs.parent) - length(ltrim(runs.parent, '0123456789'))"
+    parent_job = f"substr(runs.parent, 1, {digit_count})"
+    before_trigger = f"{parent_job} || '-' || runs.slot_us || '-'"
+    follows_correct_end = f"""cause = 'chain' AND slot_us <= $1 AND EXISTS (
+        SELECT 1 FROM {sql.dialect.ledger} p
+        WHERE p.slot_us = runs.slot_us AND p.job_id = CAST(nullif({parent_job}, '') AS bigint)
+        AND p.trigger_id = substr(runs.parent, length({before_trigger}) + 1)
+        -- The message of an alert may have a parent with another slot.
+        AND runs.parent = rtrim(p.job_id || '-' || p.slot_us || '-' || p.trigger_id, '-')
+        AND p.finished_us <= $1
+    )"""
     make_due = f"""
         UPDATE runs SET due_us = $2 WHERE state IN ('queued', 'claimed') AND due_us > $1
         AND (
-            {conditions.IS_FOR_NOW}
+            -- A requested run, unless it waits on purpose: after a failure, or as a follower.
+            {conditions.IS_FOR_NOW} AND attempt <= crashes + 1 AND NOT ({follows_correct_end})
             -- A retry whose delay was counted from a time that is ahead.
             OR attempt > 1 AND (slot_us > $1 OR EXISTS (
                 SELECT 1 FROM attempts a WHERE a.slot_us = runs.slot_us AND a.job_id = runs.job_id

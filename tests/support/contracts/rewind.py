@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import Rights
@@ -295,3 +296,28 @@ class RewindContract:
         left = {run.key for run in await store.list_runs(RunFilter(), 10)}
         assert {run.key for run in rows} - left == wanted
         assert len(wanted) == 2
+
+    @pytest.mark.parametrize("follows_slot", [True, False])
+    async def test_a_delay_that_began_at_a_correct_time_stays(self, store, follows_slot) -> None:
+        follower = await add_job(store, "follower", cursor=None, overlap="allow")
+        due_us = LATER + HOUR
+        expected = {}
+        for ended_us, expected_us in ((NOW, due_us), (LATER, NOW)):
+            job = await add_job(store, f"ends at {ended_us}", overlap="allow")
+            if follows_slot:
+                parent = await claimed(store, job)
+            else:
+                await store.enqueue(new_run(job, "1-ab"), NOW)
+                [parent] = await store.take_queued("n1", NOW, 1)
+            await store.enqueue(new_run(job), NOW)
+            [manual] = await store.take_queued("n1", NOW, 1)
+            delayed = new_run(follower, f"1-{job.id}", trigger="chain", due=due_us)
+            ends = [
+                end(parent, finished_us=ended_us, then=(replace(delayed, parent=parent.id),)),
+                end(manual, state="failed", finished_us=ended_us, next_due_us=due_us),
+            ]
+            await store.finish(ends, ended_us)
+            expected[delayed.key] = expected_us
+            expected[manual.key] = expected_us
+        await store.rewind([], NOW)
+        assert {key: (await store.get_run(key)).due_us for key in expected} == expected

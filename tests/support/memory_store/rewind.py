@@ -42,7 +42,9 @@ class MemoryRewind:
         """See RunStore."""
         count = sum(self._rewind(it, now_us) for it in rewinds)
         data, after_us = self._data, now_us + AHEAD_US
+        ends_us = {(run.key.slot_us, run.id): run.finished_us for run in data.all_runs()}
         for run in list(data.all_runs()):
+            parent_ended_us = ends_us.get((run.key.slot_us, run.parent))
             if run.key.slot_us > after_us and (run.started_us or 0) > after_us:
                 data.put(
                     replace(
@@ -52,7 +54,7 @@ class MemoryRewind:
                         finished_us=None if run.finished_us is None else now_us,
                     )
                 )
-            elif waits_for_wrong_time(run, data.last_end_us(run.key), now_us):
+            elif waits_for_wrong_time(run, data.last_end_us(run.key), now_us, parent_ended_us):
                 data.put(replace(run, due_us=now_us))
         data.releases = [
             (

@@ -14,16 +14,25 @@ def never_starts(run: Run, job: Job) -> bool:
     return planned and run.state == "queued" and not job.enabled
 
 
-def waits_for_wrong_time(run: Run, ended_us: int, now_us: int) -> bool:
+def waits_for_wrong_time(
+    run: Run, ended_us: int, now_us: int, parent_ended_us: int | None = None
+) -> bool:
     """Return whether a run waits for a wrong time that it got while a clock was ahead.
 
     This applies to runs that were requested then, and to retries if the slot is in the future or an
     earlier attempt seems to end in the future (``ended_us``, the latest end). A manual run that
     replaces a slot, or was requested for a time, keeps that time. Claimed runs count too: their
-    node may die, or return them to the queue.
+    node may die, or return them to the queue. A follower keeps its delay if its parent's end isn't
+    in the future.
     """
     key, after_us = run.key, now_us + AHEAD_US
     if run.state not in {"queued", "claimed"} or run.due_us <= after_us:
         return False
     requested = bool(key.trigger_id) and not is_replacement(key) and not is_later(key)
-    return requested or (run.attempt > 1 and max(key.slot_us, ended_us) > after_us)
+    follows_correct_end = (
+        parent_ended_us is not None and max(key.slot_us, parent_ended_us) <= after_us
+    )
+    is_delayed = run.attempt > run.crashes + 1 or (run.trigger == "chain" and follows_correct_end)
+    if requested and not is_delayed:
+        return True
+    return run.attempt > 1 and max(key.slot_us, ended_us) > after_us
