@@ -79,6 +79,8 @@ def restore_target(loaded: Loaded) -> RestoreTarget:
     if loaded.settings.database.url.startswith("rqlite"):
         return _Cluster(loaded)
     path = database_file(loaded)
+    if path.is_symlink():  # replacing the link would move the database off its disk
+        path = path.resolve()
     return RestoreTarget(path, str(path))
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from everbell.domain.database.stored import decode
 from everbell.domain.job import Record
-from everbell.stores import places, rows
+from everbell.stores import conditions, places, rows
 
 UNKNOWN_TOKENS = 1 << 40
 """Added to the fencing token if the last token before the restore is unknown. No installation uses
@@ -29,7 +29,7 @@ NAMED = 20
 
 _BEGUN = (
     "UPDATE runs SET state = 'running' WHERE state = 'claimed' AND job_id IN"
-    " (SELECT job_id FROM definitions WHERE definition LIKE '%\"at_most_once\"%')"
+    """ (SELECT job_id FROM definitions WHERE definition LIKE '%"delivery":"at_most_once"%')"""
 )
 _LEFT = (
     "UPDATE nodes SET state = 'left', lease_until_us = heartbeat_us, running = 0, queued = 0"
@@ -55,7 +55,7 @@ The third column is the number of all such jobs.
 """
 ALERTS = (
     "SELECT name FROM jobs JOIN definitions ON job_id = id"
-    """ WHERE enabled AND definition LIKE '%"action":{"kind":"notify"%' ORDER BY id"""
+    f" WHERE enabled AND {conditions.NOTIFIES} ORDER BY id"
 )
 """The names of the enabled alerts."""
 COPIES = (

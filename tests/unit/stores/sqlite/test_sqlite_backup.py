@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import shutil
 import stat
+from contextlib import closing
 
 import apsw
 import pytest
@@ -11,6 +13,7 @@ from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, NewRun, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, backup
+from support import cli
 from support.contracts import making
 
 pytestmark = pytest.mark.slow
@@ -209,3 +212,62 @@ async def test_a_directory_without_rights_is_named(store, tmp_path, monkeypatch)
         with pytest.raises(PermissionError) as caught:  # scripts expect its exit code, 1
             backup.back_up(tmp_path / "everbell.db", tmp_path / "copy.db")
     assert caught.value.filename == str(tmp_path)
+
+
+@pytest.mark.parametrize("what", ["log", "pipe"])
+def test_force_replaces_only_a_plain_file_without_a_log(sqlite_file, tmp_path, what):
+    copy = tmp_path / "copy.db"
+    if what == "pipe":
+        os.mkfifo(copy)
+    else:
+        (tmp_path / "copy.db-wal").write_text("the commits of another database")
+    with pytest.raises(ConflictError):
+        backup.back_up(sqlite_file, copy, force=True)
+    assert not copy.is_file()
+
+
+def test_a_damaged_source_is_named_instead_of_its_copy(sqlite_file, tmp_path):
+    with sqlite_file.open("r+b") as file:
+        file.seek(4096)
+        file.write(b"x" * 4096)
+    with pytest.raises(StoreCorrupt, match=f"{sqlite_file.name} is damaged"):
+        backup.back_up(sqlite_file, tmp_path / "copy.db")
+
+
+def test_a_restore_is_private_while_it_copies(sqlite_file, tmp_path, monkeypatch):
+    modes = []
+    copy_file = shutil.copyfile
+
+    def copy_and_look(source, target):
+        copy_file(source, target)
+        modes.append(stat.S_IMODE(target.stat().st_mode))
+
+    monkeypatch.setattr(shutil, "copyfile", copy_and_look)
+    backup.stage(sqlite_file, tmp_path / "restored.db", None)
+    assert modes == [0o600]
+
+
+async def test_tags_and_data_are_not_taken_for_settings(store, tmp_path):
+    job = await making.add_job(store, tags=("at_most_once",), data={"action": {"kind": "notify"}})
+    await making.claimed(store, job)
+    copy = tmp_path / "copy.db"
+    assert backup.back_up(tmp_path / "everbell.db", copy).restarts.alerts == ()
+    staged = backup.stage(copy, tmp_path / "restored.db", None)
+    with closing(apsw.Connection(str(staged))) as db:
+        assert db.execute("SELECT state FROM runs").get == "claimed"
+
+
+def test_a_restore_replaces_the_file_that_a_link_names(tmp_path):
+    def everbell(*words):
+        done = cli.everbell(tmp_path, dict(os.environ), *words)
+        assert done.returncode == 0, done.stderr
+
+    everbell("init", ".")
+    link = tmp_path / "everbell.db"
+    file = link.rename(tmp_path / "elsewhere.db")
+    link.symlink_to(file)
+    everbell("backup", "copy.db")
+    everbell("job", "create", "later", "--", "true")
+    everbell("restore", "copy.db", "--yes")
+    assert link.is_symlink()
+    assert backup.examine(file).jobs == 0
