@@ -13,6 +13,8 @@ from everbell.stores.cluster import list_nodes
 from everbell.stores.rewind import DECIDED_TOO_EARLY
 from everbell.stores.sql import Sql
 
+_EXEC_KINDS = ("command", "script", "python", "queue")
+"""The kinds of action that a key could store before they needed the scope ``exec``."""
 # PostgreSQL has the name of a job in `definitions`, and SQLite in `jobs`.
 _JOBS = "jobs LEFT JOIN definitions ON job_id = id"
 _HOLDS = f"""
@@ -30,7 +32,7 @@ class _InDefinition(NamedTuple):
 
     has_schedule: str
     needs_exec: str
-    """Whether the action or the check is more than an HTTP request."""
+    """Whether the action or the check is one of ``_EXEC_KINDS``."""
     is_script: str
     interpreter: str
 
@@ -39,7 +41,8 @@ _ON_SQLITE = _InDefinition(
     has_schedule="json_valid(definition) AND definition ->> '$.schedule' IS NOT NULL",
     needs_exec=(
         "json_valid(definition)"
-        " AND (definition ->> '$.action.kind' <> 'http' OR definition ->> '$.check.kind' <> 'http')"
+        f" AND (definition ->> '$.action.kind' IN {_EXEC_KINDS}"
+        f" OR definition ->> '$.check.kind' IN {_EXEC_KINDS})"
     ),
     is_script="json_valid(definition) AND definition ->> '$.action.kind' = 'script'",
     interpreter="definition ->> '$.action.interpreter'",
@@ -47,7 +50,7 @@ _ON_SQLITE = _InDefinition(
 # These search the text, because before version 16, PostgreSQL can't test whether it is valid JSON.
 _ON_POSTGRES = _InDefinition(
     has_schedule="""definition ~ '"schedule": ?"'""",
-    needs_exec="""definition ~ '"kind": ?"(command|script|python|queue)"'""",
+    needs_exec=f"""definition ~ '"kind": ?"({"|".join(_EXEC_KINDS)})"'""",
     is_script="""definition ~ '"kind": ?"script"'""",
     interpreter="""substring(definition from '"interpreter": ?"([^"]*)"')""",
 )
@@ -67,7 +70,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
     # Enabled, but it has never run, and its schedule has no more slots.
     never_runs = f"""
         enabled AND parked = '' AND quarantined = '' AND next_slot_us IS NULL
-        AND run_on NOT LIKE 'each%' AND {in_definition.has_schedule}
+        AND run_on || ' ' NOT LIKE 'each %' AND {in_definition.has_schedule}
         AND NOT EXISTS (SELECT 1 FROM {ledger} r WHERE r.job_id = jobs.id)
     """
     # A clock that was ahead has decided, or even run, a slot that is still to come.

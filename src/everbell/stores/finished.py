@@ -69,8 +69,8 @@ def is_one_time(dialect: Dialect) -> str:
         definition = "replace(d.definition, '\\u0000', '\\u0020')::jsonb"  # jsonb has no NUL
         false = "'false'"
     schedule = f"coalesce({definition} ->> 'override', {definition} ->> 'schedule')"
-    # `@at` may follow `CRON_TZ=...`. With the added space, the pattern matches it at the start too.
-    is_at_a_time = f"' ' || {schedule} LIKE '% @at %'"
+    # `@at` may follow `CRON_TZ=...`, and any kind of white space may surround it.
+    is_at_a_time = f"{schedule} LIKE '%@at%'"
     does_not_repeat = f"{definition} ->> 'repeat' = {false} AND {schedule} IS NOT NULL"
     return f"""(
         SELECT {is_at_a_time} OR ({does_not_repeat})

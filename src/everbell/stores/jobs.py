@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job, JobVersion
-from everbell.stores import rows
+from everbell.stores import conditions, rows
 from everbell.stores.sql import Parameters, Sql, find_row
 
 # The first version of a job has the text CURRENT until the job is edited, which saves space.
@@ -69,6 +69,12 @@ async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
         )
         versions.append(version)
     return versions
+
+
+async def recount_holds(sql: Sql, job_id: int) -> None:
+    """Correct ``jobs.held`` after an edit, because the hold of a project doesn't stop an alert."""
+    update = f"UPDATE jobs SET held = {conditions.HELD} WHERE id = $1 AND held <> {conditions.HELD}"
+    await sql.execute(update, job_id)
 
 
 async def keep_versions(sql: Sql, job_id: int, text: str) -> None:

@@ -252,3 +252,13 @@ class ChangesContract:
         await store.delete_job(job.id)
         assert await store.list_holds() == []
         assert await store.list_projects(None, Page(limit=0)) == ([], 1)
+
+    async def test_a_hold_follows_an_edit_to_or_from_an_alert(self, store: Store) -> None:
+        alert = await add_job(store, "a", action=NotifyAction(to=("ops@example.com",)))
+        command = await add_job(store, "b")
+        await store.add_hold(hold("project", alert.project_id))
+        await self._change(store, alert.id, definition=replace(command.definition, name="a"))
+        await self._change(store, command.id, definition=replace(alert.definition, name="b"))
+        for job in (alert, command):
+            await store.enqueue(new_run(job), NOW)
+        assert [run.key.job_id for run in await store.take_queued("n1", NOW, 9)] == [command.id]

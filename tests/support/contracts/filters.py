@@ -238,3 +238,7 @@ class FiltersContract:
         assert await store.list_credentials(Page()) == ([key], 1)
         assert await store.list_credentials(Page(), "session") == ([session], 1)
         assert (session.kind, session.origin) == ("session", "{}")
+
+    async def test_a_one_time_schedule_may_have_a_tab(self, store):
+        await add_job(store, "a", cursor=None, schedule="@at\t2020-01-01T00:00:00Z")
+        assert await names(store, finished=True) == "a"

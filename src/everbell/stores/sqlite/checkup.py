@@ -35,7 +35,7 @@ def check_up(path: Path, now_us: int) -> Checkup:
             raise StoreCorrupt(f"{path} is not an Everbell database", hint="check database.url")
         moved.refuse(db, str(path))
         size = path.stat().st_size
-        wal = path.with_name(path.name + "-wal")
+        wal = Path(f"{path.resolve()}-wal")
         integrity = ""
         if size <= CHECKED_BYTES:
             integrity = str(db.execute("PRAGMA quick_check(1)").get)

@@ -86,6 +86,7 @@ def open_writer(
     _keep_private(path, create=create)
     with translated(path):
         db = connect(path, _READ_WRITE_CREATE if create else apsw.SQLITE_OPEN_READWRITE)
+        db.set_busy_timeout(int(busy_timeout_s * 1000))
         if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
             db.close()
             raise _missing(path)
@@ -160,7 +161,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
         message = f"no file {path}"
         raise StoreUnavailable(message, hint="name an Everbell database, or a backup of one")
     # Without a log file, no process is writing. With one, it is part of the database.
-    live = Path(f"{path}-wal").exists()
+    live = Path(f"{Path(path).resolve()}-wal").exists()
     uri = f"{Path(path).absolute().as_uri()}?{'mode=ro' if live else 'immutable=1'}"
     with translated(path):
         flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
@@ -215,7 +216,6 @@ def _prepare(
     busy_timeout_s: float,
     upgrade: Announce | None,
 ) -> None:
-    db.set_busy_timeout(int(busy_timeout_s * 1000))
     _check_header(db, path)
     if not _is_checked(db, path):
         _check_pages(db, path)

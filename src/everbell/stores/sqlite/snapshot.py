@@ -28,6 +28,8 @@ _LARGE_ROW_TABLES = frozenset(
         "definitions",
         "job_versions",
         "earlier_actions",
+        "runs",
+        "ended_runs",
         "output",
         "remembered",
         "request_answers",

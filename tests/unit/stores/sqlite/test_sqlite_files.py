@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import apsw
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import (
@@ -19,15 +21,17 @@ from everbell.domain.errors import (
     StoreUnavailable,
     ValidationError,
 )
-from everbell.domain.job import Definition, HttpAction
+from everbell.domain.job import Definition, HttpAction, NotifyAction
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.stores.sqlite import SqliteStore
-from everbell.stores.sqlite.connection import connect, migrate, migrations
+from everbell.stores.sqlite import SqliteStore, snapshot
+from everbell.stores.sqlite.checkup import check_up
+from everbell.stores.sqlite.connection import connect, migrate, migrations, open_read_only_file
 from support.contracts.making import (
     NOW,
     add_job,
     add_jobs,
     claimed,
+    credential,
     decision,
     definition,
     hold,
@@ -342,3 +346,56 @@ def test_a_new_database_never_looks_outdated_to_another_process(tmp_path):
     creator.set_wal_hook(lambda *_: versions.append(other.pragma("user_version")) or 0)
     migrate(creator)
     assert versions == [migrations()[-1][0]]
+
+
+@pytest.fixture
+async def live_store(sqlite_file: Path) -> AsyncIterator[SqliteStore]:
+    """A store that has ``sqlite_file`` open."""
+    store = await SqliteStore.open(sqlite_file)
+    yield store
+    await store.close()
+
+
+async def test_a_damaged_row_breaks_no_filter_by_tag(live_store, sqlite_file) -> None:
+    await add_jobs(live_store, new_job("damaged", tags=("a",)), new_job("whole", tags=("a",)))
+    change(sqlite_file, "UPDATE definitions SET definition = definition || 'x' WHERE job_id = 1")
+    jobs, _ = await live_store.list_jobs(JobFilter(tag="a"), Page())
+    assert [job.name for job in jobs] == ["whole"]
+
+
+async def test_the_log_is_found_through_a_link(live_store, sqlite_file, tmp_path) -> None:
+    await add_job(live_store)
+    link = tmp_path / "link.db"
+    link.symlink_to(sqlite_file)
+    with contextlib.closing(open_read_only_file(str(link))) as db:
+        assert db.execute("SELECT count(*) FROM jobs").get == 1
+    assert check_up(link, NOW).wal_bytes > 0
+
+
+async def test_opening_an_existing_file_waits_for_a_lock(sqlite_file) -> None:
+    with contextlib.closing(connect(str(sqlite_file))) as other:
+        other.execute("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE").fetchall()
+        asyncio.get_running_loop().call_later(0.1, other.close)
+        store = await SqliteStore.open(sqlite_file, create=False, busy_timeout_s=60)
+    await store.close()
+
+
+async def test_the_checkup_reads_kinds_and_labels_exactly(live_store, sqlite_file) -> None:
+    await add_job(live_store, "alert", action=NotifyAction(to=("ops@example.com",)))
+    await live_store.add_credential(credential(project_id=1, scopes=("write",)))
+    await live_store.meta("credentials_before_exec", "1", overwrite=True)
+    assert check_up(sqlite_file, NOW).without_exec.count == 0
+    await add_job(live_store, cursor=None, schedule="@at 2020-01-01T00:00:00Z", run_on="each_db=a")
+    checkup = check_up(sqlite_file, NOW)
+    assert checkup.without_exec.count == 1
+    assert checkup.never.names == ("job",)
+
+
+async def test_large_inputs_move_in_small_batches(live_store, sqlite_file, monkeypatch) -> None:
+    job = await add_job(live_store)
+    for name in ("m1", "m2"):
+        await live_store.enqueue(replace(new_run(job, name), input="x" * 1000), NOW)
+    monkeypatch.setattr(snapshot, "BYTES", 1000)
+    with contextlib.closing(snapshot.SqliteSnapshot.open(sqlite_file)) as source:
+        [runs] = [shape for shape in source.shapes() if shape.part.name == "runs"]
+        assert [len(batch) for batch in source.rows(runs)] == [1, 1]
