@@ -28,7 +28,8 @@ from everbell.shapes.ledger import (
     StepOut,
 )
 from everbell.shapes.times import iso
-from everbell.usecases.files.apply import ApplyRequest, Planned, apply, plan
+from everbell.usecases.files.apply import Planned, apply, plan
+from everbell.usecases.files.request import ApplyRequest
 from everbell.usecases.files.steps import Step
 from everbell.usecases.jobs import job_warnings
 

@@ -30,17 +30,23 @@ def history(key: str, project: str | None, limit: int) -> None:
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
-    for it in answer["data"]:
+    for version in answer["data"]:
         parts = (
-            f"version {it['version']}",
-            local_time(it["since"], job["timezone"]),
-            f"{it['who']} (API key)" if it.get("by_key") else it.get("who"),
+            f"version {version['version']}",
+            local_time(version["since"], job["timezone"]),
+            f"{version['who']} (API key)" if version.get("by_key") else version.get("who"),
         )
-        remarks = ("" if it["enabled"] else "disabled", "" if it.get("has_action") else _UNKNOWN)
+        remarks = (
+            "" if version["enabled"] else "disabled",
+            "" if version.get("has_action") else _UNKNOWN,
+        )
         lines = [", ".join(filter(None, (*parts, *remarks)))]
-        for one in it["fields"]:
-            lines.append(f"  {one['field']}")
-            lines += (f"    {row}" for row in difference(one["field"], one["before"], one["after"]))
+        for change in version["fields"]:
+            lines.append(f"  {change['field']}")
+            lines += (
+                f"    {row}"
+                for row in difference(change["field"], change["before"], change["after"])
+            )
         for line in lines:
             click.echo(for_terminal(line))
     note_rest(answer)

@@ -65,14 +65,17 @@ class Chains:
             if after is not None:
                 self._by_name[after.name] = after
 
-    async def rights(self, definition: Definition, *, awaits: bool = True) -> Rights:
+    async def rights(self, definition: Definition) -> Rights:
         """Return the rights that it takes to control a job, as ``rights_for`` does.
 
-        ``awaits`` says whether links that wait for their follower to be created count. If True,
-        such a follower counts as a command (``Rights.EXEC``), provided that ``then_rights`` shows
-        that the author of the link could create one. If False, only existing followers count.
+        A missing follower counts as a command (``Rights.EXEC``), provided that ``then_rights``
+        shows that the author of the link could create one.
         """
-        return rights_for(definition, await self.followers(definition), awaits=awaits)
+        return rights_for(definition, await self.followers(definition))
+
+    async def present_rights(self, definition: Definition) -> Rights:
+        """Return the rights that a job takes with only those followers that exist."""
+        return rights_for(definition, await self.followers(definition), counts_missing=False)
 
     async def followers(self, definition: Definition) -> Followers:
         """Return the direct followers of a job, and all others that its rights depend on."""

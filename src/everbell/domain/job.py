@@ -87,7 +87,7 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
 
     def has_header(self, name: str) -> bool:
         """Return whether the job sets the header with this lower-case name."""
-        return any(given.lower() == name for given in self.headers)
+        return any(header.lower() == name for header in self.headers)
 
 
 class CommandAction(Record, frozen=True, tag_field="kind", tag="command"):
@@ -535,7 +535,7 @@ def compile_schedule(definition: Definition, uuid: str, created_us: int) -> Sche
         return schedule
     from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
 
-    pins = (Exchange(it.at_us, it.calendar_us, it.is_shared) for it in definition.pins)
+    pins = (Exchange(pin.at_us, pin.calendar_us, pin.is_shared) for pin in definition.pins)
     return PinnedSchedule(schedule, tuple(pins))
 
 

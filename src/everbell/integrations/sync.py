@@ -35,6 +35,7 @@ from everbell.ports.store import JobFilter
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects
 
@@ -278,7 +279,7 @@ def _check(services: Services, draft: Draft, job: Job | None) -> None:
     """Raise the problems of a job with its name, because a traceback shows only the message."""
     try:
         wanted = draft if job is None else _wanted(job, draft)
-        jobs.check_together(services, [(wanted, job)])
+        check_together(services, [(wanted, job)])
     except ValidationError as error:
         raise declare.refusal(draft, error.problems) from None
 

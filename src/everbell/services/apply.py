@@ -1,6 +1,7 @@
 """Updates the stored jobs to match a file; applying the same file again changes nothing."""
 
-from everbell.usecases.files.apply import ApplyRequest, Planned, apply, plan
+from everbell.usecases.files.apply import Planned, apply, plan
+from everbell.usecases.files.request import ApplyRequest
 from everbell.usecases.files.steps import DAY_US, LOAD_JOBS_MAX, Step, What
 
 __all__ = ["DAY_US", "LOAD_JOBS_MAX", "ApplyRequest", "Planned", "Step", "What", "apply", "plan"]

@@ -1,12 +1,12 @@
 """Creates, changes, enables, disables and deletes jobs, and moves their cursors."""
 
 from everbell.domain.jobs.edits import reschedules, restarted
+from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.jobs.jobs import (
     MACHINES_MAX,
     TRIES,
     Edit,
     change,
-    check_together,
     copies,
     create,
     delete,

@@ -52,10 +52,11 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     projects.default projects.find projects.named_or_default projects.visible_project_ids
     quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts
     start_urls.start job_warnings.of_jobs job_warnings.of_plan jobs.by_ids renames.follow_rename
-    control.approve control.as_seen control.controlled control.require control.require_for_retry
+    approval.approve control.as_seen control.controlled control.require control.require_for_retry
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
-    credentials.warn_of_remaining origins.of_actor origins.creator_of"""
+    credentials.warn_of_remaining origins.of_actor origins.creator_of
+    request.with_projects stored_jobs.read_stored"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 

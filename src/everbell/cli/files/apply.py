@@ -130,20 +130,20 @@ def _request(
             if len(parts) == 1:
                 raise
         except Invalid as error:
-            if not (is_export and any(it.code == "never_runs" for it in error.fields)):
+            if not (is_export and any(field.code == "never_runs" for field in error.fields)):
                 raise
             return api.call("jobs_apply", body=whole)
     return apply_in_parts(api, whole, parts, report)
 
 
 def _with_places(error: ApiError, places: Places) -> ApiError:
-    def place(found: re.Match[str]) -> str:
-        number = int(found[1])
+    def place(pointer: re.Match[str]) -> str:
+        number = int(pointer[1])
         if not isinstance(places, JobFile):
-            return f"{places[number]}: " if number < len(places) else found[0]
+            return f"{places[number]}: " if number < len(places) else pointer[0]
         if number >= len(places.body["jobs"]):
-            return found[0]
-        steps = re.split(r"[ :]", found.string[found.end() :])[0].split("/")[1:]
+            return pointer[0]
+        steps = re.split(r"[ :]", pointer.string[pointer.end() :])[0].split("/")[1:]
         field = tuple(step.replace("~1", "/").replace("~0", "~") for step in steps)
         return f"{places.place(number, field)}: "
 
@@ -151,8 +151,10 @@ def _with_places(error: ApiError, places: Places) -> ApiError:
     fields = error.fields
     message = error.message
     # A single problem names its job in the message; several have a line each.
-    if len(fields) == 1 and (job := fields[0].pointer.partition(": ")[0]) not in message:
-        message = f"{job}: {message}"
+    if len(fields) == 1:
+        job = fields[0].pointer.partition(": ")[0]
+        if job not in message:
+            message = f"{job}: {message}"
     return type(error)(replace(error.problem, detail=message))
 
 
@@ -165,7 +167,7 @@ def confirm_removals(api: Api, body: dict[str, Any], places: Places, *, yes: boo
     if yes or not _may_remove(api, body):
         return
     steps = send(api, {**body, "plan": True}, places)["data"]["steps"]
-    removed = [f"{one['project']}/{one['job']}" for one in steps if one["what"] == "remove"]
+    removed = [f"{step['project']}/{step['job']}" for step in steps if step["what"] == "remove"]
     for name in removed:
         say(f"- {name}")
     if removed:
@@ -199,8 +201,10 @@ def _show_plan(answer: dict[str, Any]) -> None:
     for step in data["steps"]:
         mark = {"add": "+", "change": "~", "remove": "-"}[step["what"]]
         click.echo(f"{mark} {step['project']}/{step['job']}")
-        for one in step["fields"]:
-            click.echo(f"    {one['field']}: {_value(one['before'])} -> {_value(one['after'])}")
+        for change in step["fields"]:
+            click.echo(
+                f"    {change['field']}: {_value(change['before'])} -> {_value(change['after'])}"
+            )
         if step["moves"] is not None:
             _show_times(step)
     if data["steps"] and data["load_after"]:
@@ -214,25 +218,27 @@ def _show_plan(answer: dict[str, Any]) -> None:
 
 
 def _value(value: Any) -> str:
+    if value is None:
+        return "none"
     text = plain_json(json.dumps(value, ensure_ascii=False))
-    return "none" if value is None else text if len(text) <= 200 else text[:200] + "..."
+    return text if len(text) <= 200 else text[:200] + "..."
 
 
 def _show_times(step: dict[str, Any]) -> None:
-    found = step["moves"]
+    moves = step["moves"]
     zone = step["timezone"]
 
     def times(listed: list[str]) -> str:
         return ", ".join(local_time(at, zone) for at in listed[:SHOWN_TIMES]) or "never"
 
-    until = local_time(found["until"], zone) + ("" if found["whole"] else " (limit reached)")
-    changes = f"{found['gone_count']} removed, {found['new_count']} new, {found['kept_count']} kept"
+    until = local_time(moves["until"], zone) + ("" if moves["whole"] else " (limit reached)")
+    changes = f"{moves['gone_count']} removed, {moves['new_count']} new, {moves['kept_count']} kept"
     click.echo(f"    scheduled times until {until}: {changes}")
     if step["what"] != "add":
-        click.echo(f"      before: {times(found['before'])}")
+        click.echo(f"      before: {times(moves['before'])}")
     if step["what"] != "remove":
-        click.echo(f"      after:  {times(found['after'])}")
-    if (edit := found["edit"]) is not None:
+        click.echo(f"      after:  {times(moves['after'])}")
+    if (edit := moves["edit"]) is not None:
         following = times([edit["next"]] if edit["next"] else [])
         click.echo(f"      {edit['kind']} because of this change: {times(edit['slots'])}")
         click.echo(f"      (last run {times([edit['last']])}, next run {following})")

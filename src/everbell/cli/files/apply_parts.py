@@ -55,10 +55,12 @@ def _call(api: Api, body: dict[str, Any], part: Sequence[int], **fields: Any) ->
     jobs = [body["jobs"][index] for index in part]
     request = {**body, **fields, "jobs": jobs, "prune": "remove" in fields, "is_part": True}
     if uuids := body.get("uuids"):
-        request["uuids"] = {it["name"]: uuids[it["name"]] for it in jobs if it["name"] in uuids}
+        names = [job["name"] for job in jobs]
+        request["uuids"] = {name: uuids[name] for name in names if name in uuids}
 
-    def in_file(found: re.Match[str]) -> str:
-        return f"/jobs/{part[int(found[1])]}" if int(found[1]) < len(part) else found[0]
+    def in_file(pointer: re.Match[str]) -> str:
+        index = int(pointer[1])
+        return f"/jobs/{part[index]}" if index < len(part) else pointer[0]
 
     try:
         return api.call("jobs_apply", body=request)
@@ -68,7 +70,9 @@ def _call(api: Api, body: dict[str, Any], part: Sequence[int], **fields: Any) ->
 
 def with_pointers(error: ApiError, new: Callable[[re.Match[str]], str]) -> ApiError:
     """Return an error in which ``new`` has replaced each pointer to a job."""
-    fields = tuple(replace(it, pointer=POINTER.sub(new, it.pointer)) for it in error.fields)
+    fields = tuple(
+        replace(field, pointer=POINTER.sub(new, field.pointer)) for field in error.fields
+    )
     detail = POINTER.sub(new, error.message)
     return type(error)(replace(error.problem, errors=fields, detail=detail))
 
@@ -100,14 +104,16 @@ class _Answers:
         self.ids.update(self._last["unchanged_ids"])
         for step in self._last["steps"]:
             self._steps.setdefault((step["project"], step["job"], step["what"] == "remove"), step)
-            self.ids.update(() if step["id"] is None else (step["id"],))
+            if step["id"] is not None:
+                self.ids.add(step["id"])
         self._notes |= dict.fromkeys(answer.get("notes") or ())
 
     def merged(self, total: int) -> dict[str, Any]:
         steps = list(self._steps.values())
-        added, changed, removed = (
-            sum(step["what"] == what for step in steps) for what in ("add", "change", "remove")
-        )
+        kinds = [step["what"] for step in steps]
+        added = kinds.count("add")
+        changed = kinds.count("change")
+        removed = kinds.count("remove")
         data = {name: self._last[name] for name in ("applied", "owner", "at")}
         data |= {"steps": steps, "added": added, "changed": changed, "removed": removed}
         data |= {"unchanged": total - added - changed}

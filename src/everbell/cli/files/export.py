@@ -42,9 +42,12 @@ def export(
     """Write jobs to stdout, in a file that `everbell apply` reads."""
     if crontab and form:
         raise UsageError("--crontab and --format can't be combined")
-    if (user is not None) + system > crontab:
+    has_user = user is not None
+    if (has_user and system) or ((has_user or system) and not crontab):
         raise UsageError("give --crontab with either --user or --system")
-    head: dict[str, Any] = {"format_version": FILE_FORMAT, **({"owner": owner} if owner else {})}
+    head: dict[str, Any] = {"format_version": FILE_FORMAT}
+    if owner:
+        head["owner"] = owner
     api = connect(state())
     bodies = _bodies(api, project, owner)
     if project is not None:
@@ -90,7 +93,7 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
     names = JobNames()
     chained = []
     holds = api.call("holds_list")["data"]
-    held = {(it["scope"], it["target_id"] or 0) for it in holds}
+    held = {(hold["scope"], hold["target_id"] or 0) for hold in holds}
     with progress("exporting") as report:
         for page in api.each_page("jobs_list", {"project": project}):
             for job in page["data"]:

@@ -21,10 +21,12 @@ from everbell.domain.machines.machines import commands_user
 
 def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) -> None:
     """Print the crontab of ``user``, or with None that of the system. Raises UsageError."""
-    homes = {it.pw_name: it.pw_dir for it in pwd.getpwall()}
+    homes = {account.pw_name: account.pw_dir for account in pwd.getpwall()}
     host = state().host()
-    own = [it["labels"] for it in api.call("nodes_list")["data"] if it["host"] == host]
-    default_user = next(filter(None, map(commands_user, own)), "") or _configured_user(api)
+    labels_here = [
+        node["labels"] for node in api.call("nodes_list")["data"] if node["host"] == host
+    ]
+    default_user = next(filter(None, map(commands_user, labels_here)), "") or _configured_user(api)
     default_user = default_user if default_user in homes else ""
     machine = Machine(host, local_zone(), default_user, homes, cron_environment(), installed_cron())
     written = machine_crontab(jobs, machine, user)

@@ -77,30 +77,36 @@ def init(
         home = Path(state().load(notes=False, own=True).directory)
     else:
         home = Path(chosen).expanduser().absolute().parent
-    given = {"--username": username, "--password": password, "--secret-key": secret_key}
+    values_by_option = {"--username": username, "--password": password, "--secret-key": secret_key}
     path = secrets_path(home)
     if path.exists() and not force:
-        if generate and not any(given.values()):
+        if generate and not any(values_by_option.values()):
             say(f"{path} exists; nothing was changed (--force replaces it)")
             return
         hint = "--force replaces it, but then the database here can't be opened anymore"
         raise ConflictError(f"{path} exists", hint=hint)
-    missing = [option for option, value in given.items() if not value]
+    missing = [option for option, value in values_by_option.items() if not value]
     if generate:
-        made = generate_secrets()
-        values = [made.auth_username, made.auth_password, made.secret_key]
-        given |= {o: v for o, v in zip(given, values, strict=True) if o in missing}
+        generated = generate_secrets()
+        values_by_option = {
+            "--username": username or generated.auth_username,
+            "--password": password or generated.auth_password,
+            "--secret-key": secret_key or generated.secret_key,
+        }
     elif missing and not can_ask():
         message = f"{', '.join(missing)} missing, and this is not a terminal"
         raise UsageError(message, hint="add them, or --generate")
-    for option in () if generate else missing:
-        hidden = option != "--username"
-        text = option.removeprefix("--").replace("-", " ").capitalize()
-        given[option] = click.prompt(text, hide_input=hidden, confirmation_prompt=hidden, err=True)
+    else:
+        for option in missing:
+            is_hidden = option != "--username"
+            text = option.removeprefix("--").replace("-", " ").capitalize()
+            values_by_option[option] = click.prompt(
+                text, hide_input=is_hidden, confirmation_prompt=is_hidden, err=True
+            )
     secrets = Secrets(
-        secret_key=str(given["--secret-key"]),
-        auth_username=str(given["--username"]),
-        auth_password=str(given["--password"]),
+        secret_key=str(values_by_option["--secret-key"]),
+        auth_username=str(values_by_option["--username"]),
+        auth_password=str(values_by_option["--password"]),
     )
     if path.exists():
         _keep_old(path, yes=yes)
@@ -134,9 +140,9 @@ def _keep_old(path: Path, *, yes: bool) -> None:
 @click.option("--project", help="Only for this project.")
 @click.option("--expires-in", type=DURATION, help="Expires after this time, such as 90d.")
 @click.option("--expires-at", type=TIME, help="Expires at this time.")
-def create(name: str, scopes: tuple[str, ...], **given: Any) -> None:
+def create(name: str, scopes: tuple[str, ...], **options: Any) -> None:
     """Create an API key. Its secret is shown only once."""
-    body = {"name": name, "scopes": list(scopes) or None, **given}
+    body = {"name": name, "scopes": list(scopes) or None, **options}
     body = {key: value for key, value in body.items() if value is not None}
     # Users of Scheduler0 run this right after `config init` and `credential init`.
     _show_secret(connect(state(), create=True, changes=True).call("credentials_create", body=body))
@@ -166,9 +172,9 @@ def grant(key: str, scopes: tuple[str, ...]) -> None:
     credential of a single project, it needs the setting execution.project_uids.
     """
     api = connect(state(), changes=True)
-    found = get_credential(api, key)
-    body = {"scopes": [*found["scopes"], *scopes]}
-    print_record(_with_creators(api.call("credentials_change", found["id"], body=body)), COLUMNS)
+    stored = get_credential(api, key)
+    body = {"scopes": [*stored["scopes"], *scopes]}
+    print_record(_with_creators(api.call("credentials_change", stored["id"], body=body)), COLUMNS)
 
 
 @credential.command("list")
@@ -177,10 +183,12 @@ def list_(limit: int) -> None:
     """List API keys, and who created them."""
     api = connect(state())
     answer = api.pages("credentials_list", {}, limit)
-    if state().form == "table" and any(one["project_id"] for one in answer["data"]):
-        names = {one["id"]: one["name"] for one in api.pages("projects_list", {})["data"]}
-        for one in answer["data"]:
-            one["project"] = names.get(one["project_id"])
+    if state().form == "table" and any(key["project_id"] for key in answer["data"]):
+        names = {
+            project["id"]: project["name"] for project in api.pages("projects_list", {})["data"]
+        }
+        for key in answer["data"]:
+            key["project"] = names.get(key["project_id"])
     print_answer(_with_creators(answer), COLUMNS, _short)
 
 
@@ -224,9 +232,9 @@ def get(key: str) -> None:
 def rotate(key: str, grace: float | None) -> None:
     """Create a new secret for an API key."""
     api = connect(state(), changes=True)
-    found = get_credential(api, key)
+    stored = get_credential(api, key)
     body = {} if grace is None else {"grace": grace}
-    _show_secret(api.call("credentials_rotate", found["id"], body=body))
+    _show_secret(api.call("credentials_rotate", stored["id"], body=body))
 
 
 @credential.command("revoke")
@@ -235,12 +243,12 @@ def rotate(key: str, grace: float | None) -> None:
 def revoke(key: str, *, yes: bool) -> None:
     """Revoke a credential immediately."""
     api = connect(state(), changes=True)
-    found = get_credential(api, key)
-    name = f"`{found['name']}`" if found["name"] else found["api_key"]
-    what = f"credential {name} (id {found['id']})"
-    confirm(f"Revoke {what}?", yes=yes)
-    api.call("credentials_revoke", found["id"])
-    say(f"{what} revoked")
+    stored = get_credential(api, key)
+    name = f"`{stored['name']}`" if stored["name"] else stored["api_key"]
+    subject = f"credential {name} (id {stored['id']})"
+    confirm(f"Revoke {subject}?", yes=yes)
+    api.call("credentials_revoke", stored["id"])
+    say(f"{subject} revoked")
 
 
 # --- secrets -------------------------------------------------------------------------------------
@@ -381,7 +389,9 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
     store = await open_checked(loaded, require_secrets(loaded.directory), upgrade=note)
     try:
         now_us = SystemClock().now_us()
-        living = [it for it in await store.list_nodes() if it.state in LIVING and not it.is_agent]
+        living = [
+            node for node in await store.list_nodes() if node.state in LIVING and not node.is_agent
+        ]
         if running := [node.name for node in living if node.lease_until_us > now_us]:
             message = f"node {running[0]} is running and can't read secrets with a new key"
             raise ConflictError(message, hint="stop all nodes first: `everbell stop`")
@@ -400,15 +410,15 @@ def delete_secret(name: str, project: str | None, *, yes: bool) -> None:
     api = connect(state(), changes=True)
     query = {"project": project}
     owner = api.call("secrets_get", name, query=query)["data"]["project"]
-    what = f"secret `{name}` of project `{owner}`"
-    confirm(f"Delete {what}?", yes=yes)
+    subject = f"secret `{name}` of project `{owner}`"
+    confirm(f"Delete {subject}?", yes=yes)
     try:
         api.call("secrets_delete", name, query=query)
     except Conflict as error:
         say(error.message)
         confirm("Delete it anyway?", yes=yes)
         api.call("secrets_delete", name, query={**query, "force": True})
-    say(f"{what} deleted")
+    say(f"{subject} deleted")
 
 
 def _show_stored(answer: dict[str, Any]) -> None:

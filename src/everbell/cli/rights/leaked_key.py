@@ -47,18 +47,18 @@ def replace_secrets(loaded: Loaded, old: Secrets) -> None:
     before the database changes, so that ``finish_interrupted`` can always complete the change.
     """
     with contextlib.closing(open_api(loaded, old)) as api:
-        found = api.pages("credentials_list", {})["data"]
-        active = [one for one in found if not one["archived"]]
-        for one in active:
-            api.call("credentials_revoke", one["id"])
+        keys = api.pages("credentials_list", {})["data"]
+        active = [key for key in keys if not key["archived"]]
+        for credential in active:
+            api.call("credentials_revoke", credential["id"])
         say(f"revoked {count(len(active), 'credential')}")
         # They can't sign in without the old key, and an intruder may have added some.
         for kind, plural, hint in _KEYED:
-            for one in api.pages(f"{plural}_list", {})["data"]:
-                api.call(f"{plural}_remove", one["name"])
-                say(f"removed the {kind} {one['name']}; {hint}")
-    kept = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
-    say(f"kept the old secrets as {kept}, only for older backups")
+            for credential in api.pages(f"{plural}_list", {})["data"]:
+                api.call(f"{plural}_remove", credential["name"])
+                say(f"removed the {kind} {credential['name']}; {hint}")
+    old_path = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
+    say(f"kept the old secrets as {old_path}, only for older backups")
     new = replace(
         generate_secrets(), encryption_keys=old.encryption_keys[:1], databases=old.databases
     )

@@ -59,14 +59,14 @@ def open_() -> None:
 
 def print_link(api: Api, answer: dict[str, Any]) -> None:
     """Print a link to the dashboard, with the address that a browser needs."""
-    at = state()
-    if server := at.server_url:
+    context = state()
+    if server := context.server_url:
         address = (server if "://" in server else f"http://{server}").rstrip("/")
         address = address.removesuffix("/api/v1")
     else:
         address = _own_address(api)
     answer["data"]["url"] = address + answer["data"]["path"]
-    if at.form in {"table", "id", "name"}:
+    if context.form in {"table", "id", "name"}:
         click.echo(answer["data"]["url"])
     else:
         print_answer(answer, [("URL", "url"), ("EXPIRES", "expires_at")])
@@ -77,11 +77,11 @@ def _own_address(api: Api) -> str:
 
     It is empty if all nodes run inside programs, because only those know where they mount the API.
     """
-    at = state()
-    server = at.load(notes=False).settings.server
-    nodes = [it for it in api.call("nodes_list")["data"] if it["state"] in LIVING]
-    nodes = [it for it in nodes if "agent" not in it["roles"]]
-    serving = [it for it in nodes if it["address"]]
+    context = state()
+    server = context.load(notes=False).settings.server
+    nodes = [node for node in api.call("nodes_list")["data"] if node["state"] in LIVING]
+    nodes = [node for node in nodes if "agent" not in node["roles"]]
+    serving = [node for node in nodes if node["address"]]
     if nodes and not serving and not server.public_url:
         note(
             "the running nodes have no port of their own, so this is only the path of the link; "
@@ -89,7 +89,7 @@ def _own_address(api: Api) -> str:
             "or set server.public_url to that address"
         )
         return ""
-    here = [it["address"] for it in serving if it["host"] == at.host()]
+    here = [node["address"] for node in serving if node["host"] == context.host()]
     configured = f"{server.scheme}://{server.host}:{server.port}"
     address = browser_address(server, configured if configured in here or not here else here[0])
     if not nodes:
@@ -120,11 +120,16 @@ def check(email: str | None, groups: tuple[str, ...], subject: str | None) -> No
         hint = "see `sign_in.access` in `everbell config show`"
         raise ForbiddenError("no access rule matches, so this person can't sign in", hint=hint)
     rows = [
-        {"rule": it.text, "role": it.role, "project": it.project or None, "scopes": ROLES[it.role]}
-        for it in rules
+        {
+            "rule": rule.text,
+            "role": rule.role,
+            "project": rule.project or None,
+            "scopes": ROLES[rule.role],
+        }
+        for rule in rules
     ]
     if state().form == "table":
-        click.echo("\n".join(it.text for it in rules))
+        click.echo("\n".join(rule.text for rule in rules))
     else:
         print_answer({"data": rows}, [("RULE", "rule"), ("ROLE", "role"), ("PROJECT", "project")])
 
@@ -144,19 +149,19 @@ def revoke(name: str) -> None:
     the command names those that still work.
     """
     api = connect(state(), changes=True)
-    known = api.pages("sessions_list", {})["data"]
-    found = [it for it in known if name.lower() in _spellings(it["name"])]
-    found = found or [it for it in known if str(it["id"]) == name]
-    if not found:
+    sessions = api.pages("sessions_list", {})["data"]
+    matching = [session for session in sessions if name.lower() in _spellings(session["name"])]
+    matching = matching or [session for session in sessions if str(session["id"]) == name]
+    if not matching:
         _note_keys_by_name(api, name)
         raise NotFoundError(f"`{name}` has no session", hint="see `everbell sign-in list`")
     notes: dict[str, None] = {}  # each session of a person has the same note
-    for session in found:
+    for session in matching:
         notes |= dict.fromkeys(api.call("sessions_revoke", session["id"]).get("notes", ()))
     if state().form == "table":
-        say(f"{count(len(found), 'session')} of {found[0]['name']} revoked")
+        say(f"{count(len(matching), 'session')} of {matching[0]['name']} revoked")
     else:
-        print_answer({"data": found}, COLUMNS)
+        print_answer({"data": matching}, COLUMNS)
     for text in notes:
         note(text)
 

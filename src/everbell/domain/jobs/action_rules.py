@@ -164,8 +164,8 @@ def _body(action: HttpAction, body: str) -> Iterator[FieldProblem]:
 
 def success_test(success: tuple[str, ...]) -> Callable[[int], bool]:
     """Return a function that returns whether a status is a success."""
-    ranges = [found for text in success if (found := _statuses(text)) is not None]
-    return lambda status: any(status in found for found in ranges)
+    ranges = [statuses for statuses in map(_statuses, success) if statuses is not None]
+    return lambda status: any(status in statuses for statuses in ranges)
 
 
 def _statuses(text: str) -> range | None:
@@ -351,10 +351,12 @@ def alert_problems(action: NotifyAction) -> Iterator[FieldProblem]:
             yield FieldProblem(f"/action/{name}", "has an empty name", hint="leave it out for all")
     if not action.on:
         yield FieldProblem("/action/on", "is empty", hint="such as failure, recovered")
-    for name, most in (("after", 1000), ("per_hour", 3600)):
-        if not 1 <= (value := getattr(action, name)) <= most:
-            yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {most}")
-    found = QUIET.fullmatch(action.quiet)
-    if action.quiet and (found is None or found.groups()[:2] == found.groups()[2:]):
+    for name, highest in (("after", 1000), ("per_hour", 3600)):
+        if not 1 <= (value := getattr(action, name)) <= highest:
+            yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {highest}")
+    quiet_hours = QUIET.fullmatch(action.quiet)
+    if action.quiet and (
+        quiet_hours is None or quiet_hours.groups()[:2] == quiet_hours.groups()[2:]
+    ):
         hint = "such as 22:00-07:00"
         yield FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import date
 from itertools import count
@@ -127,7 +126,7 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         times = _decide(was, wanted, moment)
         moved = {at: to for name, at in was.items() if at and (to := times.get(name)) and to != at}
         pins = _pins(times, wanted, max(past.from_us, old.created_us))
-        fresh = [it for it in pins if it not in old.definition.pins or not old.enabled]
+        fresh = [pin for pin in pins if pin not in old.definition.pins or not old.enabled]
         notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
         notes += _other_days(new, calendar, was, wanted, now_us)
         new = _with(new, pins=pins)
@@ -139,24 +138,33 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     # 2. A due slot that the new version still has stays due, and it gets no others in the past.
     schedule = compiled(new)
     after_us = max(now_us, old.ranged_until_us)
-    kept: list[int] = []
+    staying: list[int] = []
     if due and schedule is not None and new.enabled and not old.quarantined:
-        kept, extra = _still_due(due, schedule, now_us)
-        new = _with(new, pins=(*new.definition.pins, *(Pin(calendar_us=it) for it in extra)))
-    next_us = kept[0] if kept else schedule and schedule.next_us(after_us)
+        staying, extra = _still_due(due, schedule, now_us)
+        removals = (Pin(calendar_us=at_us) for at_us in extra)
+        new = _with(new, pins=(*new.definition.pins, *removals))
+    next_us = None
+    if staying:
+        next_us = staying[0]
+    elif schedule is not None:
+        next_us = schedule.next_us(after_us)
     new = replace(new, next_slot_us=next_us if new.enabled else None)
 
     # 3. The other due slots get their rows.
-    gone = sorted({*due}.difference(kept))
+    gone = sorted({*due}.difference(staying))
     reason = "rescheduled" if new.enabled else "disabled"
-    reason = "quarantined" if old.quarantined and not new.quarantined else reason
-    if reason == "rescheduled" and (dropped := [it for it in gone if it not in moved]):
+    if old.quarantined and not new.quarantined:
+        reason = "quarantined"
+    dropped = [at_us for at_us in gone if at_us not in moved]
+    if reason == "rescheduled" and dropped:
         notes.append(_dropped_note(new, before, dropped))
     if reason == "rescheduled" and calendar is not None:
-        ahead = (local_text(moved[it], ZoneInfo(calendar.tz)) for it in gone if it in moved)
-        notes += _limited(new, (f"the due run of {_the(new)} moves to {it}" for it in ahead))
+        ahead = (
+            local_text(moved[at_us], ZoneInfo(calendar.tz)) for at_us in gone if at_us in moved
+        )
+        notes += _limited(new, (f"the due run of {_the(new)} moves to {time}" for time in ahead))
     # A range can't contain a slot that stays.
-    split = bisect_left(gone, kept[0]) if kept else len(gone)
+    split = bisect_left(gone, staying[0]) if staying else len(gone)
     marks = (
         *skip_marks(gone[:split], reason, ranges=ranges),
         *skip_marks(gone[split:], reason, ranges=False),
@@ -201,7 +209,8 @@ def _first_day(old: Job, new: Definition) -> int | None:
     if day is None and before is not None and 0 < start_us < MAX_US:
         day = (aware(start_us, ZoneInfo(before.tz)).date() - EPOCH.date()).days
     job = replace(old, definition=replace(new, run_on="", pins=()))
-    plain, counted = (_readable(_with(job, first_day=it)) for it in (None, day))
+    plain = _readable(_with(job, first_day=None))
+    counted = _readable(_with(job, first_day=day))
     is_same = not plain or not counted or plain.core()[0].rule() == counted.core()[0].rule()
     return None if is_same else day
 
@@ -213,14 +222,19 @@ def _has_names(old: Job, new: Job, before: Schedule, calendar: Schedule) -> bool
     """Return whether both versions can name their occurrences, and one of them needs to."""
     if not (old.definition.repeat and new.definition.repeat):
         return False
-    is_needed = can_move(before) or can_move(calendar) or any(it.name for it in old.definition.pins)
+    is_needed = (
+        can_move(before) or can_move(calendar) or any(pin.name for pin in old.definition.pins)
+    )
     is_needed = is_needed or _is_misread(old.definition)
     return is_needed and can_name(before) and can_name(calendar)
 
 
 def _months(past: Past, now_us: int) -> list[Month]:
     """Return the months whose occurrences can meet the compared time, or a row in the future."""
-    spans = [(past.from_us, now_us + REACH_US), *((it, it) for it in past.rows if it > now_us)]
+    spans = [
+        (past.from_us, now_us + REACH_US),
+        *((at_us, at_us) for at_us in past.rows if at_us > now_us),
+    ]
     return months_around(spans)
 
 
@@ -228,9 +242,11 @@ def _times(job: Job, months: Sequence[Month]) -> Times:
     calendar = _schedule(_with(job, pins=()))
     assert calendar is not None
     pins = job.definition.pins
-    none = {it.calendar_us for it in pins if not it.name}
-    found = {name: None if at in none else at for name, at in occurrences(calendar, months).items()}
-    return found | {it.name: it.at_us for it in pins if it.name}
+    removed = {pin.calendar_us for pin in pins if not pin.name}
+    times = {
+        name: None if at in removed else at for name, at in occurrences(calendar, months).items()
+    }
+    return times | {pin.name: pin.at_us for pin in pins if pin.name}
 
 
 def _named_as_weekdays(was: Times, wanted: Times) -> Times:
@@ -261,7 +277,7 @@ class _Moment(NamedTuple):
 
     def was_off(self, at_us: int) -> bool:
         """Return whether the job was disabled at a time, or didn't exist yet."""
-        earlier = [it for it in self.past.versions if it.since_us < at_us]
+        earlier = [version for version in self.past.versions if version.since_us < at_us]
         return not (earlier and earlier[-1].enabled)
 
     def is_decided(self, at_us: int) -> bool:
@@ -303,22 +319,21 @@ def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
     # An occurrence that moves must not merge with one that only stays there.
     pinned = {at for name, at in times.items() if wanted.get(name) not in {None, at}}
     for name, new_us in moving.items():
-        times[name] = next(it for it in count(new_us, US) if it not in pinned)
+        times[name] = next(at_us for at_us in count(new_us, US) if at_us not in pinned)
     return times
 
 
 def _pins(times: Times, wanted: Times, from_us: int) -> tuple[Pin, ...]:
     """Return a pin for each occurrence that differs from its calendar after ``from_us``."""
-    staying = defaultdict[int | None, bool](bool)
-    for name, at_us in wanted.items():
-        staying[at_us] |= times[name] == at_us
-    found = [
-        Pin(name=name, at_us=at_us, calendar_us=new_us, is_shared=bool(new_us and staying[new_us]))
-        for name, at_us in times.items()
-        if at_us != (new_us := wanted.get(name)) and max(at_us or 0, new_us or 0) > from_us
-    ]
-    found.sort(key=lambda it: (max(it.at_us or 0, it.calendar_us or 0), it.name))
-    return tuple(found[-PINS_MAX:])
+    staying = {at_us for name, at_us in wanted.items() if at_us and times[name] == at_us}
+    pins = []
+    for name, at_us in times.items():
+        calendar_us = wanted.get(name)
+        if at_us != calendar_us and max(at_us or 0, calendar_us or 0) > from_us:
+            is_shared = calendar_us in staying
+            pins.append(Pin(name=name, at_us=at_us, calendar_us=calendar_us, is_shared=is_shared))
+    pins.sort(key=lambda pin: (max(pin.at_us or 0, pin.calendar_us or 0), pin.name))
+    return tuple(pins[-PINS_MAX:])
 
 
 # --- slots that are due --------------------------------------------------------------------------
@@ -329,7 +344,7 @@ def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[lis
 
     Beyond ``PINS_MAX`` differences, the older ones don't stay.
     """
-    kept = list[int]()
+    staying = list[int]()
     extra = list[int]()
     waiting = list[int]()
     differences = 0
@@ -337,19 +352,19 @@ def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[lis
     at_us = schedule.previous_us(now_us + 1)
     while index >= 0 and at_us is not None and differences <= PINS_MAX:
         if at_us < due[index]:
-            index = index - 1
-            differences = differences + 1
+            index -= 1
+            differences += 1
             continue
         if at_us == due[index]:
-            kept.append(at_us)
+            staying.append(at_us)
             extra += waiting
-            index = index - 1
+            index -= 1
             waiting = []
         else:
             waiting.append(at_us)
             differences += 1
         at_us = schedule.previous_us(at_us)
-    return kept[::-1], extra[::-1]
+    return staying[::-1], extra[::-1]
 
 
 # --- warnings ------------------------------------------------------------------------------------
@@ -360,10 +375,10 @@ def _the(job: Job) -> str:
 
 
 def _limited(job: Job, notes: Iterable[str]) -> list[str]:
-    found = list(notes)
-    if (more := len(found) - _NOTES_MAX) > 1:
-        found[_NOTES_MAX:] = [f"the same goes for {more} more runs of {_the(job)}"]
-    return found
+    listed = list(notes)
+    if (more := len(listed) - _NOTES_MAX) > 1:
+        listed[_NOTES_MAX:] = [f"the same goes for {more} more runs of {_the(job)}"]
+    return listed
 
 
 def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment) -> Iterator[str]:
@@ -371,22 +386,22 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
     zone = ZoneInfo(calendar.tz)
     name = quote(job.name)
     now_us = moment.now_us
-    for it in pins:
-        if it.at_us is None or it.calendar_us is None:
+    for pin in pins:
+        if pin.at_us is None or pin.calendar_us is None:
             continue
-        stays = local_text(it.at_us, zone)
-        other = local_text(it.calendar_us, zone)
-        if it.at_us == it.calendar_us + US:
+        stays = local_text(pin.at_us, zone)
+        other = local_text(pin.calendar_us, zone)
+        if pin.at_us == pin.calendar_us + US:
             continue
-        if moment.is_decided(it.at_us):
-            if it.calendar_us <= now_us or it.is_shared:
+        if moment.is_decided(pin.at_us):
+            if pin.calendar_us <= now_us or pin.is_shared:
                 continue
             yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
-        elif not moment.is_open(it.at_us):
+        elif not moment.is_open(pin.at_us):
             continue  # it passed while the job was disabled
         else:
-            now = f"everbell job run-instead {name} --slot {time_text(it.at_us)}"
-            advice = f"; to run it now: `{now}`" if it.at_us > now_us else ""
+            now = f"everbell job run-instead {name} --slot {time_text(pin.at_us)}"
+            advice = f"; to run it now: `{now}`" if pin.at_us > now_us else ""
             yield f"the run of {_the(job)} stays on {stays}, because {other} has passed{advice}"
 
 
@@ -399,9 +414,9 @@ def forgotten_notes(
     machine share neither pins nor rows.
     """
     has_rows = old.id == new.id and not new.definition.on_each
-    if not (old.definition.pins or skipped) or (
-        has_rows and not reschedules(old.definition, new.definition)
-    ):
+    if not (old.definition.pins or skipped):
+        return []
+    if has_rows and not reschedules(old.definition, new.definition):
         return []
     before = _readable(old)
     after = _readable(_with(new, run_on=""))
@@ -416,7 +431,9 @@ def forgotten_notes(
     def is_coming(schedule: Schedule, at_us: int) -> bool:
         return at_us > now_us and schedule.next_us(at_us - 1) == at_us
 
-    for pin in () if old.definition.is_one_time else old.definition.pins:
+    # ``keep_run`` warns about the pin of a one-time job.
+    old_pins = () if old.definition.is_one_time else old.definition.pins
+    for pin in old_pins:
         if not pin.name or pin.at_us is None or times.get(pin.name) is not None:
             continue
         stayed = local_text(pin.at_us, zone)
@@ -439,9 +456,14 @@ def _other_days(job: Job, calendar: Schedule, was: Times, wanted: Times, now_us:
     """Return a warning if the next run is a new occurrence, such as the 26th after the 24th."""
     coming = min(((at, name) for name, at in wanted.items() if at and at > now_us), default=None)
     last_us = max((at for at in was.values() if at and job.created_us < at <= now_us), default=0)
-    if coming is None or coming[1] in was or not last_us:
+    if coming is None or not last_us:
         return []
-    last, following = (local_text(it, ZoneInfo(calendar.tz)) for it in (last_us, coming[0]))
+    coming_us, coming_name = coming
+    if coming_name in was:
+        return []
+    zone = ZoneInfo(calendar.tz)
+    last = local_text(last_us, zone)
+    following = local_text(coming_us, zone)
     return [f"{_the(job)} gets other days or times: after {last}, its next run is {following}"]
 
 

@@ -94,21 +94,22 @@ def difference(field: str, before: Any, after: Any) -> list[str]:
     old = _lines(field, before)
     new = _lines(field, after)
     if old == new or max(len(old), len(new)) > COMPARED_LINES:
-        found = [*(f"-{it}" for it in old), *(f"+{it}" for it in new)]
+        lines = [*(f"-{line}" for line in old), *(f"+{line}" for line in new)]
     else:
+        # The first three lines are the names of the two files, and the first hunk's position.
         hunks = list(difflib.unified_diff(old, new, n=2, lineterm=""))[3:]
-        found = [" …" if it.startswith("@@") else it for it in hunks]
-    if (more := len(found) - SHOWN_LINES) > 0:
-        found[SHOWN_LINES:] = [f" … and {more} more lines"]
-    return found
+        lines = [" …" if line.startswith("@@") else line for line in hunks]
+    if (more := len(lines) - SHOWN_LINES) > 0:
+        lines[SHOWN_LINES:] = [f" … and {more} more lines"]
+    return lines
 
 
 def _lines(field: str, value: Any) -> list[str]:
     if value is None:
         return []
     if field in {"action", "check"} and isinstance(value, dict):
-        given = ((name, it) for name, it in value.items() if it)
-        return [f"{name}: {line}" for name, it in given for line in _lines(name, it)]
+        set_fields = ((name, inner) for name, inner in value.items() if inner)
+        return [f"{name}: {line}" for name, inner in set_fields for line in _lines(name, inner)]
     if field.rpartition(".")[2] == "argv" and isinstance(value, list | tuple):
         value = shlex.join(value)
     if isinstance(value, float) and value.is_integer():

@@ -31,7 +31,7 @@ def with_stored_parts(new: Definition, stored: Job) -> Definition:
     new = without_revoked_url(unmasked(new, stored.definition), stored)
     new = with_clear_phrases(new, stored)
     new = _with_stored_start(new, stored, stored.updated_us)
-    return replace(new, **{it: getattr(stored.definition, it) for it in INTERNAL})
+    return replace(new, **{name: getattr(stored.definition, name) for name in INTERNAL})
 
 
 def with_clear_phrases(new: Definition, stored: Job | None = None) -> Definition:
@@ -74,10 +74,8 @@ def has_same_run(old: Definition, new: Definition) -> bool:
     """Return whether a one-time job keeps its one run. A new schedule or start gives another."""
     if not (old.is_one_time and new.is_one_time):
         return False
-    return (old.override or old.schedule, old.start_us) == (
-        new.override or new.schedule,
-        new.start_us,
-    )
+    has_same_schedule = (old.override or old.schedule) == (new.override or new.schedule)
+    return has_same_schedule and old.start_us == new.start_us
 
 
 def restarted(job: Job, new: Definition, now_us: int) -> Definition:

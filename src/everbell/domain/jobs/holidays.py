@@ -35,12 +35,19 @@ def is_weekdays(exclusion: str) -> bool:
 
 def removed_exclusion_notes(old: Definition, new: Definition, today: date) -> list[str]:
     """Return a sentence about the exclusions that a change removes, unless they have passed."""
-    kept = set(new.exclude)
-    gone = [it for it in old.exclude if it not in kept and (last_day(it) or "9") >= str(today)]
+    remaining = set(new.exclude)
+    gone = []
+    for exclusion in old.exclude:
+        if exclusion in remaining:
+            continue
+        last = last_day(exclusion)
+        if last is None or last >= str(today):
+            gone.append(exclusion)
     if not gone:
         return []
     more = f", and {len(gone) - NAMED_MAX} more" if len(gone) > NAMED_MAX else ""
-    return [f"no longer excluded: {', '.join(f'`{it}`' for it in gone[:NAMED_MAX])}{more}"]
+    listed = ", ".join(f"`{exclusion}`" for exclusion in gone[:NAMED_MAX])
+    return [f"no longer excluded: {listed}{more}"]
 
 
 def running_out(definition: Definition, today: date) -> date | None:

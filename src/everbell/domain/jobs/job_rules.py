@@ -60,10 +60,11 @@ def own_problems(definition: Definition) -> list[FieldProblem]:
         *_needs(definition),
         *expect_problems(definition),
     )
-    problems += name_problems(definition.owner, "/owner") if definition.owner else ()
+    if definition.owner:
+        problems += name_problems(definition.owner, "/owner")
     for pointer, action in actions_of(definition):
-        found = action_problems(action, check=pointer == "/check")
-        problems += [action_problem_at(pointer, one) for one in found]
+        of_action = action_problems(action, check=pointer == "/check")
+        problems += [action_problem_at(pointer, problem) for problem in of_action]
     return problems
 
 
@@ -142,8 +143,9 @@ def schedule_problem(
     A job that runs on each machine has no slots; its copies do.
     """
     if definition.on_each:
-        one = msgspec.structs.replace(definition, run_on="")
-        return None, schedule_problem(one, uuid, created_us, now_us)[1]
+        copy = msgspec.structs.replace(definition, run_on="")
+        _, problem = schedule_problem(copy, uuid, created_us, now_us)
+        return None, problem
     schedule, invalid = read_schedule(definition, uuid, created_us)
     if schedule is None or invalid is not None:
         return None, invalid
@@ -160,10 +162,10 @@ def read_schedule(
     """Return the schedule, or the problem of its text. Neither depends on the time."""
     if definition.active_schedule is None:
         return None, zone_problem(definition.timezone) or _exclude_problem(definition)
-    for pointer, one in (("/schedule", definition.schedule), ("/override", definition.override)):
-        if one is not None and (not one.strip() or len(one) > MAX_SCHEDULE):
+    for pointer, text in (("/schedule", definition.schedule), ("/override", definition.override)):
+        if text is not None and (not text.strip() or len(text) > MAX_SCHEDULE):
             hint = "such as '*/5 * * * *' or '@every 10m'; null for a job without a schedule"
-            length = f"is {len(one)} characters long" if one.strip() else "is empty"
+            length = f"is {len(text)} characters long" if text.strip() else "is empty"
             return None, FieldProblem(pointer, length, hint=hint, code="invalid_schedule")
     pointer = "/schedule"
     try:

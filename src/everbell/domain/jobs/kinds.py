@@ -252,7 +252,7 @@ def action_problems(action: Action, *, check: bool = False) -> Iterator[FieldPro
     """
     kind = kind_of(action)
     if check and not kind.can_check:
-        *first, last = (it.name for it in KINDS if it.can_check)
+        *first, last = (other.name for other in KINDS if other.can_check)
         hint = f"use {', '.join(first)} or {last}, which return a result"
         yield FieldProblem("/action/kind", "can't be used in a check", hint=hint)
     if check and getattr(action, "batch", False):

@@ -75,7 +75,8 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
     is_finished = has_come and old.next_slot_us is None
     gets_copies = new.definition.on_each and not old.definition.on_each
     if gets_copies or not has_same_run(old.definition, new.definition):
-        if not (is_finished and new.enabled and (next_us := calendar.next_us(now_us))):
+        next_us = calendar.next_us(now_us) if is_finished and new.enabled else None
+        if not next_us:
             return Kept()
         again = local_text(next_us, zone)
         return Kept(note=f"{the_job} was planned for {was}, and runs again on {again}")
@@ -107,17 +108,17 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
             elif abs(at_us - old_us) > FAR_US:
                 note = f"the run of {the_job} moves from {was} to {local_text(at_us, zone)}"
     first_us = _only_slot(new, pins=())
-    return Kept(
-        () if at_us == first_us else (Pin(name=name, at_us=at_us, calendar_us=first_us),), note
-    )
+    if at_us == first_us:
+        return Kept(note=note)
+    pin = Pin(name=name, at_us=at_us, calendar_us=first_us)
+    return Kept((pin,), note)
 
 
 def _occurrence(old: Job, new: Job, slot_us: int, now_us: int) -> tuple[str, int | None]:
     """Return the name of the occurrence at a slot, and its new time; None = it has none."""
     start_us = new.definition.start_us
-    if (start_us or 0) <= now_us and not counts_weeks(
-        new.definition.override or new.definition.schedule or ""
-    ):
+    schedule_text = new.definition.override or new.definition.schedule or ""
+    if (start_us or 0) <= now_us and not counts_weeks(schedule_text):
         start_us = None  # it would hide an occurrence that moves into the past
     before, after = (_schedule(job, pins=(), repeat=True, start_us=start_us) for job in (old, new))
     if before is None or after is None or not (can_name(before) and can_name(after)):

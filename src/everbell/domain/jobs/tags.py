@@ -35,21 +35,24 @@ def _meaning(tag: str) -> str:
 
 def removed_tags(old: Job, new: Job) -> list[str]:
     """Return the tags that a change removes, unless one with the same meaning replaces them."""
-    kept = set(map(_meaning, new.definition.tags))
+    ignored = set(map(_meaning, new.definition.tags))
     # Everbell removes these itself: when a container returns, and when cron gets its job back.
-    kept.add(GONE_TAG if new.enabled else MOVED_TAG if old.enabled else "")
-    return [tag for tag in old.definition.tags if _meaning(tag) not in kept]
+    if new.enabled:
+        ignored.add(GONE_TAG)
+    elif old.enabled:
+        ignored.add(MOVED_TAG)
+    return [tag for tag in old.definition.tags if _meaning(tag) not in ignored]
 
 
 def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
     """Yield a warning for each tag whose effect ends; alerts can select jobs by any tag."""
-    losses = {
-        tag: f"is no longer reported by the alert `{alert.name:.80}`"
-        for alert in alerts
-        if isinstance(action := alert.definition.action, NotifyAction)
-        if reports(alert, old) and not reports(alert, new)
-        for tag in action.tags
-    } | LOSSES
+    losses: dict[str, str] = {}
+    for alert in alerts:
+        action = alert.definition.action
+        if isinstance(action, NotifyAction) and reports(alert, old) and not reports(alert, new):
+            text = f"is no longer reported by the alert `{alert.name:.80}`"
+            losses |= dict.fromkeys(action.tags, text)
+    losses |= LOSSES
     if not runs_at_boot(old.definition):
         del losses[AT_BOOT]
     elif AT_BOOT in new.definition.tags and not runs_at_boot(new.definition):

@@ -40,13 +40,13 @@ class Person(Record, frozen=True, kw_only=True):
     def is_readable(self) -> bool:
         """Whether it has a subject, and its texts are printable and within the limits."""
         texts = (self.subject, self.email, *self.groups)
-        is_plain = all(len(it) <= MAX_TEXT and it.isprintable() for it in texts)
+        is_plain = all(len(text) <= MAX_TEXT and text.isprintable() for text in texts)
         return bool(self.subject) and len(self.groups) <= MAX_GROUPS and is_plain
 
 
 def plain_groups(groups: Iterable[str]) -> tuple[str, ...]:
     """Return the groups that a rule can name. One with an odd name must not lock a person out."""
-    return tuple(it for it in groups if len(it) <= MAX_TEXT and it.isprintable())
+    return tuple(group for group in groups if len(group) <= MAX_TEXT and group.isprintable())
 
 
 class AccessRule(NamedTuple):
@@ -59,9 +59,9 @@ class AccessRule(NamedTuple):
 
     def matches(self, person: Person) -> bool:
         """Return whether a person meets all conditions."""
-        known = {"group": person.groups, "email": (person.email,), "subject": (person.subject,)}
+        values = {"group": person.groups, "email": (person.email,), "subject": (person.subject,)}
         return all(
-            any(value and _fits(key, pattern, value) for value in known[key])
+            any(value and _fits(key, pattern, value) for value in values[key])
             for key, pattern in self.conditions.items()
         )
 
@@ -91,17 +91,17 @@ def parse_rule(text: str) -> AccessRule:
     if role not in ROLES:
         problem = f"must begin with a role: {', '.join(ROLES)}"
         raise ValueError(problem)
-    given: dict[str, str] = {}
+    conditions: dict[str, str] = {}
     for word in words:
         key, _, value = word.partition("=")
-        if key not in _KEYS or not value or key in given:
+        if key not in _KEYS or not value or key in conditions:
             problem = f"has `{word}`; it takes one value each for {', '.join(_KEYS)}"
             raise ValueError(problem)
-        given[key] = value
-    project = given.pop("project", "")
-    if not given:
+        conditions[key] = value
+    project = conditions.pop("project", "")
+    if not conditions:
         raise ValueError("names no group, email or subject")
-    return AccessRule(shlex.join([role, *words]), role, project, given)
+    return AccessRule(shlex.join([role, *words]), role, project, conditions)
 
 
 def rules_for(texts: Iterable[str], person: Person) -> list[AccessRule]:
@@ -109,8 +109,8 @@ def rules_for(texts: Iterable[str], person: Person) -> list[AccessRule]:
 
     A rule for all projects is the last one, because it wins in all remaining projects.
     """
-    found: dict[str, AccessRule] = {}
+    by_project: dict[str, AccessRule] = {}
     for rule in map(parse_rule, texts):
-        if "" not in found and rule.matches(person):
-            found.setdefault(rule.project, rule)
-    return list(found.values())
+        if "" not in by_project and rule.matches(person):
+            by_project.setdefault(rule.project, rule)
+    return list(by_project.values())

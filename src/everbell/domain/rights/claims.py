@@ -34,10 +34,10 @@ def identity_of(
     claims = {**userinfo, **token}
     email = claims.get("email") or ""
     groups = claims.get(groups_claim) or ()
-    given = {"subject": token["sub"], "email": email}
+    fields = {"subject": token["sub"], "email": email}
     try:
         listed = (groups,) if isinstance(groups, str) else groups
-        arrived = msgspec.convert(given | {"groups": listed}, Person)
+        arrived = msgspec.convert(fields | {"groups": listed}, Person)
     except msgspec.ValidationError as error:
         raise AuthenticationError(f"the provider's claims can't be read: {error}") from None
     doubt = "" if trusts_emails or not email else _doubt(email, token, userinfo)
@@ -54,8 +54,13 @@ def identity_of(
 def _doubt(email: str, token: Claims, userinfo: Claims) -> str:
     """Return why an address doesn't count; "" = it does."""
     # A verification counts only for the address in the same answer. Entra ID's is `xms_edov`.
-    answers = [it for it in (token, userinfo) if it.get("email") == email]
-    flags = [it[name] for it in answers for name in ("email_verified", "xms_edov") if name in it]
+    answers = [answer for answer in (token, userinfo) if answer.get("email") == email]
+    flags = [
+        answer[name]
+        for answer in answers
+        for name in ("email_verified", "xms_edov")
+        if name in answer
+    ]
     if not flags or flags[0] not in (True, "true", "1"):
         return "not verified"
     # A private account at Google can have any address, and keeps it after the mailbox is gone.
@@ -66,8 +71,8 @@ def _doubt(email: str, token: Claims, userinfo: Claims) -> str:
 
 def _name(claims: Claims, subject: str) -> str:
     """Return a name beside the subject: people may choose their own, even that of another."""
-    names = (claims.get(it) for it in ("preferred_username", "email", "name"))
-    name = next((_plain(it) for it in names if isinstance(it, str) and it.strip()), subject)
+    names = (claims.get(claim) for claim in ("preferred_username", "email", "name"))
+    name = next((_plain(text) for text in names if isinstance(text, str) and text.strip()), subject)
     if name == subject:
         return subject
     short = subject if len(subject) <= 2 * _SUBJECT_SHOWN else f"…{subject[-_SUBJECT_SHOWN:]}"
@@ -75,4 +80,4 @@ def _name(claims: Claims, subject: str) -> str:
 
 
 def _plain(text: str) -> str:
-    return "".join(it if it.isprintable() else " " for it in text[: MAX_TEXT // 2]).strip()
+    return "".join(char if char.isprintable() else " " for char in text[: MAX_TEXT // 2]).strip()

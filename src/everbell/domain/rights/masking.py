@@ -46,7 +46,8 @@ def masked_values(values: Mapping[str, str]) -> dict[str, str]:
 def masked_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
     """Return the addresses of a message without URLs: those of chats and webhooks have tokens."""
     return tuple(
-        it if MAIL.fullmatch(it) or _ONLY_SECRET.fullmatch(it) else MASK for it in addresses
+        address if MAIL.fullmatch(address) or _ONLY_SECRET.fullmatch(address) else MASK
+        for address in addresses
     )
 
 
@@ -68,10 +69,10 @@ def _restored(new: Action, old: Action) -> Action:
 
 
 def _addresses(new: Sequence[str], old: Sequence[str]) -> tuple[str, ...]:
-    hidden = [it for it in old if it not in masked_addresses(old)]
+    hidden = [address for address in old if address not in masked_addresses(old)]
     if new.count(MASK) != len(hidden):  # it is unknown which ones are meant
         return tuple(new)
-    return tuple(hidden.pop(0) if it == MASK else it for it in new)
+    return tuple(hidden.pop(0) if address == MASK else address for address in new)
 
 
 def _values(new: Mapping[str, str], old: Mapping[str, str]) -> dict[str, str]:

@@ -48,33 +48,35 @@ def rights_of(scopes: Collection[Scope], *, bound: bool) -> Rights:
 
 def own_rights(definition: Definition) -> Rights:
     """Return the rights that the action and the check of a job take, without its followers."""
-    if any(getattr(it, "user", None) for it in (definition.action, definition.check)):
+    if any(getattr(action, "user", None) for action in (definition.action, definition.check)):
         return Rights.ANY_USER
-    return max(it.rights for it in kinds_in(definition))
+    return max(kind.rights for kind in kinds_in(definition))
 
 
-def rights_for(definition: Definition, followers: Followers, *, awaits: bool = True) -> Rights:
+def rights_for(
+    definition: Definition, followers: Followers, *, counts_missing: bool = True
+) -> Rights:
     """Return the rights that it takes to control a job: the highest of all jobs that it feeds.
 
-    ``awaits``: a missing follower counts as a command, if the author of the link could create one.
-    A name that ``followers`` lacks counts as the most that its link allows.
+    ``counts_missing``: a missing follower counts as a command, if the author of the link could
+    create one. A name that ``followers`` lacks counts as the most that its link allows.
     """
     needed = own_rights(definition)
     reached = dict[str, Rights]()
     waiting = [(definition, Rights.ANY_USER)]
-    for job, allowed in waiting:
+    for job, allowed in waiting:  # the list grows during the loop
         for name in (then.job for then in job.then):
-            most = min(allowed, link_rights(job, name))
-            if most <= max(needed, reached.get(name, Rights.ORDINARY)):
+            ceiling = min(allowed, link_rights(job, name))
+            if ceiling <= max(needed, reached.get(name, Rights.ORDINARY)):
                 continue
             if name not in followers:
-                needed = most
+                needed = ceiling
             elif (follower := followers[name]) is not None:
-                reached[name] = most
-                needed = max(needed, min(most, own_rights(follower)))
-                waiting.append((follower, most))
-            elif awaits and name in job.then_rights:
-                needed = max(needed, min(most, Rights.EXEC))
+                reached[name] = ceiling
+                needed = max(needed, min(ceiling, own_rights(follower)))
+                waiting.append((follower, ceiling))
+            elif counts_missing and name in job.then_rights:
+                needed = max(needed, min(ceiling, Rights.EXEC))
     return needed
 
 
@@ -107,7 +109,7 @@ def recorded_rights(
         taken = Rights.EXEC if follower is None else rights_for(follower, followers)
         return author < Rights.ANY_USER or taken > own_rights(definition)
 
-    names = (it.job for it in definition.then if is_notable(followers.get(it.job)))
+    names = (link.job for link in definition.then if is_notable(followers.get(link.job)))
     return {name: min(author, link_rights(definition, name)) for name in names}
 
 

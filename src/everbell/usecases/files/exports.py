@@ -52,14 +52,14 @@ def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> di
     Project and owner are left out, because a file sets them once for all of its jobs.
     """
     names = _defaults(kind).keys() - _SET_BY_FILE
-    given = {name: value for name, value in shown.items() if name in names}
+    fields = {name: value for name, value in shown.items() if name in names}
     try:
-        body = _without_defaults(msgspec.convert(given, kind))
+        body = _without_defaults(msgspec.convert(fields, kind))
     except msgspec.ValidationError:
         # A later server knows more fields or values. The whole form means the same, and loses none.
-        return _without_nulls(given)
+        return _without_nulls(fields)
     if body["action"]["kind"] == "external":
-        body["overlap"] = given["overlap"]  # another default than for the other kinds
+        body["overlap"] = fields["overlap"]  # another default than for the other kinds
     return body
 
 
@@ -67,8 +67,11 @@ def _without_defaults(value: msgspec.Struct) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     if value.__struct_config__.tag_field is not None:
         fields[str(value.__struct_config__.tag_field)] = value.__struct_config__.tag
-    pairs = zip(_defaults(type(value)).items(), msgspec.structs.astuple(value), strict=True)
-    return fields | {name: _plain(own) for (name, default), own in pairs if own != default}
+    defaults = _defaults(type(value)).items()
+    for (name, default), actual in zip(defaults, msgspec.structs.astuple(value), strict=True):
+        if actual != default:
+            fields[name] = _plain(actual)
+    return fields
 
 
 @cache
@@ -87,7 +90,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         return _without_defaults(value)
     if isinstance(value, tuple):
-        return [_plain(one) for one in value]
+        return [_plain(element) for element in value]
     return msgspec.to_builtins(value)
 
 

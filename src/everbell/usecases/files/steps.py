@@ -21,6 +21,7 @@ from everbell.domain.job import (
 )
 from everbell.domain.jobs.changes import FieldChange
 from everbell.domain.jobs.edits import change_notes, restarted
+from everbell.domain.jobs.partial import SeenJob, ShortJob
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
@@ -35,8 +36,9 @@ What = Literal["add", "change", "remove"]
 
 
 class Step(Record, frozen=True):
-    """A change of one job: ``job`` is the stored one, ``uuid`` is for a new one.
+    """A change of one job. ``uuid`` is for a new job.
 
+    ``job`` is the stored one, as the actor sees it. For a removal, it may be shortened instead.
     ``notes``: the warnings about what the change does to the job's slots, URL and user.
     """
 
@@ -44,7 +46,7 @@ class Step(Record, frozen=True):
     project: Project
     name: str
     draft: Draft | None = None
-    job: Job | None = None
+    job: SeenJob | ShortJob | None = None
     uuid: str = ""
     fields: tuple[FieldChange, ...] = ()
     moves: Moves | None = None
@@ -54,22 +56,18 @@ class Step(Record, frozen=True):
 
 def in_order(steps: Sequence[Step]) -> list[Step]:
     """Return new, changed and removed jobs. A job moves its slots after those that it needs."""
-    needs = {
-        (it.project.id, it.name): [
-            (it.project.id, name) for name in needed_names(it.draft.definition)
-        ]
-        for it in steps
-        if it.what == "change" and it.draft is not None and it.draft.definition.needs
-    }
-    place = {key: at for at, key in enumerate(TopologicalSorter(needs).static_order(), 1)}
-    kinds = ("add", "change", "remove")
-    return sorted(
-        steps,
-        key=lambda it: (
-            kinds.index(it.what),
-            it.what == "change" and place.get((it.project.id, it.name), 0),
-        ),
-    )
+    changes = [step for step in steps if step.what == "change"]
+    needs = {}
+    for step in changes:
+        if step.draft is not None and step.draft.definition.needs:
+            names = needed_names(step.draft.definition)
+            needs[step.project.id, step.name] = [(step.project.id, name) for name in names]
+    needed_first = TopologicalSorter(needs).static_order()
+    places = {key: place for place, key in enumerate(needed_first, 1)}
+    changes.sort(key=lambda step: places.get((step.project.id, step.name), 0))
+    additions = [step for step in steps if step.what == "add"]
+    removals = [step for step in steps if step.what == "remove"]
+    return [*additions, *changes, *removals]
 
 
 async def with_pins(services: Services, step: Step) -> Step:
@@ -95,21 +93,21 @@ def with_run_times(
     """Return the steps with their changed run times, and the load before and after."""
     until_us = now_us + days * DAY_US
     pairs = [(_old(step.job), _new(step, now_us)) for step in steps]
-    most = min(SLOTS_MAX, PLAN_MAX // max(len(steps), 1))
-    timed = tuple(
-        msgspec.structs.replace(
-            step,
-            moves=_moves(step, pair, now_us, until_us, most),
-            next_us=None if pair[1] is None else pair[1].next_us(now_us),
-        )
-        for step, pair in zip(steps, pairs, strict=True)
-    )
-    planned = {step.job.id for step in steps if step.job is not None}
-    rest = [job for job in around if job.id not in planned] if len(around) < LOAD_JOBS_MAX else []
-    same = [schedule for job in rest if (schedule := _old(job)) is not None]
-    olds = [old for old, _ in pairs if old is not None]
-    news = [new for _, new in pairs if new is not None]
-    return timed, *loads([*same, *olds], [*same, *news], now_us, until_us)
+    slots_max = min(SLOTS_MAX, PLAN_MAX // max(len(steps), 1))
+    timed_steps = []
+    for step, (old, new) in zip(steps, pairs, strict=True):
+        moved = _moves(step, (old, new), now_us, until_us, slots_max)
+        next_us = None if new is None else new.next_us(now_us)
+        timed_steps.append(msgspec.structs.replace(step, moves=moved, next_us=next_us))
+    unchanged = []
+    if len(around) < LOAD_JOBS_MAX:
+        changed_ids = {step.job.id for step in steps if step.job is not None}
+        schedules = (_old(job) for job in around if job.id not in changed_ids)
+        unchanged = [schedule for schedule in schedules if schedule is not None]
+    before = unchanged + [old for old, _ in pairs if old is not None]
+    after = unchanged + [new for _, new in pairs if new is not None]
+    load_before, load_after = loads(before, after, now_us, until_us)
+    return tuple(timed_steps), load_before, load_after
 
 
 def _moves(
@@ -117,15 +115,15 @@ def _moves(
     pair: tuple[Schedule | None, Schedule | None],
     now_us: int,
     until_us: int,
-    most: int,
+    slots_max: int,
 ) -> Moves | None:
     old, new = pair
     if old is None and new is None:
         return None
     check_budget(f"job {step.name!r:.80}")
     since_us = None if step.job is None else step.job.created_us
-    found = moves(old, new, now_us, until_us, since_us, most=most)
-    return found if found.gone or found.new or found.edit_gap else None
+    moved = moves(old, new, now_us, until_us, since_us, most=slots_max)
+    return moved if moved.gone or moved.new or moved.edit_gap else None
 
 
 def _old(job: Job | None) -> Schedule | None:

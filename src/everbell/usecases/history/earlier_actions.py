@@ -38,38 +38,40 @@ async def replaced(
     """Return what to keep when a job gets a new definition; None = its action stays."""
     if job.copy_of or work_of(new).keys().isdisjoint(changed_fields(job.definition, new)):
         return None
-    kept = EarlierAction(job_id=job.id, version=job.version)
+    record = EarlierAction(job_id=job.id, version=job.version)
     if not is_readable(job):
-        return kept
+        return record
     # Its followers may be gone or others when it is read, so its links record what they take now.
     taken = await Chains(services.store, job.project_id).rights(job.definition)
-    whole = replace(job.definition, then_rights={it.job: taken for it in job.definition.then})
+    whole = replace(job.definition, then_rights={link.job: taken for link in job.definition.then})
     key = services.keys_of_values[0]
     nonce = services.entropy.token_bytes(NONCE_BYTES)
-    kept = await services.offload.run(lambda: _sealed(key, job, kept, encode(whole), nonce))
+    record = await services.offload.run(lambda: _sealed(key, job, record, encode(whole), nonce))
     if actor.project_id is not None:
-        await quotas.count_size(services, actor.project_id, len(kept.sealed))
-    return kept
+        await quotas.count_size(services, actor.project_id, len(record.sealed))
+    return record
 
 
-def _sealed(key: bytes, job: Job, it: EarlierAction, text: str, nonce: bytes) -> EarlierAction:
-    return replace(it, key_id=key_id(key), sealed=encrypt(key, _label(job, it), text, nonce))
+def _sealed(key: bytes, job: Job, record: EarlierAction, text: str, nonce: bytes) -> EarlierAction:
+    return replace(
+        record, key_id=key_id(key), sealed=encrypt(key, _label(job, record), text, nonce)
+    )
 
 
-def _opened(keys: Sequence[bytes], job: Job, it: EarlierAction) -> str | None:
-    key = next((one for one in keys if key_id(one) == it.key_id), None)
-    return None if key is None else decrypt(key, _label(job, it), it.sealed)
+def _opened(keys: Sequence[bytes], job: Job, record: EarlierAction) -> str | None:
+    key = next((candidate for candidate in keys if key_id(candidate) == record.key_id), None)
+    return None if key is None else decrypt(key, _label(job, record), record.sealed)
 
 
-def _label(job: Job, it: EarlierAction) -> bytes:
-    return f"earlier action {job.uuid} {it.version}".encode()
+def _label(job: Job, record: EarlierAction) -> bytes:
+    return f"earlier action {job.uuid} {record.version}".encode()
 
 
 async def whole_definitions(
     services: Services,
     actor: Actor,
     job: Job,
-    kept: Sequence[EarlierAction],
+    records: Sequence[EarlierAction],
     versions: Sequence[JobVersion],
 ) -> dict[int, Definition]:
     """Return versions with their actions, by number, if those are known and the actor may see them.
@@ -81,24 +83,24 @@ async def whole_definitions(
         return {}
     unrecorded_us = await nodes_without_history_until_us(services.store)
 
-    def opened(it: EarlierAction) -> Definition | None:
-        definition, problem = decode(_opened(services.keys_of_values, job, it), job.name)
+    def opened(record: EarlierAction) -> Definition | None:
+        definition, problem = decode(_opened(services.keys_of_values, job, record), job.name)
         return None if problem or rights_for(definition, {}) > actor.rights else definition
 
     def newest_first() -> dict[int, Definition]:
-        last_with_action = {it.version: it for it in kept}
-        found = {}
+        last_with_action = {record.version: record for record in records}
+        definitions = {}
         whole = job.definition if is_readable(job) else None
-        for it in reversed(versions):
-            if it.version > job.version:
+        for stored in reversed(versions):
+            if stored.version > job.version:
                 continue
-            if it.version in last_with_action:
-                whole = opened(last_with_action[it.version])
+            if stored.version in last_with_action:
+                whole = opened(last_with_action[stored.version])
             if whole is not None:
-                found[it.version] = replace(it.definition, **work_of(whole))
-            if it.since_us <= unrecorded_us:  # it may have replaced an action without a record
+                definitions[stored.version] = replace(stored.definition, **work_of(whole))
+            if stored.since_us <= unrecorded_us:  # it may have replaced an action without a record
                 whole = None
-        return found
+        return definitions
 
     return await services.offload.run(newest_first)
 
@@ -125,7 +127,7 @@ async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> N
     """Encrypt all earlier actions with the first key, if one of the others decrypts them."""
     for job_id in await store.jobs_with_earlier_actions(key_id(keys[0])):
         job = await store.get_job(job_id)
-        for it in await store.earlier_actions(job_id):
-            if (text := _opened(keys[1:], job, it)) is not None:
+        for record in await store.earlier_actions(job_id):
+            if (text := _opened(keys[1:], job, record)) is not None:
                 nonce = entropy.token_bytes(NONCE_BYTES)
-                await store.reseal_action(_sealed(keys[0], job, it, text, nonce))
+                await store.reseal_action(_sealed(keys[0], job, record, text, nonce))

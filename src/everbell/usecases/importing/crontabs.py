@@ -36,6 +36,7 @@ from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply
+from everbell.usecases.files.request import ApplyRequest
 from everbell.usecases.importing import crontab_jobs
 from everbell.usecases.importing.crontab_jobs import Body, Fitted, Remark
 from everbell.usecases.jobs import job_warnings, jobs
@@ -236,7 +237,7 @@ async def perform(
         drafts = await services.offload.run(
             lambda: tuple(to_draft(body, f"/{body['name']}")[0] for body in bodies)
         )
-        request = apply.ApplyRequest(
+        request = ApplyRequest(
             drafts=drafts,
             given=tuple(frozenset(body) for body in bodies),
             owner=owner,

@@ -40,9 +40,9 @@ async def perform(
 ) -> list[Result]:
     """Return a result for each job, in order. Raises ForbiddenError, LimitError, StoreError."""
     actor.require("run" if action == "run" else "write")
-    most = services.settings.api.max_batch
-    if len(keys) > most:
-        hint = f"at most {most} (setting api.max_batch)"
+    limit = services.settings.api.max_batch
+    if len(keys) > limit:
+        hint = f"at most {limit} (setting api.max_batch)"
         raise LimitError(f"{len(keys)} jobs in one request", hint=hint)
     results = []
     for key in dict.fromkeys(keys):
@@ -71,11 +71,11 @@ async def perform(
 
 
 async def _each(
-    actor: Actor, found: Sequence[Job], do: Callable[[Job], Awaitable[object]]
+    actor: Actor, selected: Sequence[Job], do: Callable[[Job], Awaitable[object]]
 ) -> list[Result]:
     actor.require("write")
     results = []
-    for job in found:
+    for job in selected:
         try:
             await do(job)
             results.append(Result(job.id, job))
@@ -84,29 +84,31 @@ async def _each(
     return results
 
 
-async def delete(services: Services, actor: Actor, found: Sequence[Job]) -> list[Result]:
+async def delete(services: Services, actor: Actor, selected: Sequence[Job]) -> list[Result]:
     """Delete jobs with their runs. Raises ForbiddenError, StoreError."""
-    return await _each(actor, found, lambda job: jobs.delete(services, actor, job.id))
+    return await _each(actor, selected, lambda job: jobs.delete(services, actor, job.id))
 
 
 async def tag(
     services: Services,
     actor: Actor,
-    found: Sequence[Job],
+    selected: Sequence[Job],
     added: Sequence[str],
     removed: Sequence[str],
 ) -> list[Result]:
     """Add and remove tags; the jobs keep their others. Raises ForbiddenError, StoreError."""
 
     def edit(job: Job) -> Draft:
-        kept = [it for it in job.definition.tags if it not in removed]
-        return to_draft(as_body(job) | {"tags": list(dict.fromkeys((*kept, *added)))})[0]
+        remaining = [name for name in job.definition.tags if name not in removed]
+        tags = list(dict.fromkeys((*remaining, *added)))
+        draft, _ = to_draft(as_body(job) | {"tags": tags})
+        return draft
 
-    return await _each(actor, found, lambda job: jobs.change(services, actor, job.id, edit))
+    return await _each(actor, selected, lambda job: jobs.change(services, actor, job.id, edit))
 
 
 async def release(
-    services: Services, actor: Actor, found: Sequence[Job], choice: ReleaseChoice
+    services: Services, actor: Actor, selected: Sequence[Job], choice: ReleaseChoice
 ) -> list[Result]:
     """Release the jobs' own holds. Raises ForbiddenError, StoreError.
 
@@ -116,11 +118,11 @@ async def release(
     held = await holds.list_all(services, actor)
 
     async def release_one(job: Job) -> None:
-        covering = [it for it in held if it.covers(job)]
-        own = [it for it in covering if it.scope == "job" and it.target_id == job.id]
-        for hold in own:
+        covering = [hold for hold in held if hold.covers(job)]
+        own_holds = [hold for hold in covering if hold.scope == "job" and hold.target_id == job.id]
+        for hold in own_holds:
             await holds.release(services, actor, hold.id, choice)
-        if len(own) < len(covering):
+        if len(own_holds) < len(covering):
             raise ConflictError("it is still paused by a hold that covers other jobs too")
 
-    return await _each(actor, [it for it in found if holds.held_by(it, held)], release_one)
+    return await _each(actor, [job for job in selected if holds.held_by(job, held)], release_one)

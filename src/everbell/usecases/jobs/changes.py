@@ -61,41 +61,45 @@ class Changes:
 
     async def _poll(self) -> None:
         clock = self._services.clock
-        owners = dict[int, int]()
+        project_ids = dict[int, int]()
 
         def note(run: RunOut) -> None:
-            owners[run.job_id] = run.project_id  # type: ignore[attr-defined]
+            project_ids[run.job_id] = run.project_id  # type: ignore[attr-defined]
 
         subscriber = Subscriber(LOCAL, None, note)
         self._runs.add(subscriber)
         try:
-            known = await self._state(None)
+            state = await self._state(None)
             reported_s = clock.monotonic()
             while True:
                 await clock.sleep(EVERY_S)
-                was = known
-                known = await self._state(known)
-                if owners or was != known or clock.monotonic() - reported_s >= IDLE_S:
-                    self._report(owners, others=was != known)
+                previous = state
+                state = await self._state(state)
+                if project_ids or previous != state or clock.monotonic() - reported_s >= IDLE_S:
+                    self._report(project_ids, others=previous != state)
                     reported_s = clock.monotonic()
-                    owners.clear()
+                    project_ids.clear()
         finally:
             self._runs.remove(subscriber)
 
-    async def _state(self, known: object) -> object:
+    async def _state(self, previous: object) -> object:
         """Return a value that differs after any change except those of runs."""
         try:
             latest = await self._services.store.list_audit(None, 1)
             nodes = await current_nodes(self._services)
         except StoreError as error:
             log.info("changes are reported later: %s", error)
-            return known
+            return previous
         return latest, [(node.id, node.state) for node in nodes]
 
-    def _report(self, owners: dict[int, int], *, others: bool) -> None:
+    def _report(self, project_ids: dict[int, int], *, others: bool) -> None:
         self.number += 1
         for queue, actor in self._followers.items():
-            jobs = tuple(job_id for job_id, owner in owners.items() if actor.sees(owner))
+            jobs = tuple(
+                job_id for job_id, project_id in project_ids.items() if actor.sees(project_id)
+            )
             # A follower that hasn't read the last report has missed something.
-            missed = queue.full() and queue.get_nowait() is not None
-            queue.put_nowait(Changed(jobs, others or missed))
+            has_missed = queue.full()
+            if has_missed:
+                queue.get_nowait()
+            queue.put_nowait(Changed(jobs, others or has_missed))

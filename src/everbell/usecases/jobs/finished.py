@@ -26,7 +26,7 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
     part, total = await store.list_jobs(where, PAGE)
     linked = await referrers.linked_from(store, part)
     deleted = 0
-    kept = []
+    notes = []
     for job in part:
         why = ""
         try:
@@ -41,6 +41,9 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
             continue
         except (ForbiddenError, VersionMismatch) as error:
             why = error.message
-        kept += [f"job {job.id} stays: {why}"] if why else []
-    rest = str(part[-1].id if part else where.after) if total > len(part) else None
-    return DeletedJobsOut(deleted=deleted, kept=tuple(kept), next=rest)
+        if why:
+            notes.append(f"job {job.id} stays: {why}")
+    cursor = None
+    if total > len(part):
+        cursor = str(part[-1].id if part else where.after)
+    return DeletedJobsOut(deleted=deleted, kept=tuple(notes), next=cursor)

@@ -37,16 +37,22 @@ async def show(
     if "schedule_words" in wanted:
         columns["schedule_words"] = await services.offload.run(_words, jobs)
     if "last" in wanted or "usual_s" in wanted:
-        found = await services.store.last_runs([job.id for job in jobs], services.clock.now_us())
-        last = [found.get(job.id, (None, None))[0] for job in jobs]
+        last_runs = await services.store.last_runs(
+            [job.id for job in jobs], services.clock.now_us()
+        )
+        last = [last_runs.get(job.id, (None, None))[0] for job in jobs]
         columns["last"] = [run and views.run(run, job) for run, job in zip(last, jobs, strict=True)]
         if "usual_s" in wanted:
             store = services.store
-            columns["usual_s"] = [it and usual_s(await recent_durations(store, it)) for it in last]
+            columns["usual_s"] = [
+                run and usual_s(await recent_durations(store, run)) for run in last
+            ]
     if "held_by" in wanted or "overdue" in wanted:
         held = await holds.list_all(services, actor)
         pairs = list(zip(held, await views.holds(services, held), strict=True))
-        columns["held_by"] = [tuple(out for it, out in pairs if it.covers(job)) for job in jobs]
+        columns["held_by"] = [
+            tuple(shown_hold for hold, shown_hold in pairs if hold.covers(job)) for job in jobs
+        ]
         if "overdue" in wanted:
             late = {job.id for job in await status.overdue(services, actor, held, jobs)}
             columns["overdue"] = [job.id in late for job in jobs]
@@ -59,13 +65,15 @@ async def show(
         ]
     if "attention" in wanted:
         problems = await job_health.first_problems(services.store, jobs, services.clock.now_us())
-        causes = {it.job_id: it for it in await views.stalls(services, problems)}
+        causes = {stall.job_id: stall for stall in await views.stalls(services, problems)}
         columns["attention"] = [causes.get(job.id) for job in jobs]
     return [
-        replace(one, **{str(name): columns[name][index] for name in wanted})
-        for index, one in enumerate(shown)
+        replace(shown_job, **{str(name): columns[name][index] for name in wanted})
+        for index, shown_job in enumerate(shown)
     ]
 
 
 def _words(jobs: Sequence[Job]) -> list[str | None]:
-    return [None if it is None else it.describe() for it in map(schedule_of, jobs)]
+    return [
+        None if schedule is None else schedule.describe() for schedule in map(schedule_of, jobs)
+    ]

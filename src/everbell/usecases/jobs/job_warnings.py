@@ -45,32 +45,34 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
     store = services.store
     now_us = services.clock.now_us()
     jobs = [job for job in jobs if actor.sees(job.project_id)]
-    found = []
+    notes = []
     for project_id in sorted({job.project_id for job in jobs if job.definition.run_on}):
-        own = [job.definition for job in jobs if job.project_id == project_id]
-        waiting = await without_machine(store, own, now_us, project_id)
-        found += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
+        definitions = [job.definition for job in jobs if job.project_id == project_id]
+        waiting = await without_machine(store, definitions, now_us, project_id)
+        notes += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
     of_definitions = await services.offload.run(_of_definitions, services, jobs)
     for job, warnings in zip(jobs, of_definitions, strict=True):
-        found += warnings
+        notes += warnings
         if job.enabled and is_retired(job):
-            found.append(
+            notes.append(
                 f"job `{job.name:.80}` is enabled, but no longer in the code of its program, so its"
                 " runs may wait or fail"
             )
         if job.id and job.definition.on_each:
             where = RunFilter(job_id=job.id, future=True, now_us=now_us)
             if await store.count_future_runs(where):
-                found.append(
+                notes.append(
                     f"job `{job.name:.80}` runs on each machine, so its future runs won't start:"
                     " request them for its copies"
                 )
-    if with_days_off := [it for it in jobs if it.definition.exclude or it.definition.on_day_off]:
-        found += await services.offload.run(_lost_slots, with_days_off, now_us)
-    found += await coverage.empty_alerts(store, jobs, beside=jobs)
-    found += await needs_warnings(services, jobs)
-    found += await stopped_links(store, jobs)
-    return found + await missing_followers(store, _with_outside_followers(jobs))
+    if with_days_off := [
+        job for job in jobs if job.definition.exclude or job.definition.on_day_off
+    ]:
+        notes += await services.offload.run(_lost_slots, with_days_off, now_us)
+    notes += await coverage.empty_alerts(store, jobs, beside=jobs)
+    notes += await needs_warnings(services, jobs)
+    notes += await stopped_links(store, jobs)
+    return notes + await missing_followers(store, _with_outside_followers(jobs))
 
 
 def _of_definitions(services: Services, jobs: Sequence[Job]) -> list[list[str]]:
@@ -128,15 +130,15 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     store = services.store
     now = RunKey(services.clock.now_us(), job.id)
     unmet = obstacle(await needs_of(store, job, now))
-    found = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
-    found += await coverage.empty_alerts(store, [job], beside=())
-    return found + await _still_blocked(services, job)
+    notes = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
+    notes += await coverage.empty_alerts(store, [job], beside=())
+    return notes + await _still_blocked(services, job)
 
 
 async def of_needs(store: Store, now_us: int, days: float) -> list[str]:
     """Return the warnings about the ``needs`` of all enabled jobs, except for missing jobs."""
-    found = await store.needing_jobs(None, None, LOOKUPS_MAX)
-    jobs = (job for job in found if job.enabled and not job.copy_of)
+    needing = await store.needing_jobs(None, None, LOOKUPS_MAX)
+    jobs = (job for job in needing if job.enabled and not job.copy_of)
     pairs = [(job, name) for job in jobs for name in needed_names(job.definition)][:LOOKUPS_MAX]
     stored = (
         await store.named_jobs([(job.project_id, name) for job, name in pairs]) if pairs else []
@@ -155,10 +157,14 @@ async def _still_blocked(services: Services, job: Job) -> list[str]:
     blocked = await blocked_by(services.store, job)
     if not blocked:
         return []
-    first = min(blocked, key=lambda it: it.run is None)
-    verb = "will wait" if first.run is None else "still waits"
-    verb = "gave up waiting" if first.run is not None and has_given_up(first.run) else verb
-    count = len({it.job.id for it in blocked}) - 1
+    first = min(blocked, key=lambda waiter: waiter.run is None)
+    if first.run is None:
+        verb = "will wait"
+    elif has_given_up(first.run):
+        verb = "gave up waiting"
+    else:
+        verb = "still waits"
+    count = len({waiter.job.id for waiter in blocked}) - 1
     others = f" (like {count} more)" if count else ""
     need = replace(first.need, detail="")
     repair = await repair_for(services.store, job, blocked)
@@ -181,7 +187,7 @@ def _changed_jobs(planned: Planned) -> Iterator[Job]:
 
 def _lost_slots(jobs: Sequence[Job], now_us: int) -> list[str]:
     """Return the warnings about rare slots that exclusions remove, or that move too far."""
-    found: list[str] = []
+    notes: list[str] = []
     for job in jobs:
         try:
             schedule = compile_schedule(
@@ -195,15 +201,17 @@ def _lost_slots(jobs: Sequence[Job], now_us: int) -> list[str]:
                 excluded_warning(schedule, now_us),
                 cut_off_warning(schedule, now_us, job.definition.start_us, job.definition.end_us),
             )
-            found += [f"job `{job.name:.80}`: {text}" for text in texts if text]
-    return found
+            notes += [f"job `{job.name:.80}`: {text}" for text in texts if text]
+    return notes
 
 
 def _with_outside_followers(jobs: Sequence[Job]) -> Iterator[Job]:
     """Yield the jobs with only those followers that aren't among them."""
     names = {(job.project_id, job.name) for job in jobs}
     for job in jobs:
-        then = tuple(it for it in job.definition.then if (job.project_id, it.job) not in names)
+        then = tuple(
+            link for link in job.definition.then if (job.project_id, link.job) not in names
+        )
         if then:
             yield replace(job, definition=replace(job.definition, then=then))
 
@@ -226,5 +234,9 @@ def _executed_secrets(definition: Definition) -> Iterator[str]:
 async def of_resolved(services: Services, actor: Actor, job: Job) -> tuple[str, ...]:
     """Return a warning if a job that was resolved still has a run that hangs or waits."""
     actor.require("read")
-    found = await Examiner(services.store, services.clock.now_us()).problems(job)
-    return tuple(f"`{job.name}` still {it.text}; see `{it.hint}`" for it in found if it.run)
+    problems = await Examiner(services.store, services.clock.now_us()).problems(job)
+    return tuple(
+        f"`{job.name}` still {problem.text}; see `{problem.hint}`"
+        for problem in problems
+        if problem.run
+    )

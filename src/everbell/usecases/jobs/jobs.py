@@ -7,38 +7,26 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
 from everbell.core import rights
 from everbell.core.health.health import Examiner, with_problems
 from everbell.core.health.records import note_resolved
-from everbell.domain.budget import check_budget
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
     LimitError,
     NotFoundError,
-    ScheduleError,
     StoreConflict,
-    UserError,
-    ValidationError,
-    invalid_fields_text,
 )
-from everbell.domain.job import Definition, Job, settle_override
+from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.edits import (
     change_notes,
     first_slot,
-    reschedules,
     restarted,
-    with_clear_phrases,
-    with_stored_parts,
-    without_pins,
 )
-from everbell.domain.jobs.job_rules import at_field, schedule_field, schedule_problem
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.jobs.one_time import has_its_run
 from everbell.domain.records import Project
-from everbell.domain.schedule.parse import check_new_text
 from everbell.domain.urls.job_urls import after_versions
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
@@ -50,13 +38,14 @@ from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import deletions
+from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.jobs.replanning import carried
-from everbell.usecases.jobs.validate import job_problems
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects, quotas
 from everbell.usecases.rights import control
+from everbell.usecases.rights.approval import ProjectEdit, approve
 from everbell.usecases.runs import lingering
 from everbell.usecases.secrets import refuse_unknown
 
@@ -74,6 +63,7 @@ _ENDED = (
 
 Edit = Callable[[Job], Draft]
 _Apply = Callable[[Job, int], Job]
+"""Returns the next version of a job, given the current one and the time (us)."""
 
 
 class _Request(NamedTuple):
@@ -108,54 +98,58 @@ async def create(
         )
     actor.require_for("write", *(draft.definition for draft in drafts))
     uuids = uuids or [uuid7(services.clock, services.entropy) for _ in drafts]
-    check = partial(_checked, only_schedules=are_checked)
+    check = partial(checked_new, only_schedules=are_checked)
     drafts, firsts, now_us = await services.offload.run(check, services, drafts, uuids)
-    known: dict[int | str | None, Project] = {}
-    new = []
+    projects_by_key: dict[int | str | None, Project] = {}
+    new_jobs = []
     for draft, uuid, first in zip(drafts, uuids, firsts, strict=True):
-        if draft.project not in known:
-            known[draft.project] = await _project(services, actor, draft)
-        new.append(
+        if draft.project not in projects_by_key:
+            projects_by_key[draft.project] = await _project(services, actor, draft)
+        new_jobs.append(
             NewJob(
                 uuid=uuid,
-                project_id=known[draft.project].id,
+                project_id=projects_by_key[draft.project].id,
                 definition=draft.definition,
                 next_slot_us=first if draft.enabled else None,
                 enabled=draft.enabled,
             )
         )
-    await refuse_new_parts(services, actor, [(it.definition, None) for it in new])
-    await refuse_unsupported(services, [(it.definition, None) for it in new])
-    most = await quotas.check_count(services, new)
+    additions = [(job.definition, None) for job in new_jobs]
+    await refuse_new_parts(services, actor, additions)
+    await refuse_unsupported(services, additions)
+    count_limits = await quotas.check_count(services, new_jobs)
     quotas.check_bytes(services, actor)
-    for owner in {one.project_id for one in new}:
-        mine = [it for it, one in zip(drafts, new, strict=True) if one.project_id == owner]
-        if any(draft.definition.then for draft in mine):
-            await refuse_cycles(services, owner, mine)
-        pairs = [(draft, None) for draft in mine]
+    for project_id in {job.project_id for job in new_jobs}:
+        project_drafts = [
+            draft for draft in drafts if projects_by_key[draft.project].id == project_id
+        ]
+        if any(draft.definition.then for draft in project_drafts):
+            await refuse_cycles(services, project_id, project_drafts)
+        pairs = [(draft, None) for draft in project_drafts]
         if checks_needs:
-            await refuse_bad_needs(services, owner, pairs)
-        await refuse_unknown(services, owner, pairs)
+            await refuse_bad_needs(services, project_id, pairs)
+        await refuse_unknown(services, project_id, pairs)
     if checks_rights:
-        edits = [(it.project_id, rights.Edit(None, it.definition)) for it in new]
-        approved = zip(new, await control.approve(services, actor, edits), strict=True)
-        new = [msgspec.structs.replace(it, definition=definition) for it, definition in approved]
+        edits = [ProjectEdit(job.project_id, rights.Edit(None, job.definition)) for job in new_jobs]
+        definitions = await _approve_and_record(services, actor, edits)
+        approved = zip(new_jobs, definitions, strict=True)
+        new_jobs = [replace(job, definition=definition) for job, definition in approved]
     store = audited_store(services, actor, "job.create")
-    async with quotas.room_for_alerts(services, [(it.project_id, it.definition) for it in new]):
-        stored = await store.add_jobs(new, now_us, most) if new else []
+    possible_alerts = [(job.project_id, job.definition) for job in new_jobs]
+    async with quotas.room_for_alerts(services, possible_alerts):
+        stored = await store.add_jobs(new_jobs, now_us, count_limits) if new_jobs else []
     services.hints.changed(Change(jobs=tuple(job.id for job in stored)))
     await quotas.count_bytes(services, actor, [job.definition for job in stored])
     return stored
 
 
-def _checked(
-    services: Services, drafts: Sequence[Draft], uuids: Sequence[str], *, only_schedules: bool
-) -> tuple[list[Draft], list[int | None], int]:
-    """Return the drafts to store, each one's first slot, and now (us). Raises as ``_check``."""
-    now_us = services.clock.now_us()
-    settled = [_settled(draft) for draft in drafts]
-    firsts = _check(services, settled, uuids, now_us, only_schedules=only_schedules)
-    return settled, firsts, now_us
+async def _approve_and_record(
+    services: Services, actor: Actor, edits: Sequence[ProjectEdit]
+) -> list[Definition | None]:
+    """Return the definitions to store, after recording whose rights rise. Raises as ``approve``."""
+    approval = await approve(services, actor, edits)
+    await control.record_rises(services, approval.raised_jobs)
+    return approval.definitions
 
 
 async def get(
@@ -217,7 +211,7 @@ async def list_all(
     """Return the actor's jobs that match, and how many there are in all."""
     actor.require("read")
     if actor.project_id is not None:
-        where = msgspec.structs.replace(where, project_ids=(actor.project_id,))
+        where = replace(where, project_ids=(actor.project_id,))
     store = services.store
     return await store.list_jobs(await with_problems(store, where, services.clock.now_us()), page)
 
@@ -243,38 +237,30 @@ async def change(
     actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
-    draft: Draft
 
-    async def check(job: Job) -> None:
-        nonlocal draft
+    async def checked_draft(current: Job) -> Draft:
         # A copy has what was approved for its original.
-        draft = await _edited(services, actor, job, edit, checks=checks_rights and not job.copy_of)
+        is_approved = not checks_rights or bool(current.copy_of)
+        draft = await _edited(services, actor, current, edit, is_approved=is_approved)
         if draft.definition.then:
-            await refuse_cycles(services, job.project_id, [draft], job.id)
-        if checks_needs and not job.copy_of:
-            await refuse_bad_needs(services, job.project_id, [(draft, job)])
-        await refuse_unknown(services, job.project_id, [(draft, job.definition)])
-        await refuse_new_parts(services, actor, [(draft.definition, job.definition)])
-        await refuse_unsupported(services, [(draft.definition, job.definition)])
+            await refuse_cycles(services, current.project_id, [draft], current.id)
+        if checks_needs and not current.copy_of:
+            await refuse_bad_needs(services, current.project_id, [(draft, current)])
+        await refuse_unknown(services, current.project_id, [(draft, current.definition)])
+        await refuse_new_parts(services, actor, [(draft.definition, current.definition)])
+        await refuse_unsupported(services, [(draft.definition, current.definition)])
+        return draft
 
-    def apply(job: Job, now_us: int) -> Job:
-        definition = restarted(job, draft.definition, now_us)
-        checked = msgspec.structs.replace(draft, definition=definition)
-        (first,) = _check(services, [checked], [job.uuid], now_us, job)
-        changed = msgspec.structs.replace(
-            job, definition=definition, enabled=draft.enabled, quarantined=""
-        )
-        if definition.on_each:  # its copies run instead, so no success of its own can follow
-            changed = msgspec.structs.replace(changed, failures=0, parked="")
-        # A wrong clock may have moved the cursor too far. The unique key ignores decided slots.
-        cursors = [it for it in (job.next_slot_us, first) if it is not None and draft.enabled]
-        return msgspec.structs.replace(changed, next_slot_us=min(cursors, default=None))
+    async def edit_again(current: Job) -> _Apply:
+        return partial(_with_draft, services, await checked_draft(current))
 
-    await check(job)
-    is_counted = kind_of(job.definition.action).sends_messages
-    new = [] if is_counted else [(job.project_id, draft.definition)]
-    async with quotas.room_for_alerts(services, new):
-        changed = await _swap(services, _Request(actor, "job.change", expected), job, apply, check)
+    draft = await checked_draft(job)
+    is_counted_as_alert = kind_of(job.definition.action).sends_messages
+    possible_alerts = [] if is_counted_as_alert else [(job.project_id, draft.definition)]
+    async with quotas.room_for_alerts(services, possible_alerts):
+        request = _Request(actor, "job.change", expected)
+        apply = partial(_with_draft, services, draft)
+        changed = await _swap(services, request, job, apply, edit_again)
     if changed.definition.on_each and not job.definition.on_each:
         await note_resolved(services.store, job.id, changed.updated_us)
     if changed.name != job.name:
@@ -284,22 +270,45 @@ async def change(
     return changed
 
 
-async def _edited(services: Services, actor: Actor, job: Job, edit: Edit, *, checks: bool) -> Draft:
-    """Return the draft to store. ``checks`` False: its rights have been approved already."""
-    [seen] = await control.as_seen(services, actor, [job]) if checks else [job]
-    given = await services.offload.run(edit, seen)
-    draft = await services.offload.run(_settled, given, seen)
-    new: Definition | None = draft.definition
-    if draft.definition.start_by_url and not job.definition.start_by_url:
+async def _edited(
+    services: Services, actor: Actor, job: Job, edit: Edit, *, is_approved: bool
+) -> Draft:
+    """Return the draft to store. ``is_approved``: its rights have been checked already."""
+    seen = job
+    if not is_approved:
+        [seen] = await control.as_seen(services, actor, [job])
+    requested = await services.offload.run(edit, seen)
+    draft = await services.offload.run(settled_draft, requested, seen)
+    new = draft.definition
+    if new.start_by_url and not job.definition.start_by_url:
         versions = await services.store.job_versions(job.id)
-        new = after_versions(draft.definition, (it.definition for it in versions))
-    if not checks:
-        new = new and msgspec.structs.replace(new, then_rights=given.definition.then_rights)
-    elif seen is not job and new == seen.definition:
-        new = job.definition
-    else:
-        [new] = await control.approve(services, actor, [(job.project_id, rights.Edit(seen, new))])
-    return msgspec.structs.replace(draft, definition=new)
+        new = after_versions(new, (version.definition for version in versions))
+    if is_approved:
+        # Settling has put back the stored rights of the links, but the approved ones count.
+        new = replace(new, then_rights=requested.definition.then_rights)
+        return replace(draft, definition=new)
+    is_masked = seen is not job
+    if is_masked and new == seen.definition:
+        # Nothing changes except perhaps ``enabled``, so the job keeps its hidden values.
+        return replace(draft, definition=job.definition)
+    project_edit = ProjectEdit(job.project_id, rights.Edit(seen, new))
+    [approved] = await _approve_and_record(services, actor, [project_edit])
+    return replace(draft, definition=approved)
+
+
+def _with_draft(services: Services, draft: Draft, job: Job, now_us: int) -> Job:
+    """Return a job with a draft's definition, and its cursor. Raises as ``check_drafts``."""
+    definition = restarted(job, draft.definition, now_us)
+    checked = replace(draft, definition=definition)
+    [first_us] = check_drafts(services, [checked], [job.uuid], now_us, job)
+    changed = replace(job, definition=definition, enabled=draft.enabled, quarantined="")
+    if definition.on_each:  # its copies run instead, so no success of its own can follow
+        changed = replace(changed, failures=0, parked="")
+    if not draft.enabled:
+        return replace(changed, next_slot_us=None)
+    # A wrong clock may have moved the cursor too far. The unique key ignores decided slots.
+    cursors_us = [at_us for at_us in (job.next_slot_us, first_us) if at_us is not None]
+    return replace(changed, next_slot_us=min(cursors_us, default=None))
 
 
 async def set_enabled(
@@ -319,7 +328,7 @@ async def _switch(
     services: Services, actor: Actor, job: Job, *, enabled: bool, expected: int | None = None
 ) -> Job:
     def apply(job: Job, _now_us: int) -> Job:
-        return job if job.enabled == enabled else msgspec.structs.replace(job, enabled=enabled)
+        return job if job.enabled == enabled else replace(job, enabled=enabled)
 
     what = "job.enable" if enabled else "job.disable"
     return await _swap(services, _Request(actor, what, expected), job, apply)
@@ -327,8 +336,10 @@ async def _switch(
 
 async def copies(services: Services, job: Job) -> list[Job]:
     """Return the copies of a job that runs on each machine."""
-    found, _ = await services.store.list_jobs(JobFilter(copy_of=job.id), Page(limit=MACHINES_MAX))
-    return found
+    job_copies, _ = await services.store.list_jobs(
+        JobFilter(copy_of=job.id), Page(limit=MACHINES_MAX)
+    )
+    return job_copies
 
 
 async def ids_of_copies(services: Services, originals: Sequence[Job]) -> list[int]:
@@ -342,7 +353,9 @@ async def ids_of_copies(services: Services, originals: Sequence[Job]) -> list[in
 
 async def _disable_copies(services: Services, job: Job) -> None:
     """Disable the copies of a job that runs on each machine."""
-    for copy in await copies(services, job) if job.definition.on_each else ():
+    if not job.definition.on_each:
+        return
+    for copy in await copies(services, job):
         await _switch(services, MACHINES, copy, enabled=False)
 
 
@@ -363,8 +376,8 @@ async def resolve(
     A parked job keeps its cursor: its misfire policy decides on the slots that passed.
     """
     actor.require("write")
-    found = await find(services, actor, key)
-    problems = await Examiner(services.store, services.clock.now_us()).problems(found)
+    stored_job = await find(services, actor, key)
+    problems = await Examiner(services.store, services.clock.now_us()).problems(stored_job)
 
     def apply(job: Job, now_us: int) -> Job:
         if not (job.parked or job.quarantined or job.failures or problems):
@@ -372,15 +385,13 @@ async def resolve(
         next_us = job.next_slot_us
         if job.enabled and next_us is None:
             next_us = first_slot(job, now_us)
-        return msgspec.structs.replace(
-            job, parked="", quarantined="", failures=0, next_slot_us=next_us
-        )
+        return replace(job, parked="", quarantined="", failures=0, next_slot_us=next_us)
 
-    resolved = await _swap(services, _Request(actor, "job.resolve", expected), found, apply)
-    if threads := await lingering.of_job(services, found):
+    resolved = await _swap(services, _Request(actor, "job.resolve", expected), stored_job, apply)
+    if threads := await lingering.of_job(services, stored_job):
         await services.store.end_lingering(threads)
-    if resolved is not found:
-        await note_resolved(services.store, found.id, resolved.updated_us)
+    if resolved is not stored_job:
+        await note_resolved(services.store, stored_job.id, resolved.updated_us)
     return resolved
 
 
@@ -398,7 +409,8 @@ async def delete(
     _refuse_copy(actor, job)
     _check_version(job, expected)
     if checks_rights and not job.copy_of:
-        await control.approve(services, actor, [(job.project_id, rights.Edit(job, None))])
+        deletion = ProjectEdit(job.project_id, rights.Edit(job, None))
+        await _approve_and_record(services, actor, [deletion])
     copied = await copies(services, job) if job.definition.on_each else ()
     store = audited_store(
         services, actor, "job.delete", job, target=job.id, project_id=job.project_id
@@ -425,116 +437,6 @@ async def _project(services: Services, actor: Actor, draft: Draft) -> Project:
         raise NotFoundError(error.message, hint=error.hint, problems=(draft.at(problem),)) from None
 
 
-def _check(
-    services: Services,
-    drafts: Sequence[Draft],
-    uuids: Sequence[str],
-    now_us: int,
-    stored: Job | None = None,
-    *,
-    only_schedules: bool = False,
-) -> list[int | None]:
-    """Return each draft's first slot after now. Raises every problem at once."""
-    problems: list[FieldProblem] = []
-    schedule_error: ScheduleError | None = None
-    firsts: list[int | None] = []
-    for draft, uuid in zip(drafts, uuids, strict=True):
-        check_budget(f"job {draft.definition.name!r:.80}")
-        known = None if stored is None else stored.definition
-        if not only_schedules:
-            problems += [draft.at(one) for one in job_problems(services, draft.definition, known)]
-        first: int | None = None
-        if stored is not None and not reschedules(stored.definition, draft.definition):
-            first = first_slot(stored, now_us) if draft.enabled else None
-        else:
-            created_us = now_us if stored is None else stored.created_us
-            after_us = now_us if stored is None else max(now_us, stored.ranged_until_us)
-            first, invalid = schedule_problem(draft.definition, uuid, created_us, after_us)
-            invalid = _new_text_error(draft.definition, known) or invalid
-            if isinstance(invalid, ScheduleError):
-                schedule_error = invalid
-                problems.append(draft.at(schedule_field(invalid)))
-            elif invalid is not None and not (
-                invalid.code == "never_runs"
-                and (
-                    draft.may_have_ended
-                    or (stored and has_its_run(stored, draft.definition, now_us))
-                )
-            ):
-                problems.append(draft.at(invalid))
-        firsts.append(first)
-    problems += _duplicates(drafts)
-    if problems:
-        raise _refusal(problems, schedule_error)
-    return firsts
-
-
-def _new_text_error(definition: Definition, stored: Definition | None) -> ScheduleError | None:
-    """Return the error of a schedule that only a stored job may keep."""
-    stored_texts = () if stored is None else (stored.schedule, stored.override)
-    for pointer, text in (("/schedule", definition.schedule), ("/override", definition.override)):
-        if text is not None and text not in stored_texts:
-            try:
-                check_new_text(text)
-            except ScheduleError as error:
-                return at_field(error, pointer)
-    return None
-
-
-def check_together(services: Services, pairs: Sequence[tuple[Draft, Job | None]]) -> None:
-    """Raise every problem of new and changed jobs that storing them one by one would raise.
-
-    Raises ScheduleError for one bad schedule alone, else ValidationError with every field.
-    """
-    now_us = services.clock.now_us()
-    errors: list[UserError] = []
-    for draft, job in pairs:
-        uuid = "" if job is None else job.uuid
-        definition = draft.definition if job is None else restarted(job, draft.definition, now_us)
-        checked = _settled(msgspec.structs.replace(draft, definition=definition))
-        try:
-            _check(services, [checked], [uuid], now_us, job)
-        except (ScheduleError, ValidationError) as error:
-            errors.append(error)
-    if len(errors) == 1:
-        raise errors[0]
-    if errors:
-        raise _refusal([one for error in errors for one in error.problems], None)
-
-
-def _refusal(problems: list[FieldProblem], schedule: ScheduleError | None) -> UserError:
-    if schedule is not None and len(problems) == 1:
-        schedule.problems = tuple(problems)
-        return schedule
-    detail = invalid_fields_text(len(problems))
-    return ValidationError(detail, hint=problems[0].hint, problems=tuple(problems[:100]))
-
-
-def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
-    seen: set[tuple[str, str]] = set()
-    problems = []
-    for draft in drafts:
-        key = (str(draft.project), draft.definition.name)
-        if key in seen:
-            problem = FieldProblem(
-                "/name",
-                "is a duplicate in this request",
-                hint="give each job its own name",
-                code="conflict",
-            )
-            problems.append(draft.at(problem))
-        seen.add(key)
-    return problems
-
-
-def _settled(draft: Draft, stored: Job | None = None) -> Draft:
-    definition = settle_override(with_clear_phrases(draft.definition, stored))
-    definition = (
-        without_pins(definition) if stored is None else with_stored_parts(definition, stored)
-    )
-    return msgspec.structs.replace(draft, definition=definition)
-
-
 async def _readable_version(services: Services, job: Job) -> Job:
     """Return the job; if it is quarantined, with the definition stored with its version.
 
@@ -542,9 +444,10 @@ async def _readable_version(services: Services, job: Job) -> Job:
     """
     if not job.quarantined:
         return job
-    versions = await services.store.job_versions(job.id)
-    known = [one.definition for one in versions if one.version == job.version]
-    return msgspec.structs.replace(job, definition=known[0]) if known else job
+    for version in await services.store.job_versions(job.id):
+        if version.version == job.version:
+            return replace(job, definition=version.definition)
+    return job
 
 
 def _check_version(job: Job, expected: int | None) -> None:
@@ -560,9 +463,12 @@ async def _swap(
     request: _Request,
     job: Job,
     apply: _Apply,
-    check_again: Callable[[Job], Awaitable[None]] | None = None,
+    edit_again: Callable[[Job], Awaitable[_Apply]] | None = None,
 ) -> Job:
-    """Store the next version of a job. Every change by a person or a file passes through here."""
+    """Store the next version of a job. Every change by a person or a file passes through here.
+
+    If another request changes the job first, ``edit_again`` returns the ``apply`` for that version.
+    """
     for tried in range(TRIES):
         now_us = services.clock.now_us()
         changed = await services.offload.run(apply, job, now_us)
@@ -570,9 +476,11 @@ async def _swap(
         _check_version(job, request.expected)
         if changed is job:
             return job
-        was = await _readable_version(services, job)
-        changed = msgspec.structs.replace(changed, updated_us=now_us)
-        changed, undecided, notes = await carried(services, was, changed, now_us, ranges=not tried)
+        readable = await _readable_version(services, job)
+        changed = replace(changed, updated_us=now_us)
+        changed, undecided, notes = await carried(
+            services, readable, changed, now_us, ranges=not tried
+        )
         if changed.enabled or not job.enabled:  # disabling must always work
             quotas.check_bytes(services, request.actor)
         replaced = await earlier_actions.replaced(services, request.actor, job, changed.definition)
@@ -583,8 +491,8 @@ async def _swap(
             )
         except StoreConflict:
             job = await services.store.get_job(job.id)
-            if check_again is not None:
-                await check_again(job)
+            if edit_again is not None:
+                apply = await edit_again(job)
             continue
         services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])

@@ -23,11 +23,11 @@ async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[
     """Return all jobs that may name others. Copies for machines follow their original."""
     where = JobFilter(project_ids=project_ids, without_copies=True)
     parts = (replace(where, with_followers=True), replace(where, notifies=True))
-    found = {job.id: job for part in parts async for job in all_jobs(store, part)}
+    jobs_by_id = {job.id: job for part in parts async for job in all_jobs(store, part)}
     for project_id in (None,) if project_ids is None else project_ids:
         needing = await store.needing_jobs(project_id, None, NEEDING_MAX)
-        found |= {job.id: job for job in needing if not job.copy_of}
-    return [found[job_id] for job_id in sorted(found)]
+        jobs_by_id |= {job.id: job for job in needing if not job.copy_of}
+    return [jobs_by_id[job_id] for job_id in sorted(jobs_by_id)]
 
 
 def _watched(definition: Definition) -> tuple[str, ...]:
@@ -57,10 +57,10 @@ async def referrers(store: Store, target: Job) -> list[Job]:
 
 async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[Job]) -> list[str]:
     """Return a sentence for each removed job that others refer to, except ``changed`` ones."""
-    owners = {job.project_id for job in removed}
+    project_ids = {job.project_id for job in removed}
     ignored = {job.id for job in (*removed, *changed)}
-    found = await _referring(store, tuple(owners)) if removed else []
-    others = [job for job in found if job.id not in ignored]
+    referring = await _referring(store, tuple(project_ids)) if removed else []
+    others = [job for job in referring if job.id not in ignored]
     return [
         f"job `{target.name:.80}` is removed, but `{job.name:.80}` still refers to it"
         for target in removed
@@ -95,12 +95,14 @@ def with_new_name(job: Job, old: str, new: str) -> Job:
     """Return a job whose chains, needs and alerts have the new name of another job."""
     definition = job.definition
     action = job.definition.action
-    then = tuple(replace(it, job=new) if it.job == old else it for it in definition.then)
+    then = tuple(replace(link, job=new) if link.job == old else link for link in definition.then)
     if isinstance(action, NotifyAction) and old in action.jobs:
         names = dict.fromkeys(new if name == old else name for name in action.jobs)
         action = replace(action, jobs=tuple(names))
-    if (needs := definition.needs) is not None:
-        needs = replace(needs, jobs=tuple({new if it == old else it: None for it in needs.jobs}))
+    needs = definition.needs
+    if needs is not None:
+        names = dict.fromkeys(new if name == old else name for name in needs.jobs)
+        needs = replace(needs, jobs=tuple(names))
     rights = dict(definition.then_rights)
     if old in rights:
         rights[new] = min(rights.pop(old), rights.get(new, Rights.ANY_USER))
@@ -117,5 +119,5 @@ async def of_job(services: Services, actor: Actor, job: Job) -> list[Job]:
 async def rename_notes(services: Services, actor: Actor, job: Job) -> list[str]:
     """Return a sentence for each job that refers to one that the actor has renamed."""
     require_on(actor, "write", job)
-    found = await referrers(services.store, job)
-    return [rename_note(one) for one in found[:NOTES_MAX]]
+    referring = await referrers(services.store, job)
+    return [rename_note(referrer) for referrer in referring[:NOTES_MAX]]

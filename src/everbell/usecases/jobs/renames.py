@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -17,17 +18,18 @@ from everbell.usecases.projects import quotas
 
 Key = tuple[int, str]
 """The id of a project and the name of a job."""
+_AnyJob = TypeVar("_AnyJob", bound=Job)
 
 
 def under_new_names(
-    stored: Mapping[Key, Job], wanted: Sequence[tuple[int, Draft]]
-) -> dict[Key, Job]:
+    stored: Mapping[Key, _AnyJob], wanted: Sequence[tuple[int, Draft]]
+) -> dict[Key, _AnyJob]:
     """Return the stored jobs by the names that they have in the file.
 
     ``wanted`` has each draft with the id of its project. An earlier name that no job has is
     ignored, so that the file can be applied again. Raises ValidationError if a rename is ambiguous.
     """
-    found = dict(stored)
+    renamed = dict(stored)
     listed = {(project, draft.definition.name) for project, draft in wanted}
     new_names: dict[Key, str] = {}
     for project, draft in wanted:
@@ -45,10 +47,10 @@ def under_new_names(
         if old in stored and new in stored:
             raise _refusal(draft, f"names a job, but `{new[1]}` exists too")
         if old in stored:
-            found[new] = found.pop(old)
+            renamed[new] = renamed.pop(old)
     for project, draft in wanted:
         _refuse_old_names(project, draft, new_names)
-    return found
+    return renamed
 
 
 def _refusal(draft: Draft, message: str) -> ValidationError:
@@ -76,10 +78,13 @@ async def follow_rename(services: Services, actor: Actor, old: Job, name: str) -
 
     They refer to the same job as before, so the actor needs no right to change them.
     """
-    for found in await referrers(services.store, old):
-        current = [found]
-        while current and (wanted := with_new_name(current[0], old.name, name)) != current[0]:
-            job = current[0]
+    for referrer in await referrers(services.store, old):
+        current = [referrer]  # empty if the job is deleted meanwhile
+        while current:
+            [job] = current
+            wanted = with_new_name(job, old.name, name)
+            if wanted == job:
+                break
             now_us = services.clock.now_us()
             store = audited_store(services, actor, "job.change", job)
             try:

@@ -112,12 +112,12 @@ async def _replanned(
 ) -> Carried:
     history_days = services.settings.engine.history_days
 
-    async def one(old: Job, new: Job) -> Carried:
+    async def carry(old: Job, new: Job) -> Carried:
         past = await read_past(services.store, history_days, old, new, now_us)
         past = past._replace(skipped=await _skipped(services, old, now_us))
         return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
 
-    found = await one(old, new)
+    original = await carry(old, new)
     if old.definition.on_each and new.enabled:
         # The copies have the slots. A node changes them soon, and logs all their warnings.
         copies, _ = await services.store.list_jobs(JobFilter(copy_of=old.id), Page(limit=_COPIES))
@@ -126,15 +126,15 @@ async def _replanned(
             if new.definition.on_each:
                 wanted = replace(new.definition, name=copy.name, run_on=copy.definition.run_on)
                 changed = replace(copy, definition=restarted(copy, wanted, now_us), enabled=True)
-                notes = (await one(copy, changed)).notes
+                notes = (await carry(copy, changed)).notes
             else:
                 skipped = await _skipped(services, copy, now_us)
                 notes = await services.offload.run(
-                    forgotten_notes, copy, found.job, skipped, now_us, {}
+                    forgotten_notes, copy, original.job, skipped, now_us, {}
                 )
             if notes:
-                return found._replace(notes=(*found.notes, *notes))
-    return found
+                return original._replace(notes=(*original.notes, *notes))
+    return original
 
 
 async def preview(services: Services, job: Job, wanted: Definition, *, enabled: bool) -> Carried:
@@ -161,7 +161,9 @@ async def read_past(store: Store, history_days: float, old: Job, new: Job, now_u
     where = RunFilter(job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us)
     runs = await store.list_runs(where, _ROWS)
     # The occurrence of a slot that was rescheduled has moved, or is gone.
-    rows = {it.key.slot_us for it in runs if (it.state, it.reason) != ("skipped", "rescheduled")}
+    rows = {
+        run.key.slot_us for run in runs if (run.state, run.reason) != ("skipped", "rescheduled")
+    }
     unread_us = runs[-1].key.slot_us if len(runs) == _ROWS else 0
     complete_us = max(now_us - kept_us, old.ranged_until_us, unread_us)
     return Past(from_us, rows, await store.job_versions(old.id), complete_us)

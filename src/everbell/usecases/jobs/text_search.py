@@ -61,7 +61,7 @@ def _line_with(text: str, wanted: str) -> str:
     """Return the first line that has a folded text, shortened around it; "" = none has."""
     if wanted not in text.casefold():
         return ""
-    line = next(it for it in text.split("\n") if wanted in it.casefold())
+    line = next(line for line in text.split("\n") if wanted in line.casefold())
     begin = max(0, min(line.casefold().index(wanted), len(line) - len(wanted)) - _AROUND)
     end = begin + len(wanted) + 2 * _AROUND
     return ("…" if begin else "") + line[begin:end] + ("…" if line[end:] else "")
@@ -76,9 +76,9 @@ def _texts(definition: Definition) -> Iterator[str]:
             yield value if isinstance(value, str) else " ".join(value)
 
 
-def _matching(found: Sequence[Job], wanted: str) -> list[tuple[Job, str]]:
-    lines = ((job, _line_with("\n".join(_texts(job.definition)), wanted)) for job in found)
-    return [it for it in lines if it[1]]
+def _matching(candidates: Sequence[Job], wanted: str) -> list[tuple[Job, str]]:
+    lines = ((job, _line_with("\n".join(_texts(job.definition)), wanted)) for job in candidates)
+    return [(job, line) for job, line in lines if line]
 
 
 async def jobs_with(
@@ -88,19 +88,19 @@ async def jobs_with(
     actor.require("read")
     wanted = _wanted(text, "text")
     after = where.after
-    found = list[tuple[Job, str]]()
+    matches = list[tuple[Job, str]]()
     page = Page(limit=JOBS_PER_PAGE, max_bytes=PAGE_BYTES)
     for _ in range(JOB_PAGES):
         part, left = await jobs.list_all(
             services, actor, replace(where, after=after, order="id"), page
         )
-        found += await services.offload.run(_matching, part, wanted)
-        if len(found) > limit:
-            return FoundJobs(found[:limit], found[limit - 1][0].id)
+        matches += await services.offload.run(_matching, part, wanted)
+        if len(matches) > limit:
+            return FoundJobs(matches[:limit], matches[limit - 1][0].id)
         if not part or len(part) >= left:
-            return FoundJobs(found, None)
+            return FoundJobs(matches, None)
         after = part[-1].id
-    return FoundJobs(found, after)
+    return FoundJobs(matches, after)
 
 
 async def runs_with(
@@ -161,8 +161,8 @@ class _Output:
         rest = ""
         store = self._services.store
         while chunks := await store.read_output(key, attempt, offset, _PIECE_BYTES):
-            self.read_bytes += sum(len(it.data) for it in chunks)
-            text = rest + decode(b"".join(it.data for it in chunks))
+            self.read_bytes += sum(len(chunk.data) for chunk in chunks)
+            text = rest + decode(b"".join(chunk.data for chunk in chunks))
             if line := await self._services.offload.run(self._shown_line, text):
                 return line
             rest = text.rpartition("\n")[2][-4 * LONGEST :]

@@ -38,9 +38,10 @@ def job_problems(
     if stored is None or handed != (stored.action, stored.check, stored.data):
         problems += reference_problems(definition)
     for pointer, action in actions_of(definition):
-        if action not in unchanged and not any(one.pointer.startswith(pointer) for one in problems):
-            found = _refusals(services, action, elsewhere=bool(definition.run_on))
-            problems += [action_problem_at(pointer, one) for one in found]
+        is_invalid = any(problem.pointer.startswith(pointer) for problem in problems)
+        if action not in unchanged and not is_invalid:
+            refusals = _refusals(services, action, elsewhere=bool(definition.run_on))
+            problems += [action_problem_at(pointer, refusal) for refusal in refusals]
     return problems
 
 
@@ -72,7 +73,7 @@ def run_problems(definition: Definition, given: RunInput) -> tuple[FieldProblem,
     if problems := tuple(input_problems(definition, given)):
         return problems
     action = with_input(definition, given).action
-    return tuple(action_problem_at("", one) for one in action_problems(action))
+    return tuple(action_problem_at("", problem) for problem in action_problems(action))
 
 
 def _data(services: Services, job: Definition) -> Iterator[FieldProblem]:
@@ -95,9 +96,9 @@ def _refusals(services: Services, action: Action, *, elsewhere: bool) -> list[Fi
     kind = str(action.__struct_config__.tag)
     check = services.checks.get(kind)
     if check is None:
-        known = ", ".join(sorted(services.checks)) or "none"
+        kinds = ", ".join(sorted(services.checks)) or "none"
         return [
-            FieldProblem("/action/kind", f"{kind!r} is not supported here", hint=f"one of {known}")
+            FieldProblem("/action/kind", f"{kind!r} is not supported here", hint=f"one of {kinds}")
         ]
     try:
         check(action)

@@ -27,6 +27,7 @@ from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.agents import machine_names
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply
+from everbell.usecases.files.request import ApplyRequest
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.projects import projects
 
@@ -218,7 +219,7 @@ async def _store(
     if stored is not None and stored.definition == draft.definition:
         return
     is_back = stored is not None and GONE_TAG in stored.definition.tags
-    request = apply.ApplyRequest(
+    request = ApplyRequest(
         drafts=(draft,),
         given=(frozenset({"enabled"} if is_back else ()),),
         owner=body["owner"],

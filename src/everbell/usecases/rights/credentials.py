@@ -101,10 +101,10 @@ async def set_scopes(
 
     await _check_exec(services, actor, scopes, (await get(services, actor, key)).project_id)
 
-    def edit(it: Credential) -> Credential:
-        if it.archived:
+    def edit(stored: Credential) -> Credential:
+        if stored.archived:
             raise ConflictError("a revoked credential can't be changed", hint="create a new one")
-        return msgspec.structs.replace(it, scopes=_in_order(scopes))
+        return msgspec.structs.replace(stored, scopes=_in_order(scopes))
 
     return await _change(services, actor, "credential.change", key, edit)
 
@@ -149,17 +149,17 @@ async def require_separate_users(services: Services) -> None:
 async def with_exec(store: Store) -> list[str]:
     """Return the names of credentials of one project that may store commands."""
     return [
-        one.name or one.api_key
-        for one in await _every(store)
-        if one.project_id is not None and "exec" in one.scopes and not one.archived
+        key.name or key.api_key
+        for key in await _every(store)
+        if key.project_id is not None and "exec" in key.scopes and not key.archived
     ]
 
 
 async def _every(store: Store) -> list[Credential]:
     # The port has no filter, because there are few credentials.
     _, total = await store.list_credentials(Page(limit=1))
-    found, _ = await store.list_credentials(Page(limit=max(total, 1)))
-    return found
+    keys, _ = await store.list_credentials(Page(limit=max(total, 1)))
+    return keys
 
 
 async def authenticate(services: Services, key: str, secret: str) -> Actor:
@@ -168,18 +168,22 @@ async def authenticate(services: Services, key: str, secret: str) -> Actor:
     An unknown key takes the same time as a wrong secret, and gets the same answer.
     """
     credential = await services.store.find_credential(key) if key.isprintable() else None
-    given = hash_secret(services.secret_key, secret)
+    secret_hash = hash_secret(services.secret_key, secret)
     now_us = services.clock.now_us()
-    current = hmac.compare_digest(given, credential.secret_hash if credential else "0" * 64)
-    old = hmac.compare_digest(given, (credential.old_hash if credential else "") or "0" * 64)
-    if credential is None or not (current or (old and now_us < credential.old_until_us)):
+    is_current = hmac.compare_digest(
+        secret_hash, credential.secret_hash if credential else "0" * 64
+    )
+    is_old = hmac.compare_digest(
+        secret_hash, (credential.old_hash if credential else "") or "0" * 64
+    )
+    if credential is None or not (is_current or (is_old and now_us < credential.old_until_us)):
         raise WrongKey(_WRONG, hint=_HINT)
     if credential.kind == "agent":
         raise WrongKey("the credential of an agent is not an API key", hint=_HINT)
     if credential.kind != "key":
         raise WrongKey(_WRONG, hint=_HINT)
     _check_usable(credential, now_us)
-    return msgspec.structs.replace(actor_of(services, credential), secret_hash=given)
+    return msgspec.structs.replace(actor_of(services, credential), secret_hash=secret_hash)
 
 
 def accepts(credential: Credential, secret_hash: str, now_us: int) -> bool:
@@ -262,9 +266,9 @@ async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[C
     actor.require("admin")
     if actor.project_id is None:
         return await services.store.list_credentials(page)
-    own = [one for one in await _every(services.store) if one.project_id == actor.project_id]
-    own = [credential for credential in own if credential.id > page.after_id]
-    return own[page.offset : page.offset + page.limit], len(own)
+    visible = [key for key in await _every(services.store) if key.project_id == actor.project_id]
+    visible = [credential for credential in visible if credential.id > page.after_id]
+    return visible[page.offset : page.offset + page.limit], len(visible)
 
 
 async def rotate(
@@ -278,15 +282,15 @@ async def rotate(
     actor.require("admin")
     secret = api_secret(services.entropy)
 
-    def edit(it: Credential) -> Credential:
-        if it.archived:
+    def edit(stored: Credential) -> Credential:
+        if stored.archived:
             raise ConflictError("a revoked credential can't be rotated", hint="create a new one")
-        if "exec" in it.scopes:
+        if "exec" in stored.scopes:
             actor.require("exec")
         return msgspec.structs.replace(
-            it,
+            stored,
             secret_hash=hash_secret(services.secret_key, secret),
-            old_hash=it.secret_hash if grace_s else "",
+            old_hash=stored.secret_hash if grace_s else "",
             old_until_us=services.clock.now_us() + int(grace_s * US) if grace_s else 0,
         )
 
@@ -297,8 +301,8 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
     """Archive the credential: its secrets are no longer valid."""
     actor.require("admin")
 
-    def edit(it: Credential) -> Credential:
-        return msgspec.structs.replace(it, archived=True, old_hash="", old_until_us=0)
+    def edit(stored: Credential) -> Credential:
+        return msgspec.structs.replace(stored, archived=True, old_hash="", old_until_us=0)
 
     return await _change(services, actor, "credential.revoke", key, edit)
 
@@ -312,11 +316,11 @@ async def _change(
 ) -> Credential:
     """Store an edited credential; try again if another request changed it first."""
     for _ in range(TRIES):
-        found = await get(services, actor, key)
-        await users.remember(services.store, found)
-        store = audited_store(services, actor, what, found)
+        stored = await get(services, actor, key)
+        await users.remember(services.store, stored)
+        store = audited_store(services, actor, what, stored)
         try:
-            return await store.change_credential(edit(found), found)
+            return await store.change_credential(edit(stored), stored)
         except StoreConflict:
             continue
     raise ConflictError(f"credential {str(key)[:80]!r} keeps changing", hint="try again")

@@ -32,15 +32,15 @@ async def of_actor(services: Services, actor: Actor) -> Origin:
     """Return the origin of what an actor starts, so that it ends with the actor's own rights."""
     if not actor.credential_id:
         return Origin()
-    own = await services.store.get_credential(actor.credential_id)
-    if own.kind == "key":
+    credential = await services.store.get_credential(actor.credential_id)
+    if credential.kind == "key":
         # During a grace time, the secret that the actor presented may not be the key's newest.
         # An actor that a program has built presented none.
-        secret_hash = actor.secret_hash or own.secret_hash
-        return Origin(key=own.id, secret_hash=secret_hash)
-    if own.kind == "person":
-        return Origin(issuer=PASSWORD, key=own.id, secret_hash=own.old_hash)
-    return msgspec.json.decode(own.origin, type=Origin)
+        secret_hash = actor.secret_hash or credential.secret_hash
+        return Origin(key=credential.id, secret_hash=secret_hash)
+    if credential.kind == "person":
+        return Origin(issuer=PASSWORD, key=credential.id, secret_hash=credential.old_hash)
+    return msgspec.json.decode(credential.origin, type=Origin)
 
 
 def as_creator(origin: Origin, name: str) -> Creator:

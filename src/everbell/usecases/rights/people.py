@@ -109,10 +109,12 @@ async def invite(
     now_us = services.clock.now_us()
     store = services.store
     key = key_of(services, name)
-    if (earlier := await store.find_credential(key)) and earlier.archived:
+    earlier = await store.find_credential(key)
+    if earlier and earlier.archived:
         await store.change_credential(replace(earlier, expires_us=0), earlier)
         await store.purge_credentials(now_us)
-    if (await store.list_credentials(Page(limit=1), "person"))[1] >= MAX_PEOPLE:
+    _, people_count = await store.list_credentials(Page(limit=1), "person")
+    if people_count >= MAX_PEOPLE:
         raise LimitError(f"there are {MAX_PEOPLE:,} people", hint="remove some")
     uuid = uuid7(services.clock, services.entropy)
     new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
@@ -126,8 +128,8 @@ async def invite(
 
 
 async def _named(services: Services, name: str) -> Credential | None:
-    found = await services.store.find_credential(key_of(services, name))
-    return None if found is None or found.archived else found
+    person = await services.store.find_credential(key_of(services, name))
+    return None if person is None or person.archived else person
 
 
 async def get(services: Services, actor: Actor, key: int | str) -> Credential:
@@ -135,21 +137,24 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
     _require_administrator(actor)
     key = as_key(key)
     try:
-        found = await (
+        person = await (
             _named(services, key) if isinstance(key, str) else services.store.get_credential(key)
         )
     except NotFoundError:
-        found = None
-    if found is None or found.kind != "person" or found.archived:
+        person = None
+    if person is None or person.kind != "person" or person.archived:
         raise NotFoundError(f"no person {str(key)[:80]!r}", hint="see `everbell person list`")
-    return found
+    return person
 
 
 async def list_all(services: Services, actor: Actor) -> list[Credential]:
     """Return all people by name. Raises ForbiddenError."""
     _require_administrator(actor)
-    found, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
-    return sorted((it for it in found if not it.archived), key=lambda it: it.name.casefold())
+    people, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+    return sorted(
+        (person for person in people if not person.archived),
+        key=lambda person: person.name.casefold(),
+    )
 
 
 async def _change(
@@ -205,16 +210,16 @@ async def invited(services: Services, token: str) -> Credential:
     """Return the person whose link has this token. Raises AuthenticationError."""
     key, _, secret = token.partition(".")
     is_readable = token.isascii() and token.isprintable()
-    found = await services.store.find_credential(key) if is_readable else None
+    person = await services.store.find_credential(key) if is_readable else None
     if (
-        found is None
-        or found.archived
-        or not hmac.compare_digest(_keyed(services, "invitation", secret), found.secret_hash)
-        or found.old_until_us <= services.clock.now_us()
+        person is None
+        or person.archived
+        or not hmac.compare_digest(_keyed(services, "invitation", secret), person.secret_hash)
+        or person.old_until_us <= services.clock.now_us()
     ):
         hint = "ask an administrator for a new one"
         raise AuthenticationError("this link was already used, or has expired", hint=hint)
-    return found
+    return person
 
 
 async def authenticate(services: Services, name: str, password: str) -> Credential:
@@ -222,12 +227,12 @@ async def authenticate(services: Services, name: str, password: str) -> Credenti
 
     An unknown name takes the same time as a wrong password, and gets the same answer.
     """
-    found = await _named(services, name)
-    stored = found.secret_hash if found else ""
+    person = await _named(services, name)
+    stored = person.secret_hash if person else ""
     is_right = await services.offload.run(passwords.matches, password, stored, _pepper(services))
-    if found is None or not is_right:
+    if person is None or not is_right:
         raise AuthenticationError("the name or the password is wrong")
-    return found
+    return person
 
 
 async def set_password(
@@ -240,12 +245,12 @@ async def set_password(
     passwords.check(password, person.name)
     salt = services.entropy.token_bytes(16)
     stored = await services.offload.run(passwords.hashed, password, salt, _pepper(services))
-    own = replace(caller, name=person.name, credential_id=person.id)
+    actor = replace(caller, name=person.name, credential_id=person.id)
     new = replace(person, secret_hash=stored, old_until_us=0)
-    return await _change(services, own, "person.password", new, person)
+    return await _change(services, actor, "person.password", new, person)
 
 
 async def browser_mark(services: Services, name: str) -> str:
     """Return what the browsers know that have signed in with a person's present password."""
-    found = await _named(services, name)
-    return _keyed(services, "browser", found.secret_hash) if found else ""
+    person = await _named(services, name)
+    return _keyed(services, "browser", person.secret_hash) if person else ""

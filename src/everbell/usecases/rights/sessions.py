@@ -70,26 +70,28 @@ async def _add(
     )
     await users.remember(services.store, new)
     await audited_store(services, person, f"{kind}.create").add_credential(new)
-    found, _ = await services.store.list_credentials(_ALL, kind)
-    own = [it for it in found if not it.archived and _holder(it) == _holder(new)]
-    for old in own[:-PER_PERSON]:
+    sessions, _ = await services.store.list_credentials(_ALL, kind)
+    of_holder = [
+        other for other in sessions if not other.archived and _holder(other) == _holder(new)
+    ]
+    for old in of_holder[:-PER_PERSON]:
         await _archive(services, person, old)
     return f"{new.api_key}.{secret}"
 
 
-def _holder(it: Credential) -> tuple[object, ...]:
+def _holder(session: Credential) -> tuple[object, ...]:
     """Return whose session or link it is. A name says too little, because anyone can choose one."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
+    origin = msgspec.json.decode(session.origin, type=Origin)
     if origin.person is not None:
         return origin.issuer, origin.person.subject
-    return (origin.key or it.name,)
+    return (origin.key or session.name,)
 
 
-async def _archive(services: Services, person: Actor, it: Credential) -> bool:
+async def _archive(services: Services, person: Actor, session: Credential) -> bool:
     """End a session or a link; return False if another request did that first."""
-    store = audited_store(services, person, f"{it.kind}.end", it)
+    store = audited_store(services, person, f"{session.kind}.end", session)
     try:
-        await store.change_credential(replace(it, archived=True), it)
+        await store.change_credential(replace(session, archived=True), session)
     except (StoreConflict, NotFoundError):
         return False
     return True
@@ -99,29 +101,29 @@ async def _find(services: Services, token: str, kind: CredentialKind) -> Credent
     """Return the session or link of a token, if it is still valid."""
     key, _, secret = token.partition(".")
     is_readable = token.isascii() and token.isprintable()
-    found = await services.store.find_credential(key) if is_readable else None
-    if found is None or found.kind != kind or found.archived:
+    session = await services.store.find_credential(key) if is_readable else None
+    if session is None or session.kind != kind or session.archived:
         return None
-    is_right = hmac.compare_digest(_hash(services, secret), found.secret_hash)
-    return found if is_right and services.clock.now_us() < (found.expires_us or 0) else None
+    is_right = hmac.compare_digest(_hash(services, secret), session.secret_hash)
+    return session if is_right and services.clock.now_us() < (session.expires_us or 0) else None
 
 
-async def _person(services: Services, it: Credential) -> Actor | None:
+async def _person(services: Services, session: Credential) -> Actor | None:
     """Return the rights that a session or link has now; None = its origin has ended it."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
+    origin = msgspec.json.decode(session.origin, type=Origin)
     if origin.issuer == PASSWORD:
         return await _with_password(services, origin)
     if origin.issuer and origin.rule not in {rule.text for rule in choices(services, origin)}:
         return None
     if not origin.key:
-        return await _without_unsafe_exec(services, credentials.actor_of(services, it))
+        return await _without_unsafe_exec(services, credentials.actor_of(services, session))
     key = await services.store.get_credential(origin.key)
     now_us = services.clock.now_us()
     if not credentials.accepts(key, origin.secret_hash, now_us):
         return None
     key_actor = credentials.actor_of(services, key)
     # A link or a stream that the session starts must end with the same secret.
-    return replace(key_actor, name=it.name, secret_hash=origin.secret_hash)
+    return replace(key_actor, name=session.name, secret_hash=origin.secret_hash)
 
 
 async def _with_password(services: Services, origin: Origin) -> Actor | None:
@@ -140,7 +142,7 @@ async def _without_unsafe_exec(services: Services, actor: Actor) -> Actor:
         try:
             await credentials.require_separate_users(services)
         except ConflictError:
-            return replace(actor, scopes=tuple(it for it in actor.scopes if it != "exec"))
+            return replace(actor, scopes=tuple(scope for scope in actor.scopes if scope != "exec"))
     return actor
 
 
@@ -174,7 +176,8 @@ async def start_with_person(
     groups = ", ".join(person.groups[:50]) or "none"
     error = ForbiddenError(
         f"no access rule matches subject `{person.subject}`, verified email"
-        f" `{person.email or 'none'}`, groups `{groups}`" + "".join(f"; {it}" for it in remarks),
+        f" `{person.email or 'none'}`, groups `{groups}`"
+        + "".join(f"; {remark}" for remark in remarks),
         hint="ask an administrator to add a rule to sign_in.access",
     )
     for rule in choices(services, origin):
@@ -288,15 +291,15 @@ async def list_all(services: Services, actor: Actor) -> list[Credential]:
     """Return the valid sessions and unused links that the actor can see, newest first."""
     actor.require("admin")
     now_us = services.clock.now_us()
-    found = [
-        it
-        for kind in _KINDS
-        for it in (await services.store.list_credentials(_ALL, kind))[0]
-        if not it.archived and now_us < (it.expires_us or 0)
-        if actor.project_id in {None, it.project_id}
-    ]
-    valid = [it for it in found if await _person(services, it) is not None]
-    return sorted(valid, key=lambda it: -it.id)
+    valid = []
+    for kind in _KINDS:
+        sessions, _ = await services.store.list_credentials(_ALL, kind)
+        for session in sessions:
+            is_current = not session.archived and now_us < (session.expires_us or 0)
+            is_visible = actor.project_id in {None, session.project_id}
+            if is_current and is_visible and await _person(services, session) is not None:
+                valid.append(session)
+    return sorted(valid, key=lambda session: -session.id)
 
 
 async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
@@ -306,16 +309,19 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
     """
     actor.require("admin")
     try:
-        found = await services.store.get_credential(as_key(key))
+        session = await services.store.get_credential(as_key(key))
     except NotFoundError:
         raise missing("session", key) from None
-    if found.kind not in {"session", "link"} or actor.project_id not in {None, found.project_id}:
+    if session.kind not in {"session", "link"} or actor.project_id not in {
+        None,
+        session.project_id,
+    }:
         raise missing("session", key)
-    if not found.archived:
-        await _archive(services, actor, found)
-    origin = msgspec.json.decode(found.origin, type=Origin)
-    await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, found.name))
-    return found
+    if not session.archived:
+        await _archive(services, actor, session)
+    origin = msgspec.json.decode(session.origin, type=Origin)
+    await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, session.name))
+    return session
 
 
 def method_of(it: Credential) -> str:

@@ -34,14 +34,14 @@ class User(NamedTuple):
         return any(has_scope(self.scopes, scope, bound=self.is_bound) for scope in scopes)
 
 
-async def remember(store: Store, it: Credential) -> None:
+async def remember(store: Store, credential: Credential) -> None:
     """Record for good that someone has had the scopes of a credential. Raises StoreError.
 
     Call this before a session begins, and before a credential loses scopes or is removed.
     """
-    if User(it.scopes, it.project_id is not None).is_limited:
+    if User(credential.scopes, credential.project_id is not None).is_limited:
         await store.remember(
-            topic("users", it.project_id or 0), " ".join(it.scopes), b"", FOREVER_US
+            topic("users", credential.project_id or 0), " ".join(credential.scopes), b"", FOREVER_US
         )
 
 
@@ -57,11 +57,17 @@ async def limited_users(store: Store, access: Sequence[str], project_id: int) ->
         for key in (*keys, *people)
         if key.project_id in {None, project_id}
     ]
-    own = topic("users", project_id)
-    for scope, names, _value in await store.recall([topic("users", 0), own]):
-        users.append(User([it for it in SCOPES if it in names.split()], scope == own))
+    project_topic = topic("users", project_id)
+    for about, names, _value in await store.recall([topic("users", 0), project_topic]):
+        users.append(
+            User([scope for scope in SCOPES if scope in names.split()], about == project_topic)
+        )
     if rules := [parse_rule(text) for text in access]:
-        found, _ = await store.list_projects((project_id,), Page(limit=1))
-        known = {"", *(name for it in found for name in (it.name, it.uuid))}
-        users += [User(ROLES[it.role], bool(it.project)) for it in rules if it.project in known]
-    return [it for it in users if it.is_limited]
+        projects, _ = await store.list_projects((project_id,), Page(limit=1))
+        spellings = {"", *(name for project in projects for name in (project.name, project.uuid))}
+        users += [
+            User(ROLES[rule.role], bool(rule.project))
+            for rule in rules
+            if rule.project in spellings
+        ]
+    return [user for user in users if user.is_limited]

@@ -43,15 +43,15 @@ def random_jobs(rng):
     return jobs, own
 
 
-def by_paths(jobs, own, name, awaits, allowed=ANY_USER, path=""):
+def by_paths(jobs, own, name, counts_missing, allowed=ANY_USER, path=""):
     found = [min(allowed, own[name])]
     for follower in (it.job for it in jobs[name].then if it.job not in path + name):
         most = min(allowed, jobs[name].then_rights.get(follower, ANY_USER))
         if follower not in jobs:
             found.append(most)
         elif jobs[follower] is not None:
-            found.append(by_paths(jobs, own, follower, awaits, most, path + name))
-        elif awaits and follower in jobs[name].then_rights:
+            found.append(by_paths(jobs, own, follower, counts_missing, most, path + name))
+        elif counts_missing and follower in jobs[name].then_rights:
             found.append(min(most, EXEC))
     return max(found)
 
@@ -62,7 +62,9 @@ def test_a_job_takes_the_most_that_any_path_from_it_allows():
         jobs, own = random_jobs(rng)
         assert rights.own_rights(jobs["a"]) == own["a"]
         assert rights.rights_for(jobs["a"], jobs) == by_paths(jobs, own, "a", True)
-        assert rights.rights_for(jobs["a"], jobs, awaits=False) == by_paths(jobs, own, "a", False)
+        assert rights.rights_for(jobs["a"], jobs, counts_missing=False) == by_paths(
+            jobs, own, "a", False
+        )
 
 
 @pytest.mark.parametrize("author", Rights)

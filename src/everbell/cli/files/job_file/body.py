@@ -47,13 +47,13 @@ class JobFile(NamedTuple):
         """Return the file, the line closest to a field of a job, and the job's name."""
         job = self.body["jobs"][index]
         name = job.get("name") if isinstance(job, dict) else None
-        own = ("jobs", str(index)) if ("jobs",) in self.lines else (str(index),)
+        job_keys = ("jobs", str(index)) if ("jobs",) in self.lines else (str(index),)
         near = (
             (*table, *field[:length])
             for length in range(len(field), 0, -1)
-            for table in (own, ("defaults",))
+            for table in (job_keys, ("defaults",))
         )
-        where = self.where(*next((keys for keys in near if keys in self.lines), own))
+        where = self.where(*next((keys for keys in near if keys in self.lines), job_keys))
         return f"{where}: job " + (f"`{name}`" if isinstance(name, str) else str(index + 1))
 
 
@@ -90,7 +90,9 @@ def _not_text(job: Any) -> Keys:
     for name, key in product(_ACTIONS, _TEXT_TABLES):
         action = job.get(name) if isinstance(job, dict) else None
         table = action.get(key) if isinstance(action, dict) else None
-        for inner, value in table.items() if isinstance(table, dict) else ():
+        if not isinstance(table, dict):
+            continue
+        for inner, value in table.items():
             if not isinstance(value, str):
                 return (name, key, inner)
     return ()
@@ -135,7 +137,8 @@ def _in_full(job: Any) -> Any:
     if not isinstance(job, dict):
         return job
     full = dict(job)
-    if type(retry := job.get("retry")) in {int, str} and re.fullmatch(r"-?\d{1,9}", str(retry)):
+    retry = job.get("retry")
+    if type(retry) in {int, str} and re.fullmatch(r"-?\d{1,9}", str(retry)):
         full["retry"] = {"max": int(str(retry))}
     for name in _ACTIONS:
         if isinstance(action := job.get(name), dict):
@@ -150,7 +153,7 @@ def _as_text(table: Any) -> Any:
             return value.typed
         return str(value).lower() if isinstance(value, int) else value
 
-    return {key: text(one) for key, one in table.items()} if isinstance(table, dict) else table
+    return {key: text(value) for key, value in table.items()} if isinstance(table, dict) else table
 
 
 def _with_defaults(job: Any, defaults: dict[str, Any]) -> Any:
@@ -161,9 +164,9 @@ def _with_defaults(job: Any, defaults: dict[str, Any]) -> Any:
         fitting.pop("data", None)
     for name in _ACTIONS:
         default = defaults.get(name)
-        own = job.get(name)
-        if isinstance(default, dict) and isinstance(own, dict):
-            fitting[name] = _for_kind(default, str(own.get("kind", default.get("kind"))))
+        action = job.get(name)
+        if isinstance(default, dict) and isinstance(action, dict):
+            fitting[name] = _for_kind(default, str(action.get("kind", default.get("kind"))))
         elif isinstance(default, dict) and "kind" not in default:
             del fitting[name]
     return _merged(fitting, job)
@@ -177,23 +180,23 @@ def _for_kind(default: dict[str, Any], kind: str) -> dict[str, Any]:
     return {key: value for key, value in default.items() if key not in foreign}
 
 
-def _merged(defaults: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
+def _merged(defaults: dict[str, Any], values: dict[str, Any]) -> dict[str, Any]:
     """Merge tables key by key. A null removes the default."""
-    found = defaults | own
-    for key in defaults.keys() & own.keys():
-        if own[key] is None:
-            del found[key]
-        elif key != "data" and isinstance(own[key], dict) and isinstance(defaults[key], dict):
-            found[key] = _merged(defaults[key], own[key])
-    return found
+    merged = defaults | values
+    for key in defaults.keys() & values.keys():
+        if values[key] is None:
+            del merged[key]
+        elif key != "data" and isinstance(values[key], dict) and isinstance(defaults[key], dict):
+            merged[key] = _merged(defaults[key], values[key])
+    return merged
 
 
 def _json_value(value: Any) -> Any:
     """Convert the times that TOML knows to text, and fractions to plain numbers."""
     if isinstance(value, dict):
-        return {name: _json_value(one) for name, one in value.items()}
+        return {name: _json_value(inner) for name, inner in value.items()}
     if isinstance(value, list):
-        return [_json_value(one) for one in value]
+        return [_json_value(inner) for inner in value]
     if isinstance(value, Fraction):
         return float(value)
     return value.isoformat() if isinstance(value, date | time) else value

@@ -33,10 +33,10 @@ class RepeatedKeyError(UsageError):
 
 def _tokens(text: str) -> Iterator[tuple[str, int]]:
     line = 1
-    for found in _TOKEN.finditer(text):
-        if not found[0].startswith("#"):
-            yield found[0], line
-        line += found[0].count("\n")
+    for token in _TOKEN.finditer(text):
+        if not token[0].startswith("#"):
+            yield token[0], line
+        line += token[0].count("\n")
 
 
 @lru_cache(maxsize=256)
@@ -58,7 +58,9 @@ class _Scanner:
         self.lines: Lines = {}
         self._file = file
         self._is_json = is_json
-        self._rest = (one for one in _tokens(text) if not is_json or one[0] != "\n")
+        self._rest = _tokens(text)
+        if is_json:  # only in TOML does a line break end a value
+            self._rest = ((word, line) for word, line in _tokens(text) if word != "\n")
         self._next, self._line = next(self._rest, ("", 0))
 
     def _take(self) -> str:
@@ -117,7 +119,8 @@ class _Scanner:
         table: Keys = ()
         for key in outer:
             table += (key,)
-            table += (str(last[table]),) if table in last else ()
+            if table in last:
+                table += (str(last[table]),)
         table += (name,)
         self.lines.setdefault(table, line)
         if brackets > 1:

@@ -56,12 +56,12 @@ def _group(
     while waiting:
         index = waiting.popleft()
         new = sorted(related[index] - group)[: PART_JOBS - 1]
-        used += sum(sizes[it] for it in new)
+        used += sum(sizes[other] for other in new)
         if index != first and (len(group) + len(new) > PART_JOBS or used > PART_BYTES):
             break
         checked.add(index)
         group.update(new)
-        waiting += [it for it in new if it not in checked]
+        waiting += [other for other in new if other not in checked]
     return group
 
 
@@ -72,27 +72,29 @@ def _related(jobs: Sequence[Any], project: str) -> list[set[int]]:
     projects = [str(job.get("project") or project) for job in bodies]
     for index, job in enumerate(bodies):
         for name in _own_names(job):
-            if len(same := named[projects[index], name]) < 2:  # two show a conflict
-                same.append(index)
-    return [
-        {
-            other
-            for name in (*_own_names(job), *_references(job))
-            for other in named.get((at, name), ())
-        }
-        for job, at in zip(bodies, projects, strict=True)
-    ]
+            namesakes = named[projects[index], name]
+            if len(namesakes) < 2:  # two show a conflict
+                namesakes.append(index)
+    related = []
+    for job, job_project in zip(bodies, projects, strict=True):
+        others: set[int] = set()
+        for name in (*_own_names(job), *_references(job)):
+            others.update(named.get((job_project, name), ()))
+        related.append(others)
+    return related
 
 
 def _own_names(job: dict[str, Any]) -> list[str]:
-    return [it for it in (job.get("name"), job.get("renamed_from")) if isinstance(it, str)]
+    return [name for name in (job.get("name"), job.get("renamed_from")) if isinstance(name, str)]
 
 
 def _references(job: dict[str, Any]) -> Iterator[str]:
     """Yield the names in ``then``, ``needs`` and an alert's ``jobs``. The job may be invalid."""
     for value in (job.get("then"), job.get("needs"), job.get("action")):
         listed = value.get("jobs") if isinstance(value, dict) else value
-        for item in listed if isinstance(listed, list) else ():
+        if not isinstance(listed, list):
+            continue
+        for item in listed:
             name = item.get("job") if isinstance(item, dict) else item
             if isinstance(name, str):
                 yield name

@@ -74,7 +74,8 @@ def parse(file: str) -> Parsed:
         except RepeatedKeyError:
             raise
         except UsageError as error:
-            problem = error if syntax == likely else problem
+            if syntax == likely:
+                problem = error
             continue
         if isinstance(parsed.tree, dict | list):
             return parsed
@@ -85,10 +86,10 @@ def parse(file: str) -> Parsed:
 
 def _cause(text: str, syntax: _Syntax) -> str:
     """Return a hint about what editors and web pages leave in a file, or ""."""
-    for pattern, what, syntaxes in _CAUSES:
-        if syntax in syntaxes and (found := re.search(pattern, text, re.MULTILINE)):
-            line = text.count("\n", 0, found.start()) + 1
-            return f"line {line} has {what}"
+    for pattern, cause, syntaxes in _CAUSES:
+        if syntax in syntaxes and (match := re.search(pattern, text, re.MULTILINE)):
+            line = text.count("\n", 0, match.start()) + 1
+            return f"line {line} has {cause}"
     return ""
 
 

@@ -44,7 +44,7 @@ def _choices(kind: types.Type) -> list[types.Type]:
     if isinstance(kind, types.Metadata):
         return _choices(kind.type)
     if isinstance(kind, types.UnionType):
-        return [one for inner in kind.types for one in _choices(inner)]
+        return [choice for inner in kind.types for choice in _choices(inner)]
     return [kind]
 
 
@@ -54,19 +54,19 @@ def _field(kind: types.Type | None, key: str, tag: object) -> types.Type:
         return _FILE.get(key, _ANY)
     if kind is _JOB and key in _MORE_TEXT:
         return types.UnionType((_TEXT, types.ListType(_TEXT), types.NoneType()))
-    for one in _choices(kind):
-        if isinstance(one, types.DictType):
-            return one.value_type
-        if isinstance(one, types.StructType) and (tag is None or one.tag in (None, tag)):
-            for field in one.fields:
+    for choice in _choices(kind):
+        if isinstance(choice, types.DictType):
+            return choice.value_type
+        if isinstance(choice, types.StructType) and (tag is None or choice.tag in (None, tag)):
+            for field in choice.fields:
                 if field.encode_name == key:
                     return field.type
     return _ANY
 
 
 def _item(kind: types.Type) -> types.Type:
-    lists = (one for one in _choices(kind) if isinstance(one, types.CollectionType))
-    return next((one.item_type for one in lists), _ANY)
+    lists = (choice for choice in _choices(kind) if isinstance(choice, types.CollectionType))
+    return next((choice.item_type for choice in lists), _ANY)
 
 
 class _Reader:
@@ -102,20 +102,20 @@ class _Reader:
             where = f"{self.file}, line {node.start_mark.line + 1}"
             raise UsageError(f"{where}: `<<` can only merge keys with values", hint="<<: *name")
         merged: dict[str, tuple[int, yaml.Node]] = {}
-        own: dict[str, tuple[int, yaml.Node]] = {}
+        own_pairs: dict[str, tuple[int, yaml.Node]] = {}
         for key, value in node.value:
             line = key.start_mark.line + 1
             if key.tag == f"{_TAG}merge":
-                for one in reversed(value.value if value.id == "sequence" else [value]):
-                    merged |= self._pairs(one)
+                for source in reversed(value.value if value.id == "sequence" else [value]):
+                    merged |= self._pairs(source)
             elif not isinstance(key, yaml.ScalarNode):
                 hint = "text that begins with { or [ needs quotes"
                 raise UsageError(f"{self.file}, line {line}: a key must be text", hint=hint)
-            elif key.value in own:
-                raise RepeatedKeyError.at(self.file, key.value, line, own[key.value][0])
+            elif key.value in own_pairs:
+                raise RepeatedKeyError.at(self.file, key.value, line, own_pairs[key.value][0])
             else:
-                own[key.value] = (line, value)
-        return merged | own
+                own_pairs[key.value] = (line, value)
+        return merged | own_pairs
 
     def _unquoted(self, node: yaml.ScalarNode, kind: types.Type, keys: Keys) -> Any:
         tag = node.tag.removeprefix(_TAG)
@@ -127,8 +127,8 @@ class _Reader:
             return None  # in a list, such as `argv`, it can be a word
         name = next((key for key in reversed(keys) if not key.isdigit()), "")
         is_time = tag == "timestamp" and name in _TIME_FIELDS and "env" not in keys
-        is_text = any(isinstance(one, types.StrType) for one in choices)
-        is_taken = any(isinstance(one, _TAKES.get(tag, ())) for one in choices)
+        is_text = any(isinstance(choice, types.StrType) for choice in choices)
+        is_taken = any(isinstance(choice, _TAKES.get(tag, ())) for choice in choices)
         if is_text and not is_taken and not is_time and tag in {*_TAKES, "timestamp"}:
             return typed
         value = self.loader.construct_object(node)

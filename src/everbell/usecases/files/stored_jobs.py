@@ -1,0 +1,103 @@
+"""Reads the stored jobs that a file is compared with."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from typing import NamedTuple
+
+from everbell.core.lookup import all_jobs
+from everbell.domain.job import (
+    Job,
+)
+from everbell.domain.jobs.partial import SeenJob, ShortJob, shortened
+from everbell.domain.records import Project
+from everbell.ports.store import JobFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.files.request import ApplyRequest, FileJob
+from everbell.usecases.files.steps import LOAD_JOBS_MAX
+from everbell.usecases.jobs.renames import Key
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import control
+
+
+class StoredJobs(NamedTuple):
+    """The stored jobs that a plan needs, and their projects by id.
+
+    ``named``: those with a name that the file mentions. Only these can be compared with the file.
+    ``others``: those that the file may remove, and some more that only count for the load.
+    """
+
+    named: dict[Key, SeenJob]
+    others: list[ShortJob]
+    projects: dict[int, Project]
+
+    def in_order(self) -> list[SeenJob | ShortJob]:
+        """Return all jobs, by id."""
+        stored_jobs: list[SeenJob | ShortJob] = [*self.named.values(), *self.others]
+        return sorted(stored_jobs, key=lambda job: job.id)
+
+
+async def read_stored(
+    services: Services, actor: Actor, request: ApplyRequest, file_jobs: Sequence[FileJob]
+) -> StoredJobs:
+    """Return the jobs that a file names or owns, and some others. Raises StoreError."""
+    project_ids = await _searched_projects(services, actor, request, file_jobs)
+    if request.is_part:
+        candidates = _jobs_of_part(services, request, file_jobs, project_ids)
+    else:
+        candidates = all_jobs(services.store, JobFilter(project_ids=project_ids))
+    names = {draft.definition.name for draft in request.drafts}
+    names |= {draft.renamed_from for draft in request.drafts}
+
+    named: list[Job] = []
+    others: dict[int, ShortJob] = {}  # by id, because a request may repeat an id in ``remove``
+    other_counts = Counter[int]()
+    async for job in candidates:
+        if job.name in names:
+            named.append(job)
+            continue
+        other_counts[job.project_id] += 1
+        is_owned = bool(request.owner) and job.definition.owner == request.owner
+        counts_for_load = other_counts[job.project_id] <= LOAD_JOBS_MAX
+        if is_owned or counts_for_load:
+            others[job.id] = shortened(job)
+
+    seen = await control.as_seen(services, actor, named)
+    used_project_ids = {job.project_id for job in (*named, *others.values())}
+    return StoredJobs(
+        named={(job.project_id, job.name): job for job in seen},
+        others=list(others.values()),
+        projects=await projects.by_ids(services, used_project_ids),
+    )
+
+
+async def _searched_projects(
+    services: Services, actor: Actor, request: ApplyRequest, file_jobs: Sequence[FileJob]
+) -> tuple[int, ...] | None:
+    """Return the ids of the projects whose jobs the file can change or remove; None = all."""
+    if actor.project_id is not None:
+        return actor.project_ids
+    if request.project is not None:
+        file_project = await projects.find(services, actor, request.project)
+        return (file_project.id,)
+    if request.prune:
+        return None  # the owner may have jobs in a project that the file no longer mentions
+    return tuple({file_job.project.id for file_job in file_jobs})
+
+
+async def _jobs_of_part(
+    services: Services,
+    request: ApplyRequest,
+    file_jobs: Sequence[FileJob],
+    project_ids: tuple[int, ...] | None,
+) -> AsyncIterator[Job]:
+    """Yield only the jobs that a part names: reading all jobs for each part takes too long."""
+    keys = {file_job.key for file_job in file_jobs}
+    keys |= {(file_job.project.id, file_job.draft.renamed_from) for file_job in file_jobs}
+    for job in await services.store.named_jobs(sorted(keys)):
+        if (job.project_id, job.name) in keys:
+            yield job
+    for job in await services.store.get_jobs(request.remove):
+        if project_ids is None or job.project_id in project_ids:
+            yield job

@@ -1,0 +1,157 @@
+"""Checks the drafts of jobs, and finds their first slots. This reads and stores nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from everbell.domain.budget import check_budget
+from everbell.domain.errors import (
+    FieldProblem,
+    ScheduleError,
+    UserError,
+    ValidationError,
+    invalid_fields_text,
+)
+from everbell.domain.job import Definition, Job, settle_override
+from everbell.domain.jobs.edits import (
+    first_slot,
+    reschedules,
+    restarted,
+    with_clear_phrases,
+    with_stored_parts,
+    without_pins,
+)
+from everbell.domain.jobs.job_rules import at_field, schedule_field, schedule_problem
+from everbell.domain.jobs.one_time import has_its_run
+from everbell.domain.schedule.parse import check_new_text
+from everbell.shapes.job import Draft
+from everbell.usecases.context import Services
+from everbell.usecases.jobs.validate import job_problems
+
+
+def checked_new(
+    services: Services, drafts: Sequence[Draft], uuids: Sequence[str], *, only_schedules: bool
+) -> tuple[list[Draft], list[int | None], int]:
+    """Return the drafts to store, their first slots, and now (us). Raises as ``check_drafts``."""
+    now_us = services.clock.now_us()
+    settled = [settled_draft(draft) for draft in drafts]
+    firsts = check_drafts(services, settled, uuids, now_us, only_schedules=only_schedules)
+    return settled, firsts, now_us
+
+
+def check_drafts(
+    services: Services,
+    drafts: Sequence[Draft],
+    uuids: Sequence[str],
+    now_us: int,
+    stored: Job | None = None,
+    *,
+    only_schedules: bool = False,
+) -> list[int | None]:
+    """Return each draft's first slot after now. Raises every problem at once."""
+    problems: list[FieldProblem] = []
+    schedule_error: ScheduleError | None = None
+    firsts: list[int | None] = []
+    for draft, uuid in zip(drafts, uuids, strict=True):
+        check_budget(f"job {draft.definition.name!r:.80}")
+        old = None if stored is None else stored.definition
+        if not only_schedules:
+            problems += [
+                draft.at(problem) for problem in job_problems(services, draft.definition, old)
+            ]
+        first: int | None = None
+        if stored is not None and not reschedules(stored.definition, draft.definition):
+            first = first_slot(stored, now_us) if draft.enabled else None
+        else:
+            created_us = now_us if stored is None else stored.created_us
+            after_us = now_us if stored is None else max(now_us, stored.ranged_until_us)
+            first, invalid = schedule_problem(draft.definition, uuid, created_us, after_us)
+            invalid = _new_text_error(draft.definition, old) or invalid
+            if isinstance(invalid, ScheduleError):
+                schedule_error = invalid
+                problems.append(draft.at(schedule_field(invalid)))
+            elif invalid is not None and not _is_accepted_end(invalid, draft, stored, now_us):
+                problems.append(draft.at(invalid))
+        firsts.append(first)
+    problems += _duplicates(drafts)
+    if problems:
+        raise _refusal(problems, schedule_error)
+    return firsts
+
+
+def _is_accepted_end(problem: FieldProblem, draft: Draft, stored: Job | None, now_us: int) -> bool:
+    """Return whether a problem only says that no slot is left, and this job needs none."""
+    if problem.code != "never_runs":
+        return False
+    if draft.may_have_ended:
+        return True
+    return stored is not None and has_its_run(stored, draft.definition, now_us)
+
+
+def _new_text_error(definition: Definition, stored: Definition | None) -> ScheduleError | None:
+    """Return the error of a schedule that only a stored job may keep."""
+    stored_texts = () if stored is None else (stored.schedule, stored.override)
+    for pointer, text in (("/schedule", definition.schedule), ("/override", definition.override)):
+        if text is not None and text not in stored_texts:
+            try:
+                check_new_text(text)
+            except ScheduleError as error:
+                return at_field(error, pointer)
+    return None
+
+
+def check_together(services: Services, pairs: Sequence[tuple[Draft, Job | None]]) -> None:
+    """Raise every problem of new and changed jobs that storing them one by one would raise.
+
+    Raises ScheduleError for one bad schedule alone, else ValidationError with every field.
+    """
+    now_us = services.clock.now_us()
+    errors: list[UserError] = []
+    for draft, job in pairs:
+        uuid = "" if job is None else job.uuid
+        definition = draft.definition if job is None else restarted(job, draft.definition, now_us)
+        checked = settled_draft(replace(draft, definition=definition))
+        try:
+            check_drafts(services, [checked], [uuid], now_us, job)
+        except (ScheduleError, ValidationError) as error:
+            errors.append(error)
+    if len(errors) == 1:
+        raise errors[0]
+    if errors:
+        raise _refusal([problem for error in errors for problem in error.problems], None)
+
+
+def _refusal(problems: list[FieldProblem], schedule: ScheduleError | None) -> UserError:
+    if schedule is not None and len(problems) == 1:
+        schedule.problems = tuple(problems)
+        return schedule
+    detail = invalid_fields_text(len(problems))
+    return ValidationError(detail, hint=problems[0].hint, problems=tuple(problems[:100]))
+
+
+def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
+    seen: set[tuple[str, str]] = set()
+    problems = []
+    for draft in drafts:
+        key = (str(draft.project), draft.definition.name)
+        if key in seen:
+            problem = FieldProblem(
+                "/name",
+                "is a duplicate in this request",
+                hint="give each job its own name",
+                code="conflict",
+            )
+            problems.append(draft.at(problem))
+        seen.add(key)
+    return problems
+
+
+def settled_draft(draft: Draft, stored: Job | None = None) -> Draft:
+    """Return a draft in the form in which it is stored, with what it keeps of a stored job."""
+    definition = settle_override(with_clear_phrases(draft.definition, stored))
+    definition = (
+        without_pins(definition) if stored is None else with_stored_parts(definition, stored)
+    )
+    return replace(draft, definition=definition)
