@@ -114,24 +114,24 @@ class Api:
         key: object = None,
     ) -> Generator[dict[str, Any]]:
         """Yield the responses for up to ``limit`` items of a list."""
-        following: Mapping[str, Any] | None = query
+        next_query: Mapping[str, Any] | None = query
         total = 0
-        while following is not None and limit > 0:
-            page_query = {**following, "limit": min(limit, 200)}
+        while next_query is not None and limit > 0:
+            page_query = {**next_query, "limit": min(limit, 200)}
             answer = self.call(operation, key, query=page_query)
-            page = answer.get("page") or {}
-            got = Page(
+            paging = answer.get("page") or {}
+            page = Page(
                 items=answer["data"],
                 limit=page_query["limit"],
-                offset=page.get("offset"),
-                total=page.get("total"),
-                next=page.get("next"),
+                offset=paging.get("offset"),
+                total=paging.get("total"),
+                next=paging.get("next"),
             )
-            if "cursor" not in page_query and (got.total or 0) < total:  # a node before 1.3
+            if "cursor" not in page_query and (page.total or 0) < total:  # a node before 1.3
                 note("items were deleted while the list was read, so others may be missing")
-            total = got.total or 0
-            limit -= len(got.items)
-            following = wire.following(page_query, got)
+            total = page.total or 0
+            limit -= len(page.items)
+            next_query = wire.following(page_query, page)
             yield answer
 
     def output(self, run: str, attempt: int | None) -> bytes:
@@ -157,25 +157,27 @@ class Api:
         self._core.transport.close()
 
 
-def open_api(at: State, *, create: bool, reads: bool, changes: bool, timeout: float | None) -> Api:
+def open_api(
+    state: State, *, create: bool, reads: bool, changes: bool, timeout: float | None
+) -> Api:
     """Return the API; see ``connect``."""
-    url = at.server_url
-    loaded = at.load(notes=False) if url is None else None
+    url = state.server_url
+    loaded = state.load(notes=False) if url is None else None
     if loaded is not None and loaded.settings.database.url.startswith("memory:"):
         server = loaded.settings.server
         url = f"{server.scheme}://{server.host}:{server.port}"
     if url is not None:
-        at.check_server(url)
-        api = _remote(at, url, timeout)
+        state.check_server(url)
+        api = _remote(state, url, timeout)
     else:
         assert loaded is not None
-        api = Api(_local(at, timeout, create=create, reads=reads, changes=changes))
-        api.on_call = at.on_call
+        api = Api(_local(state, timeout, create=create, reads=reads, changes=changes))
+        api.on_call = state.on_call
     return api
 
 
-def _remote(at: State, url: str, timeout: float | None) -> Api:
-    key, secret = _credential(at, url)
+def _remote(state: State, url: str, timeout: float | None) -> Api:
+    key, secret = _credential(state, url)
     names = ("EVERBELL_API_KEY", "EVERBELL_API_SECRET")
     missing = [name for name in names if not os.environ.get(name)]
     if key is None and len(missing) == 1:
@@ -193,7 +195,7 @@ def _remote(at: State, url: str, timeout: float | None) -> Api:
     return Api(Transport(TIMEOUT_S, None, stream_s=timeout), address, headers)
 
 
-def _credential(at: State, url: str) -> tuple[str | None, str | None]:
+def _credential(state: State, url: str) -> tuple[str | None, str | None]:
     """Return this directory's own credential, but only for its own server.
 
     Nothing if the environment has one: the client reads that itself.
@@ -201,8 +203,8 @@ def _credential(at: State, url: str) -> tuple[str | None, str | None]:
     if os.environ.get("EVERBELL_API_KEY") and os.environ.get("EVERBELL_API_SECRET"):
         return None, None
     try:
-        path = Path(at.config).expanduser() if at.config else None
-        loaded = load_settings(path, os.environ, at.overrides)
+        path = Path(state.config).expanduser() if state.config else None
+        loaded = load_settings(path, os.environ, state.overrides)
         secrets = load_secrets(loaded.directory, os.environ)
         parts = urlsplit(url if "://" in url else f"http://{url}")
         server = loaded.settings.server
@@ -216,11 +218,13 @@ def _credential(at: State, url: str) -> tuple[str | None, str | None]:
 
 
 def _local(
-    at: State, timeout: float | None, *, create: bool, reads: bool, changes: bool
+    state: State, timeout: float | None, *, create: bool, reads: bool, changes: bool
 ) -> Transport:
-    loaded = at.load(notes=False)
+    loaded = state.load(notes=False)
     url = loaded.settings.database.url
-    file = Path(loaded.directory) / url.removeprefix("sqlite:///") if "sqlite:" in url else None
+    file = None
+    if "sqlite:" in url:
+        file = Path(loaded.directory) / url.removeprefix("sqlite:///")
     if loaded.path is None and file is not None and not file.exists():
         message = f"there is neither a configuration nor a database in {loaded.directory}"
         hint = "name a node with --config, EVERBELL_CONFIG or --server; `everbell init` creates one"
@@ -231,15 +235,16 @@ def _local(
 
         if warning := permission_note(loaded.directory):
             note(warning)
-        secrets = at.secrets or require_secrets(loaded.directory, os.environ, file)
+        secrets = state.secrets or require_secrets(loaded.directory, os.environ, file)
         may_create = create and not secrets.databases
         opened = open_local_api(
             loaded, secrets, create=may_create, upgrade=note if changes else None
         )
         return in_process(opened, timeout)
 
-    if reads and (path := loaded.socket) is not None and path.is_socket():
-        return NodeTransport(path, open_database)
+    socket_path = loaded.socket if reads else None
+    if socket_path is not None and socket_path.is_socket():
+        return NodeTransport(socket_path, open_database)
     return open_database()
 
 
@@ -257,13 +262,13 @@ def in_process(opened: AbstractAsyncContextManager[App], timeout: float | None =
 async def _keeping_traces(opened: AbstractAsyncContextManager[App]) -> AsyncIterator[App]:
     """Keep traces only while the API is open: a node that starts later logs those of jobs, too."""
     logger = logging.getLogger("everbell")
-    earlier = logger.handlers
+    earlier_handlers = logger.handlers
     logger.handlers = [TraceHandler()]
     try:
         async with opened as app:
             yield app
     finally:
-        logger.handlers = earlier
+        logger.handlers = earlier_handlers
 
 
 class TraceHandler(logging.Handler):

@@ -91,11 +91,14 @@ class State:
             path = Path(self.config).expanduser() if self.config else None
             loaded = load_settings(path, os.environ, self.overrides)
             is_default = loaded.path is None and loaded.origins["database.url"] == "default"
-            if is_default and not own and (path := installed_config(Path(), os.environ)):
-                loaded = load_settings(path, os.environ, self.overrides)
+            if is_default and not own:
+                service_config = installed_config(Path(), os.environ)
+                if service_config:
+                    loaded = load_settings(service_config, os.environ, self.overrides)
             self._loaded = loaded
-            for text in self._loaded.notes if notes else ():
-                note(text)
+            if notes:
+                for text in loaded.notes:
+                    note(text)
         return self._loaded
 
     def load_here(self, command: str, *, own: bool = False) -> Loaded:
@@ -159,19 +162,19 @@ class CommonOption(RepeatingOption):
 
     def keep(self, ctx: click.Context, param: click.Parameter, value: Any) -> None:
         """Store the value in the command's state. Raises UsageError if it is empty."""
-        at = ctx.ensure_object(State)
+        command_state = ctx.ensure_object(State)
         if value == "":
             raise UsageError(f"{param.opts[-1]} is empty", hint=UNSET)
         if not value:
             return
         if self.name == "json":
-            at.output = "json"
+            command_state.output = "json"
         elif self.name == "quiet":
-            at.output = "id"
+            command_state.output = "id"
         elif self.name == "no_color":
             os.environ["NO_COLOR"] = "1"
         else:
-            setattr(at, str(self.name), value)
+            setattr(command_state, str(self.name), value)
 
     def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
         """Return the line of the help text, for the program itself only."""
@@ -216,11 +219,11 @@ class _Name(click.types.StringParamType):
 
         from everbell.cli.completion import known_names
 
-        at = ctx.find_object(State) or State()
-        if at.server_url:
+        command_state = ctx.find_object(State) or State()
+        if command_state.server_url:
             return []
-        known = known_names(ctx, param, incomplete, lambda: at.load(notes=False))
-        return [CompletionItem(name) for name in known]
+        names = known_names(ctx, param, incomplete, lambda: command_state.load(notes=False))
+        return [CompletionItem(name) for name in names]
 
 
 project_option = click.option(
@@ -238,8 +241,8 @@ class _WholeNumber(click.IntRange):
         try:
             return super().convert(value, param, ctx)
         except click.BadParameter:
-            most = f" from {self.min} to {self.max}" if self.max else f" of at least {self.min}"
-            self.fail(f"`{value}` is not a whole number{most}", param, ctx)
+            bounds = f" from {self.min} to {self.max}" if self.max else f" of at least {self.min}"
+            self.fail(f"`{value}` is not a whole number{bounds}", param, ctx)
 
 
 # --- help ----------------------------------------------------------------------------------------
@@ -288,11 +291,12 @@ class _WithLayout(click.Command):
     def help_rows(self, ctx: click.Context) -> dict[str, tuple[str, str]]:
         """Return the term and the description of each visible entry, by its name in a layout."""
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
-        return {
-            next(name for name in option.opts if name.startswith("--")): row
-            for option in options
-            if (row := option.get_help_record(ctx))
-        }
+        rows = {}
+        for option in options:
+            if row := option.get_help_record(ctx):
+                long_name = next(name for name in option.opts if name.startswith("--"))
+                rows[long_name] = row
+        return rows
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the entries under their headings, then the examples."""
@@ -306,8 +310,8 @@ class _WithLayout(click.Command):
             for heading, names in self.layout.headings.items()
         }
         for name, row in rows.items():
-            other = "Other options" if name.startswith("-") else "Other commands"
-            sections.setdefault(other, []).append(row)
+            other_heading = "Other options" if name.startswith("-") else "Other commands"
+            sections.setdefault(other_heading, []).append(row)
         self.format_usage(ctx, formatter)
         if is_short:
             formatter.write_paragraph()
@@ -315,9 +319,11 @@ class _WithLayout(click.Command):
                 formatter.write_text((self.help or "").partition("\n\n")[0])
         else:
             self.format_help_text(ctx, formatter)
-        for heading, entries in list(sections.items())[: 1 if is_short else None]:
+        for heading, entries in sections.items():
             with formatter.section(heading):
                 formatter.write_dl(entries)
+            if is_short:
+                break
         with formatter.section("Examples"):
             for purpose, line in self.layout.examples.items():
                 formatter.write(f"  # {purpose}\n  {line}\n")  # unwrapped, so it can be copied
@@ -337,8 +343,8 @@ class Command(_WithLayout):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         for param in self.params:
-            named = param.metavar == "JOB" or param.name == "key" or "--project" in param.opts
-            if named and type(param.type) is click.types.StringParamType:
+            takes_name = param.metavar == "JOB" or param.name == "key" or "--project" in param.opts
+            if takes_name and type(param.type) is click.types.StringParamType:
                 param.type = _Name()
             if type(param.type) is click.IntRange:
                 param.type = _WholeNumber(param.type.min, param.type.max)
@@ -356,13 +362,13 @@ def _refuse_empty(ctx: click.Context, param: click.Parameter) -> None:
     name = str(param.name)
     value = ctx.params.get(name)
     values = value if isinstance(value, tuple) and name != "command" else (value,)
-    given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-    if not given or name in FREE_TEXT or getattr(param, "hidden", False):
+    is_on_command_line = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
+    if not is_on_command_line or name in FREE_TEXT or getattr(param, "hidden", False):
         return
-    if any(isinstance(one, str) and not one.strip() for one in values):
+    if any(isinstance(text, str) and not text.strip() for text in values):
         is_option = isinstance(param, click.Option)
-        what = max(param.opts, key=len) if is_option else f"the argument {param.make_metavar(ctx)}"
-        raise UsageError(f"{what} is empty", hint=UNSET)
+        label = max(param.opts, key=len) if is_option else f"the argument {param.make_metavar(ctx)}"
+        raise UsageError(f"{label} is empty", hint=UNSET)
 
 
 class LazyGroup(_WithLayout, click.Group):
@@ -396,14 +402,15 @@ class LazyGroup(_WithLayout, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import a command; plurals and words from other programs are accepted."""
-        known = {*self.lazy, *self.commands}
+        command_names = {*self.lazy, *self.commands}
         name = cmd_name
-        if name not in known:
-            others = (*ALIASES.get(name, ()), name.removesuffix("s"))
-            name = next((one for one in others if one in known), name)
+        if name not in command_names:
+            aliases = (*ALIASES.get(name, ()), name.removesuffix("s"))
+            name = next((alias for alias in aliases if alias in command_names), name)
         if name not in self.lazy:
             return super().get_command(ctx, name)
-        module, _, attribute = self.lazy[name][0].partition(":")
+        location, _summary = self.lazy[name]
+        module, _, attribute = location.partition(":")
         command = getattr(import_module(module), attribute)
         assert isinstance(command, click.Command)
         return command
@@ -413,17 +420,20 @@ class LazyGroup(_WithLayout, click.Group):
         rows = []
         for name in self.list_commands(ctx):
             if name in self.lazy:
-                about = self.lazy[name][1]
+                _location, summary = self.lazy[name]
             else:
                 command = self.get_command(ctx, name)
-                about = "" if command is None or command.hidden else command.get_short_help_str(80)
-            if about:
-                rows.append((name, about))
+                summary = (
+                    "" if command is None or command.hidden else command.get_short_help_str(80)
+                )
+            if summary:
+                rows.append((name, summary))
         return rows
 
     def help_rows(self, ctx: click.Context) -> dict[str, tuple[str, str]]:
         """Return the commands and the options."""
-        return {row[0]: row for row in self._command_rows(ctx)} | super().help_rows(ctx)
+        commands = {name: (name, summary) for name, summary in self._command_rows(ctx)}
+        return commands | super().help_rows(ctx)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands of a group that has no layout."""
@@ -449,9 +459,9 @@ class LazyGroup(_WithLayout, click.Group):
         """Return the error for a command that the group does not have."""
         from everbell.config.passwords import without_password
 
-        near = [one for one in self.list_commands(ctx) if _is_close_match(name, one)]
+        similar = [command for command in self.list_commands(ctx) if _is_close_match(name, command)]
         path = ctx.command_path
-        hint = f"did you mean `{path} {near[0]}`?" if near else f"see `{path} --help`"
+        hint = f"did you mean `{path} {similar[0]}`?" if similar else f"see `{path} --help`"
         message = f"no command `{path} {without_password(name)}`"
         return UsageError(message, hint=self.hints.get(name, hint))
 
@@ -459,8 +469,8 @@ class LazyGroup(_WithLayout, click.Group):
 def _is_close_match(word: str, command: str) -> bool:
     """Return whether a word is a prefix of a command, or one typo away from it."""
     length = len(word) + len(command)
-    same = round(difflib.SequenceMatcher(None, word, command).ratio() * length / 2)
-    return command.startswith(f"{word}-") or same >= max(len(word), len(command)) - 1
+    same_letters = round(difflib.SequenceMatcher(None, word, command).ratio() * length / 2)
+    return command.startswith(f"{word}-") or same_letters >= max(len(word), len(command)) - 1
 
 
 def _show_help(ctx: click.Context, group: LazyGroup, words: Iterable[str]) -> NoReturn:

@@ -99,9 +99,8 @@ def list_() -> None:
 @click.option("--reason", default="", help="Reason, shown with the node.")
 def drain(name: str, reason: str) -> None:
     """Start no new runs on a node, even after a restart. Active runs continue."""
-    drained = connect(state(), changes=True).call("nodes_drain", name, body={"reason": reason})[
-        "data"
-    ]
+    api = connect(state(), changes=True)
+    drained = api.call("nodes_drain", name, body={"reason": reason})["data"]
     say(f"node {drained['name']} drained: {drained['drained']}")
     say(f"undo it with: everbell node resume {quote(drained['name'])}")
 
@@ -110,7 +109,9 @@ def drain(name: str, reason: str) -> None:
 @click.argument("name")
 def resume(name: str) -> None:
     """Start runs on a drained node again."""
-    say(f"node {connect(state(), changes=True).call('nodes_resume', name)['data']['name']} resumed")
+    api = connect(state(), changes=True)
+    resumed = api.call("nodes_resume", name)["data"]
+    say(f"node {resumed['name']} resumed")
 
 
 @node.command("join")
@@ -132,22 +133,24 @@ def join(members: tuple[str, ...], address: str, port: int | None) -> int:
     before = state().load_here("node join", own=True)
     home = Path(before.directory)
     path = Path(before.path) if before.path else None
-    everyone = tuple(dict.fromkeys((*",".join(members).split(","), address)))
-    if everyone == (address,):
+    member_addresses = ",".join(members).split(",")
+    addresses = tuple(dict.fromkeys((*member_addresses, address)))
+    if addresses == (address,):
         raise UsageError("MEMBERS has only this machine", hint="name the other machines")
     if load_secrets(home, os.environ) is None:
         hint = "copy the .everbell file of a machine of the cluster here"
         raise ConfigError(f"no secrets in {home}", hint=hint)
-    given = {"cluster.members": ",".join(everyone), "cluster.address": address}
+    overrides = {"cluster.members": ",".join(addresses), "cluster.address": address}
     if port is not None:
-        given["server.port"] = str(port)
-    loaded = load_settings(path, os.environ, state().overrides | given)
+        overrides["server.port"] = str(port)
+    loaded = load_settings(path, os.environ, state().overrides | overrides)
     if loaded.settings.cluster != before.settings.cluster:
         file = home / before.settings.database.url.removeprefix("sqlite:///")
         if file.exists():
             message = f"the jobs in {file} would no longer run"
             raise ConfigError(message, hint="use another directory, or move the file away")
-        say(f"wrote {write_cluster(path or home / 'everbell.toml', everyone, address)}")
+        written_path = write_cluster(path or home / "everbell.toml", addresses, address)
+        say(f"wrote {written_path}")
         say(f"add {address} to cluster.members on the other machines; no restart is needed")
     return serve(loaded)
 
@@ -192,73 +195,114 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data | {"outbox": backlogs} if outbox else data})
         return
-    lingering = data.pop("lingering")
-    problems = data.pop("server_problems")
-    totals = data.pop("totals")
-    has_uncounted = data.pop("has_uncounted")
-
-    def show(
-        name: str, lines: list[str], number: int, command: str, most: int | None = None
-    ) -> None:
-        """Print a section; if it lacks some items, with their total and where to find them."""
-        total = totals.get(name, len(data[name]))
-        if total > len(data[name][:most]):
-            lines = [*lines, f"and more; `everbell {command}` lists them"]
-            number = total
-        _show_section(name, lines, number, always=name == "running")
-
-    nodes, holds, running, waiting, long, stalled, failing, parked, attention, future, undone = (
-        data.values()
-    )
-    _show_nodes([one for one in nodes if "agent" not in one["roles"]], problems)
-    _show_agents([one for one in nodes if "agent" in one["roles"]])
-    show(
-        "running",
-        [
-            f"{one['id']}  {one['job']}  since {local_time(one['started_at'], one['timezone'])}"
-            for one in running
-        ],
-        len(running),
-        "run list --state running",
-    )
-    _show_section("lingering", [f"{run['job']}  {run['why']}" for run in lingering])
-    lines = []
-    for one in waiting[:SHOWN]:
-        why = with_short_times(one["why"] or "starts now", one["timezone"])
-        lines += [f"{one['id']}  {one['job']}", f"  {why}"]
-    show("waiting", lines, len(waiting), "run list --waiting", SHOWN)
+    nodes = data["nodes"]
+    _show_nodes([node for node in nodes if "agent" not in node["roles"]], data["server_problems"])
+    _show_agents([node for node in nodes if "agent" in node["roles"]])
+    _show_running(data)
+    _show_section("lingering", [f"{run['job']}  {run['why']}" for run in data["lingering"]])
+    _show_waiting(data)
     _show_outbox(backlogs)
-    _show_section("future", ["`everbell run list --future` shows them"] if future else [], future)
+    if data["future_runs"]:
+        _show_section("future", ["`everbell run list --future` shows them"], data["future_runs"])
+    _show_long_runs(data["long_runs"])
+    _show_stalled(data)
+    problems_by_job = {problem["job_id"]: problem for problem in data["attention"]}
+    _show_parked(data, problems_by_job)
+    _show_failing(data, problems_by_job)
+    _show_failed_work(data["failed_work"])
+    _show_holds(data["holds"])
+
+
+def _show_running(data: dict[str, Any]) -> None:
+    runs = data["running"]
+    lines = [
+        f"{run['id']}  {run['job']}  since {local_time(run['started_at'], run['timezone'])}"
+        for run in runs
+    ]
+    _show_with_total(data, "running", lines, len(runs), "run list --state running")
+
+
+def _show_waiting(data: dict[str, Any]) -> None:
+    runs = data["waiting"]
     lines = []
-    for one in long:
-        lines.append(long_run_text(one["job"], one["running_s"], one["usual_s"], one["blocked"]))
-        lines.append(f"  cancel it: everbell run cancel {one['run']}")
-    _show_section("long", lines, len(long))
-    lines = [line for one in stalled for line in (stall_text(one), f"  try: {one['hint']}")]
-    show("stalled", lines, len(stalled), "job list --failing")
+    for run in runs[:SHOWN]:
+        why = with_short_times(run["why"] or "starts now", run["timezone"])
+        lines += [f"{run['id']}  {run['job']}", f"  {why}"]
+    _show_with_total(data, "waiting", lines, len(runs), "run list --waiting", max_shown=SHOWN)
+
+
+def _show_long_runs(runs: list[dict[str, Any]]) -> None:
     lines = []
-    causes = {one["job_id"]: one for one in attention}
-    for one in parked:
-        said = _last_line(causes.get(one.get("id")))
-        lines.append(f"{one['name']}  {one['parked'] or one['quarantined']}{said}")
-        name = quote(one["name"])
-        if one["parked"]:
+    for run in runs:
+        lines.append(long_run_text(run["job"], run["running_s"], run["usual_s"], run["blocked"]))
+        lines.append(f"  cancel it: everbell run cancel {run['run']}")
+    _show_section("long", lines, len(runs))
+
+
+def _show_stalled(data: dict[str, Any]) -> None:
+    stalls = data["stalled"]
+    lines = []
+    for stall in stalls:
+        lines += [stall_text(stall), f"  try: {stall['hint']}"]
+    _show_with_total(data, "stalled", lines, len(stalls), "job list --failing")
+
+
+def _show_parked(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]) -> None:
+    jobs = data["parked"]
+    lines = []
+    for job in jobs:
+        last_line = _last_line(problems_by_job.get(job.get("id")))
+        lines.append(f"{job['name']}  {job['parked'] or job['quarantined']}{last_line}")
+        name = quote(job["name"])
+        if job["parked"]:
             lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
         else:
             lines.append("  it runs on any node that can read it; upgrade Everbell or tzdata")
-    show("parked", lines, len(parked), "job list --parked")
-    shown = {one["job_id"] for one in stalled}
-    failed = [one for one in failing if one not in parked and one.get("id") not in shown]
-    show("failing", failing_lines(failed, causes), len(failed), "job list --failing")
-    if has_uncounted:
+    _show_with_total(data, "parked", lines, len(jobs), "job list --parked")
+
+
+def _show_failing(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]) -> None:
+    """Print the failing jobs that are not already shown as parked or stalled."""
+    stalled_ids = {stall["job_id"] for stall in data["stalled"]}
+    parked = data["parked"]
+    jobs = [
+        job for job in data["failing"] if job not in parked and job.get("id") not in stalled_ids
+    ]
+    lines = failing_lines(jobs, problems_by_job)
+    _show_with_total(data, "failing", lines, len(jobs), "job list --failing")
+    if data["has_uncounted"]:
         click.echo("  not all jobs were checked, so more may be stalled or failing")
-    if lines := summary_lines(undone, SHOWN):
-        total = undone["failed"] + undone["retrying"] + undone["expired"]
+
+
+def _show_failed_work(summary: dict[str, Any]) -> None:
+    if lines := summary_lines(summary, SHOWN):
+        total = summary["failed"] + summary["retrying"] + summary["expired"]
         _show_section("failed work", [*lines, "`everbell failed list` shows them"], total)
+
+
+def _show_holds(holds: list[dict[str, Any]]) -> None:
     lines = [
-        f"{one['id']}  {one['scope']} {one['target_id'] or ''}  {one['reason']}" for one in holds
+        f"{hold['id']}  {hold['scope']} {hold['target_id'] or ''}  {hold['reason']}"
+        for hold in holds
     ]
     _show_section("holds", lines, always=True)
+
+
+def _show_with_total(
+    data: dict[str, Any],
+    section: str,
+    lines: list[str],
+    number: int,
+    command: str,
+    *,
+    max_shown: int | None = None,
+) -> None:
+    """Print a section; if it lacks some items, with their total and the command that lists them."""
+    total = data["totals"].get(section, len(data[section]))
+    if total > len(data[section][:max_shown]):
+        lines = [*lines, f"and more; `everbell {command}` lists them"]
+        number = total
+    _show_section(section, lines, number, always=section == "running")
 
 
 def _show_outbox(backlogs: list[dict[str, Any]]) -> None:
@@ -278,7 +322,8 @@ def failing_lines(jobs: list[dict[str, Any]], problems: dict[int, dict[str, Any]
         cause = _shared_cause(job, problems.get(job.get("id", 0)))
         jobs_by_cause.setdefault(cause, []).append(job)
     lines = []
-    for cause, group in sorted(jobs_by_cause.items(), key=lambda item: -len(item[1])):
+    for cause in sorted(jobs_by_cause, key=lambda cause: -len(jobs_by_cause[cause])):
+        group = jobs_by_cause[cause]
         if not cause or len(group) < GROUP_SIZE:
             lines += [_failure_text(job, problems.get(job.get("id", 0))) for job in group]
             continue
@@ -312,14 +357,15 @@ def _receiver(job: dict[str, Any]) -> str:
     has_port = ":" in address.rpartition("]")[2]
     if not address or has_port:
         return address
-    return f"{address}:{443 if scheme.lower() == 'https' else 80}"
+    default_port = 443 if scheme.lower() == "https" else 80
+    return f"{address}:{default_port}"
 
 
 def _failure_text(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
     """Return why a job fails. Older servers name no problem, and none does for a disabled job."""
     if problem is not None:
-        cause = f"{' '.join(problem['cause'].split()):.200}{_last_line(problem)}"
-        return f"{job['name']}  {cause}; see {problem['hint']}"
+        cause = " ".join(problem["cause"].split())
+        return f"{job['name']}  {cause:.200}{_last_line(problem)}; see {problem['hint']}"
     last = "its last run" if job["failures"] <= 1 else f"its last {job['failures']} runs"
     return f"{job['name']}  {last} failed; see everbell logs {quote(job['name'])}"
 
@@ -347,9 +393,9 @@ def _read_older_status(api: Api) -> dict[str, Any]:
     """Collect the status from a server of a release without ``GET /status``."""
     queued = api.call("runs_list", query={"state": "queued", "limit": 200})["data"]
     # Summaries of alerts wait on purpose.
-    waiting = [one for one in queued if not one["id"].endswith(f"-{REST}")]
-    for one in waiting[:SHOWN]:
-        one["why"] = api.call("runs_get", one["id"])["data"].get("why")
+    waiting = [run for run in queued if not run["id"].endswith(f"-{REST}")]
+    for run in waiting[:SHOWN]:
+        run["why"] = api.call("runs_get", run["id"])["data"].get("why")
     return {
         **api.call("cluster_get")["data"],
         "nodes": api.call("nodes_list")["data"],
@@ -368,24 +414,26 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     _show_section("problems", lines[:SHOWN], len(lines))
     # The node that answers is alive, although it can't renew its lease.
     blocked = {problem["node"] for problem in problems if problem["code"] == "cannot_write"}
-    living = [one for one in nodes if one["state"] in LIVING]
-    up = [one for one in living if FINISHING_ROLE not in one["roles"]]
+    living = [node for node in nodes if node["state"] in LIVING]
+    up = [node for node in living if FINISHING_ROLE not in node["roles"]]
     # A node that was restarted is listed twice; one that was shut down is not missing.
-    dead = {one["name"] for one in nodes if one["state"] == "dead"} - {one["name"] for one in up}
+    up_names = {node["name"] for node in up}
+    dead = {node["name"] for node in nodes if node["state"] == "dead"} - up_names
     hint = "" if up or blocked else "; start one with: everbell start"
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
-    for one in up:
+    for node in up:
         # Not as a fraction, because callbacks run without a worker.
-        load = f"{one['running']} running, {count(one['workers'], 'worker')}"
-        load += f", {one['processes']} processes" if one.get("processes", 1) > 1 else ""
-        click.echo(f"  {one['name']}  {one['state']}  {load}  {one['address']}".rstrip())
-        if one["reason"]:
-            prefix = "" if one["state"] == "up" else "starts no new runs: "
-            click.echo(f"    {prefix}{plain(one['reason'])}")
-    for one in living:
-        if one not in up:
-            runs = f"{one['running']} running, pid {one['pid']}"
-            click.echo(f"  {one['name']}  {plain(one['reason']) or FINISHING_ROLE}: {runs}")
+        load = f"{node['running']} running, {count(node['workers'], 'worker')}"
+        if node.get("processes", 1) > 1:
+            load += f", {node['processes']} processes"
+        click.echo(f"  {node['name']}  {node['state']}  {load}  {node['address']}".rstrip())
+        if node["reason"]:
+            prefix = "" if node["state"] == "up" else "starts no new runs: "
+            click.echo(f"    {prefix}{plain(node['reason'])}")
+    for node in living:
+        if node not in up:
+            runs = f"{node['running']} running, pid {node['pid']}"
+            click.echo(f"  {node['name']}  {plain(node['reason']) or FINISHING_ROLE}: {runs}")
     for name in sorted(dead & blocked):
         click.echo(f"  {name}  running, but it starts no jobs until it can write")
     for name in sorted(dead - blocked):
@@ -394,17 +442,22 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
 
 def _show_agents(agents: list[dict[str, Any]]) -> None:
     """Print how many agents are up, and those that take no runs."""
-    off = [one for one in agents if one["state"] in {"dead", "left"}]
+    offline = [agent for agent in agents if agent["state"] in {"dead", "left"}]
     if agents:
-        click.echo(f"agents   {len(agents) - len(off)} of {len(agents)} up")
-    lines = [f"{one['name']}  offline since {local_time(one['heartbeat_at'], None)}" for one in off]
-    lines += [
-        f"{one['name']}  starts no new runs: {plain(one['drained'] or 'draining')}"
-        for one in agents
-        if one not in off and (one["drained"] or one["state"] == "draining")
+        click.echo(f"agents   {len(agents) - len(offline)} of {len(agents)} up")
+    lines = [
+        f"{agent['name']}  offline since {local_time(agent['heartbeat_at'], None)}"
+        for agent in offline
     ]
-    for line in lines[:SHOWN] + ["`everbell agent list` shows all"] * (len(lines) > SHOWN):
+    lines += [
+        f"{agent['name']}  starts no new runs: {plain(agent['drained'] or 'draining')}"
+        for agent in agents
+        if agent not in offline and (agent["drained"] or agent["state"] == "draining")
+    ]
+    for line in lines[:SHOWN]:
         click.echo(f"  {line}")
+    if len(lines) > SHOWN:
+        click.echo("  `everbell agent list` shows all")
 
 
 def _show_section(

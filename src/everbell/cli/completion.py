@@ -32,8 +32,8 @@ def known_names(
         return []
     try:
         loaded = load()
-        scheme, _, rest = loaded.settings.database.url.partition(":///")
-        return _read(Path(loaded.directory) / rest, kind, incomplete) if scheme == "sqlite" else []
+        scheme, _, file = loaded.settings.database.url.partition(":///")
+        return _read(Path(loaded.directory) / file, kind, incomplete) if scheme == "sqlite" else []
     except (EverbellError, sqlite3.Error, OSError, ValueError):
         return []
 
@@ -49,8 +49,8 @@ def _kind(ctx: click.Context, param: click.Parameter) -> str:
 
 def _read(path: Path, kind: str, incomplete: str) -> list[str]:
     # Without a write-ahead log the file is complete, and reading it creates no other files.
-    more = "" if path.with_name(path.name + "-wal").exists() else "&immutable=1"
-    address = f"{path.absolute().as_uri()}?mode=ro{more}"
+    immutable = "" if path.with_name(path.name + "-wal").exists() else "&immutable=1"
+    address = f"{path.absolute().as_uri()}?mode=ro{immutable}"
     with closing(sqlite3.connect(address, uri=True, timeout=0.1)) as db:
         db.set_progress_handler(lambda: 1, STEPS)
         rows = db.execute(_NAMES[kind], (len(incomplete), incomplete, MAX_NAMES))

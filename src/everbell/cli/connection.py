@@ -46,14 +46,14 @@ def refuse_ambiguous_project(api: Api, context: click.Context) -> None:
 
     Only projects of earlier versions can have such a name.
     """
-    options = (one for one in context.command.params if "--project" in one.opts)
-    key = next((context.params.get(str(one.name)) for one in options), None)
+    options = (param for param in context.command.params if "--project" in param.opts)
+    key = next((context.params.get(str(option.name)) for option in options), None)
     if not key or not key.isdigit():
         return
-    found = api.pages("projects_list", {})["data"]
-    meant = [one for one in found if key in {one["name"], str(one["id"])}]
-    if len(meant) > 1:
-        uuids = " or ".join(f"{one['uuid']} (`{one['name']}`)" for one in meant)
+    projects = api.pages("projects_list", {})["data"]
+    matching = [project for project in projects if key in {project["name"], str(project["id"])}]
+    if len(matching) > 1:
+        uuids = " or ".join(f"{project['uuid']} (`{project['name']}`)" for project in matching)
         message = f"`{key}` is the id of one project and the name of another"
         raise UsageError(message, hint=f"give the uuid: {uuids}")
 
@@ -80,22 +80,22 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
         except NotFound as error:
             if any(problem.code == JOB_DELETED for problem in error.fields):
                 raise NotFoundError(error.message, hint=error.hint) from None
-    listed = api.call("jobs_list", query={"project": project, "limit": 200})["data"]
-    names = list(dict.fromkeys(one["name"] for one in listed))
-    near = difflib.get_close_matches(key, names, n=3)
+    jobs = api.call("jobs_list", query={"project": project, "limit": 200})["data"]
+    names = list(dict.fromkeys(job["name"] for job in jobs))
+    similar_names = difflib.get_close_matches(key, names, n=3)
     where = f" in project `{project}`" if project else ""
-    see = "everbell job list" + project_flag(project, names_default=True)
-    hint = "" if near else f"see `{see}`"
-    raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(near))
+    list_command = "everbell job list" + project_flag(project, names_default=True)
+    hint = "" if similar_names else f"see `{list_command}`"
+    raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(similar_names))
 
 
 def get_project(api: Api, key: str) -> dict[str, Any]:
     """Return a project. Raises NotFound."""
     if key.isdigit():
         # The API reads digits as an id. Earlier versions allowed them as a name, too.
-        for one in api.pages("projects_list", {})["data"]:
-            if one["name"] == key:
-                return dict(one)
+        for project in api.pages("projects_list", {})["data"]:
+            if project["name"] == key:
+                return dict(project)
     return dict(api.call("projects_get", key)["data"])
 
 
@@ -104,12 +104,16 @@ def get_credential(api: Api, key: str) -> dict[str, Any]:
 
     Raises NotFound, and UsageError if several that are not revoked have the name.
     """
-    listed = api.pages("credentials_list", {})["data"]
-    named = [one for one in listed if one["name"] == key and not one["archived"]]
+    credentials = api.pages("credentials_list", {})["data"]
+    named = [
+        credential
+        for credential in credentials
+        if credential["name"] == key and not credential["archived"]
+    ]
     if len(named) > 1:
-        ids = " or ".join(one["api_key"] for one in named[:5])
+        api_keys = " or ".join(credential["api_key"] for credential in named[:5])
         message = f"{len(named)} credentials are named `{key}`"
-        raise UsageError(message, hint=f"use the API key instead: {ids}")
+        raise UsageError(message, hint=f"use the API key instead: {api_keys}")
     if named:
         return dict(named[0])
     return dict(api.call("credentials_get", key)["data"])
@@ -119,8 +123,9 @@ def note_if_no_node(api: Api) -> None:
     """Say so if the jobs that were just stored wait for a node. A --server is one itself."""
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
-    nodes = api.call("nodes_list")["data"] if api.is_local else None
-    if nodes is not None and not any(
-        it["state"] in LIVING and not {"agent", FINISHING_ROLE} & set(it["roles"]) for it in nodes
-    ):
-        note("no node is running, so nothing starts yet; start one with `everbell start`")
+    if not api.is_local:
+        return
+    for node in api.call("nodes_list")["data"]:
+        if node["state"] in LIVING and {"agent", FINISHING_ROLE}.isdisjoint(node["roles"]):
+            return
+    note("no node is running, so nothing starts yet; start one with `everbell start`")

@@ -43,7 +43,8 @@ class CrontabReader:
     """Reads the crontabs of one import. The limits apply to all of them together."""
 
     def __init__(self) -> None:
-        self._size = self._lines = 0
+        self._size = 0
+        self._lines = 0
 
     def __call__(self, file: str) -> str:
         """Return the text of a crontab. Raises UsageError."""

@@ -36,9 +36,9 @@ def completion(shell: str) -> None:
     """
     from click.shell_completion import get_completion_class
 
-    kind = get_completion_class(shell)
-    assert kind is not None, "click knows the three"
-    click.echo(kind(cli, {}, "everbell", "_EVERBELL_COMPLETE").source())
+    completion_class = get_completion_class(shell)
+    assert completion_class is not None, "click knows the three"
+    click.echo(completion_class(cli, {}, "everbell", "_EVERBELL_COMPLETE").source())
 
 
 @click.command(cls=Command)
@@ -228,8 +228,8 @@ def run(args: Sequence[str] | None = None, at: State | None = None) -> int:
             standalone_mode=False,
             obj=at,
         )
-    except click.exceptions.Exit as leave:
-        return leave.exit_code
+    except click.exceptions.Exit as exit_request:
+        return exit_request.exit_code
     except click.ClickException as error:
         return _show_click_error(error, sys.argv[1:] if args is None else args)
     except EverbellError as error:
@@ -285,14 +285,18 @@ def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         say(error.format_message())
         return EXIT_USAGE
-    near = _similar_options(error) if isinstance(error, click.NoSuchOption) else []
-    text = error.message if isinstance(error, click.NoSuchOption) else error.format_message()
+    if isinstance(error, click.NoSuchOption):
+        similar_options = _similar_options(error)
+        text = error.message
+    else:
+        similar_options = []
+        text = error.format_message()
     for argument in args:  # the message may repeat a database's URL that is in the wrong place
         text = text.replace(argument, without_password(argument))
     message = " ".join(text.split()).rstrip(".")
     say(f"error: {message[:1].lower() + message[1:]}")
-    if near:
-        say(f"hint: did you mean `{near[0]}`?")
+    if similar_options:
+        say(f"hint: did you mean `{similar_options[0]}`?")
         return EXIT_USAGE
     context = getattr(error, "ctx", None)
     if context is not None:

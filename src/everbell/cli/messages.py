@@ -68,8 +68,8 @@ _CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{HIDDEN}]")
 _IN_JSON = re.compile(f"[{HIDDEN}]")
 
 
-def _escaped(found: re.Match[str]) -> str:
-    code = ord(found[0])
+def _escaped(match: re.Match[str]) -> str:
+    code = ord(match[0])
     return f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}"
 
 
@@ -89,7 +89,7 @@ def plain(text: str) -> str:
 
 def plain_json(text: str) -> str:
     """Return the same JSON without characters that control a terminal."""
-    return _IN_JSON.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _IN_JSON.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 # --- messages and questions ----------------------------------------------------------------------
@@ -148,17 +148,19 @@ def show_error(error: EverbellError | ApiError) -> int:
         details = caret_lines(error.text, error.position)
     if isinstance(error, UserError):
         suggestions = error.suggestions
-        details += [
-            one.message + (f" ({one.hint})" if one.hint else "") for one in error.problems[1:]
-        ]
+        for problem in error.problems[1:]:
+            own_hint = f" ({problem.hint})" if problem.hint else ""
+            details.append(problem.message + own_hint)
     elif not isinstance(error, EverbellError):
-        several = len(error.fields) > 1
-        message, details, advice = _several(error) if several else _from_api(error)
+        if len(error.fields) > 1:
+            message, details, advice = _from_several_fields(error)
+        else:
+            message, details, advice = _from_api(error)
         suggestions = error.suggestions
     say(f"{_styled('error:', 'red')} {message}")
     for line in details:
         say(f"  {line}")
-    hint = _API_LIST.sub(lambda found: _list_command(found[1]), advice)
+    hint = _API_LIST.sub(lambda match: _list_command(match[1]), advice)
     if suggestions and "did you mean" not in hint:
         names = " or ".join(f"`{name}`" for name in suggestions[:3])
         say(f"{_styled('hint:', 'cyan')} did you mean {names}?")
@@ -184,34 +186,36 @@ def _from_api(error: ApiError) -> tuple[str, list[str], str]:
     details = []
     if problem.text is not None and problem.position is not None:
         details = caret_lines(problem.text, problem.position)
-    for one in error.fields:
-        if one.pointer:
-            message = message.replace(f"{one.pointer} {one.message}", _about_field(one))
-        if one.message and one.message not in message and message not in one.message:
-            details.append(_about_field(one) if one.pointer else one.message)
-        if one.hint and one.hint != error.hint:
-            details.append(f"  {one.hint}")
+    for field_error in error.fields:
+        text = field_error.message
+        if field_error.pointer:
+            message = message.replace(f"{field_error.pointer} {text}", _about_field(field_error))
+        if text and text not in message and message not in text:
+            details.append(_about_field(field_error) if field_error.pointer else text)
+        if field_error.hint and field_error.hint != error.hint:
+            details.append(f"  {field_error.hint}")
     return _COUNT.sub("", message), details, error.hint
 
 
-def _several(error: ApiError) -> tuple[str, list[str], str]:
+def _from_several_fields(error: ApiError) -> tuple[str, list[str], str]:
     """Return how many problems there are, each one with its own hint, and a hint for all."""
     details = []
-    is_common = len({one.hint for one in error.fields}) == 1
-    for one in error.fields:
-        details.append(_about_field(one) if one.pointer else one.message)
-        if one.hint and not is_common:
-            details.append(f"  {one.hint}")
+    has_common_hint = len({field_error.hint for field_error in error.fields}) == 1
+    for field_error in error.fields:
+        details.append(_about_field(field_error) if field_error.pointer else field_error.message)
+        if field_error.hint and not has_common_hint:
+            details.append(f"  {field_error.hint}")
     message = f"{len(error.fields)} problems; nothing was changed"
-    return message, details, error.hint if is_common else ""
+    return message, details, error.hint if has_common_hint else ""
 
 
-def _about_field(one: FieldError) -> str:
+def _about_field(field_error: FieldError) -> str:
     """Return ``/retry/delay`` and the problem with it as ``retry.delay is ...``."""
-    place, _, field = one.pointer.rpartition(": ")
+    place, _, field = field_error.pointer.rpartition(": ")
     name = field.removeprefix("/").replace("/", ".").replace("~1", "/").replace("~0", "~")
     shown = f"{place}: {name}" if place else name
-    return f"{shown}: {one.message}" if _SENTENCE.match(one.message) else f"{shown} {one.message}"
+    separator = ": " if _SENTENCE.match(field_error.message) else " "
+    return f"{shown}{separator}{field_error.message}"
 
 
 def caret_lines(text: str, position: int) -> list[str]:
@@ -219,7 +223,7 @@ def caret_lines(text: str, position: int) -> list[str]:
     start = max(0, position - CARET_BEFORE)
     stop = start + CARET_WIDTH
     # A tab or a line break would move the caret away from its target.
-    shown = "".join(one if one.isprintable() else " " for one in text[start:stop])
+    shown = "".join(character if character.isprintable() else " " for character in text[start:stop])
     head = "..." if start else ""
     tail = "..." if stop < len(text) else ""
     return [head + shown + tail, " " * (len(head) + position - start) + "^"]

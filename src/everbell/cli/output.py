@@ -58,7 +58,7 @@ def print_answer(
     """
     form = state().form
     data = body.get("data")
-    rows = data if isinstance(data, list) else [data] if data is not None else []
+    rows = _as_rows(data)
     if form == "json":
         print_json(body)
     elif form == "jsonl":
@@ -67,20 +67,26 @@ def print_answer(
     elif form == "yaml":
         print_yaml(data)
     elif form in {"id", "name"}:
-        other = "id" if form == "name" else "name"
+        fallback = "id" if form == "name" else "name"
         for row in rows:
-            click.echo(str(row.get(form) or row.get(other)))
+            click.echo(str(row.get(form) or row.get(fallback)))
     elif form == "csv":
         _print_csv(csv_columns(columns), rows)
     elif not sys.stdout.isatty():
         click.echo("\t".join(heading.lower() for heading, _ in columns))
         for row in rows:
-            click.echo("\t".join(" ".join(cell(pick(row, path)).split()) for _, path in columns))
+            click.echo("\t".join(_one_line_cells(row, columns)))
     elif rows:
         _print_table(columns, [for_people(row) for row in rows], spare)
     else:
         click.echo("none", err=True)
     note_rest(body)
+
+
+def _as_rows(data: Any) -> list[Any]:
+    if data is None:
+        return []
+    return data if isinstance(data, list) else [data]
 
 
 def note_rest(body: dict[str, Any]) -> None:
@@ -160,25 +166,34 @@ _PREFERRED_WIDTHS = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12), "
 _NARROWEST = 8
 
 
+def _one_line_cells(row: Any, columns: Sequence[Column]) -> list[str]:
+    """Return the cells of a row, with a single space in place of tabs and line ends."""
+    return [" ".join(cell(pick(row, path)).split()) for _, path in columns]
+
+
+def _full_widths(table: list[list[str]]) -> list[int]:
+    return [max(len(line[column]) for line in table) for column in range(len(table[0]))]
+
+
 def _print_table(columns: Sequence[Column], rows: Sequence[Any], spare: Sequence[str] = ()) -> None:
-    grid = [[" ".join(cell(pick(row, path)).split()) for _, path in columns] for row in rows]
+    grid = [_one_line_cells(row, columns) for row in rows]
     headings = [heading for heading, _ in columns]
     if state().wide:
         table = [headings, *grid]
-        widths = [max(len(line[i]) for line in table) for i in range(len(headings))]
+        widths = _full_widths(table)
     else:
         _shorten_times(headings, grid, [pick(row, "timezone") or "UTC" for row in rows])
         table, widths = fit_columns([headings, *grid], max(40, _terminal_width()), spare)
-    colors = not os.environ.get("NO_COLOR")
+    has_colors = not os.environ.get("NO_COLOR")
     for number, line in enumerate(table):
         cells = [_fit(text, width) for text, width in zip(line, widths, strict=True)]
-        if number and colors:
+        if number and has_colors:
             pairs = zip(cells, table[0], strict=True)
             cells = [
                 _colored(text) if head in {"STATE", "STATUS"} else text for text, head in pairs
             ]
         text = "  ".join(cells).rstrip()
-        click.echo(click.style(text, bold=True) if number == 0 and colors else text)
+        click.echo(click.style(text, bold=True) if number == 0 and has_colors else text)
 
 
 def fit_columns(
@@ -191,32 +206,60 @@ def fit_columns(
     columns that matter less and those in ``spare`` are left out, then the widest texts and names
     are cut. Times, ids and states are never cut, and time zones stay if they differ.
     """
-    widths = [max(len(line[i]) for line in table) for i in range(len(table[0]))]
-    kept = []
-    for i, heading in enumerate(table[0]):
-        values = {line[i] for line in table[1:]}
-        same_project = heading == "PROJECT" and len(values) == 1 and len(table) > 2
-        same_time = heading == "UTC" and any(one.endswith(" UTC") for one in table[0])
-        if values - {""} and not same_project and not same_time:
-            kept.append(i)
+    headings, *rows = table
+    widths = _full_widths(table)
+    shown = _informative_columns(headings, rows)
 
-    def excess(enough: Mapping[str, int]) -> int:
-        shown = [min(widths[i], enough.get(table[0][i], widths[i])) for i in kept]
-        return sum(shown) + 2 * (len(shown) - 1) - room
+    def excess(max_widths: Mapping[str, int]) -> int:
+        """Return by how much a line is too long if columns are cut to these widths."""
+        length = 2 * (len(shown) - 1)  # the spaces between the columns
+        for column in shown:
+            max_width = max_widths.get(headings[column], widths[column])
+            length += min(widths[column], max_width)
+        return length - room
 
-    zones = {line[table[0].index("ZONE")] for line in table[1:]} if "ZONE" in table[0] else set()
-    # Without their zones, equal schedules would seem to mean equal times. So tags make room.
-    optionals = ["TAGS" if name == "ZONE" and len(zones) > 1 else name for name in _OPTIONAL]
-    for optional in (*optionals, *spare):
-        column = next((i for i in kept if f"{table[0][i]} ".startswith(f"{optional} ")), None)
-        if column is not None and excess(_PREFERRED_WIDTHS) > 0:
-            kept.remove(column)
-    shown = [i for i in kept if table[0][i] in _PREFERRED_WIDTHS]
-    while excess({}) > 0 and any(widths[i] > _NARROWEST for i in shown):
+    def weighted_width(column: int) -> float:
         # People type a name into their next command, so it keeps twice as much room.
-        wide = (i for i in shown if widths[i] > _NARROWEST)
-        widths[max(wide, key=lambda i: widths[i] / (2 if table[0][i] == "NAME" else 1))] -= 1
-    return [[line[i] for i in kept] for line in table], [widths[i] for i in kept]
+        return widths[column] / 2 if headings[column] == "NAME" else widths[column]
+
+    for optional in (*_optional_headings(headings, rows), *spare):
+        # The heading of times may end with their zone, as in `STARTED UTC`.
+        matching = [column for column in shown if f"{headings[column]} ".startswith(f"{optional} ")]
+        if matching and excess(_PREFERRED_WIDTHS) > 0:
+            shown.remove(matching[0])
+    cuttable = [column for column in shown if headings[column] in _PREFERRED_WIDTHS]
+    while excess({}) > 0:
+        wide = [column for column in cuttable if widths[column] > _NARROWEST]
+        if not wide:
+            break
+        widest = max(wide, key=weighted_width)
+        widths[widest] -= 1
+    fitted = [[line[column] for column in shown] for line in table]
+    return fitted, [widths[column] for column in shown]
+
+
+def _informative_columns(headings: list[str], rows: list[list[str]]) -> list[int]:
+    """Return the positions of the columns that are neither empty nor a mere repetition."""
+    columns = []
+    for column, heading in enumerate(headings):
+        values = {row[column] for row in rows}
+        is_same_project = heading == "PROJECT" and len(values) == 1 and len(rows) > 1
+        is_same_time = heading == "UTC" and any(other.endswith(" UTC") for other in headings)
+        if any(values) and not is_same_project and not is_same_time:
+            columns.append(column)
+    return columns
+
+
+def _optional_headings(headings: list[str], rows: list[list[str]]) -> Sequence[str]:
+    """Return the headings of the columns that a table may leave out, in that order."""
+    if "ZONE" not in headings:
+        return _OPTIONAL
+    zone_column = headings.index("ZONE")
+    zones = {row[zone_column] for row in rows}
+    if len(zones) <= 1:
+        return _OPTIONAL
+    # Without their zones, equal schedules would seem to mean equal times. So tags make room.
+    return ["TAGS" if heading == "ZONE" else heading for heading in _OPTIONAL]
 
 
 def print_wrapped(text: str, indent: int = 0, hang: int = 2) -> None:
@@ -227,8 +270,10 @@ def print_wrapped(text: str, indent: int = 0, hang: int = 2) -> None:
     text = plain(text)
     lines = [" " * indent + text]
     if sys.stdout.isatty():
+        # NUL stands in for the spaces of a command, so that no line ends there.
+        protected = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
         lines = textwrap.wrap(
-            re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text),
+            protected,
             max(40, _terminal_width()),
             initial_indent=" " * indent,
             subsequent_indent=" " * (indent + hang),
@@ -297,23 +342,23 @@ def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str])
     """
     for column, heading in enumerate(headings):
         zone_of = zones if heading != "UTC" else ["UTC"] * len(zones)
-        found = {
+        times_by_row = {
             row: datetime.fromisoformat(line[column]).astimezone(zone_or_utc(zone_of[row]))
             for row, line in enumerate(grid)
             if _ISO.fullmatch(line[column])
         }
-        names = {at.tzname() for at in found.values()}
-        today = {row: _now(zone_of[row]).date() for row in found}
+        zone_names = {at.tzname() for at in times_by_row.values()}
+        today = {row: _now(zone_of[row]).date() for row in times_by_row}
         form = "%m-%d %H:%M:%S"
-        if all(at.date() == today[row] for row, at in found.items()):
+        if all(at.date() == today[row] for row, at in times_by_row.items()):
             form = "%H:%M:%S"
-        elif any(at.year != today[row].year for row, at in found.items()):
+        elif any(at.year != today[row].year for row, at in times_by_row.items()):
             form = "%Y-%m-%d %H:%M:%S"
-        for row, at in found.items():
+        for row, at in times_by_row.items():
             text = f"{at:{form}}"
-            grid[row][column] = text if len(names) == 1 else f"{text} {at.tzname()}"
-        if len(names) == 1 and heading != "UTC":
-            headings[column] = f"{heading} {names.pop()}"
+            grid[row][column] = text if len(zone_names) == 1 else f"{text} {at.tzname()}"
+        if len(zone_names) == 1 and heading != "UTC":
+            headings[column] = f"{heading} {zone_names.pop()}"
 
 
 def pick(item: Any, path: str) -> Any:
@@ -347,7 +392,7 @@ def count(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def some(names: Sequence[str], most: int = 10) -> str:
+def some(names: Sequence[str], limit: int = 10) -> str:
     """Return the first names, and how many more there are."""
-    more = f" and {len(names) - most:,} more" if len(names) > most else ""
-    return ", ".join(names[:most]) + more
+    more = f" and {len(names) - limit:,} more" if len(names) > limit else ""
+    return ", ".join(names[:limit]) + more

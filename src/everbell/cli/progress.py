@@ -55,8 +55,8 @@ def interruptible() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C, so that a long command cleans up, and says what is left."""
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(ValueError):  # not the main thread
-            before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-            stack.callback(signal.signal, signal.SIGTERM, before)
+            earlier_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGTERM, earlier_handler)
         yield
 
 

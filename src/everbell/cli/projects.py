@@ -70,12 +70,14 @@ def get(key: str) -> None:
 def delete(key: str, *, yes: bool) -> None:
     """Delete a project that has no jobs, with its secrets, keys and agents."""
     api = connect(state(), changes=True)
-    found = get_project(api, key)
-    what = f"project `{found['name']}` (id {found['id']})"
-    ended = ", ".join(_keys_and_agents(api, found["id"]))
-    confirm(f"Delete {what}, with its secrets{f', {ended}' if ended else ''}?", yes=yes)
-    api.call("projects_delete", found["id"])
-    say(f"{what} deleted" + (f", with {ended}" if ended else ""))
+    project = get_project(api, key)
+    description = f"project `{project['name']}` (id {project['id']})"
+    dependents = ", ".join(_keys_and_agents(api, project["id"]))
+    losses = f"its secrets, {dependents}" if dependents else "its secrets"
+    confirm(f"Delete {description}, with {losses}?", yes=yes)
+    api.call("projects_delete", project["id"])
+    with_dependents = f", with {dependents}" if dependents else ""
+    say(f"{description} deleted{with_dependents}")
 
 
 def _keys_and_agents(api: Api, project_id: int) -> Iterator[str]:
@@ -84,9 +86,9 @@ def _keys_and_agents(api: Api, project_id: int) -> Iterator[str]:
 
     with contextlib.suppress(Forbidden, NotFound):  # an older server has no agents
         for kind, operation in (("key", "credentials_list"), ("agent", "agents_list")):
-            for it in api.pages(operation, {})["data"]:
-                if it["project_id"] == project_id and not it.get("archived"):
-                    yield f"{kind} `{it['name'] or it['api_key']}`"
+            for record in api.pages(operation, {})["data"]:
+                if record["project_id"] == project_id and not record.get("archived"):
+                    yield f"{kind} `{record['name'] or record['api_key']}`"
 
 
 @project.command("secret")

@@ -15,9 +15,10 @@ class TakesCommand(Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the arguments. Raises UsageError where options of the program would be taken."""
-        if (at := self._program(args)) is not None:
-            program = args[at]
-            hint = f"as in: {ctx.command_path} {shlex.join(args[:at])} -- {program} ..."
+        position = self._program(args)
+        if position is not None:
+            program = args[position]
+            hint = f"as in: {ctx.command_path} {shlex.join(args[:position])} -- {program} ..."
             message = f"put `--` between the options of the job and the command, `{program}`"
             if self.name == "edit":
                 hint = f"`job edit` changes one job at a time; a new command is given {hint}"
@@ -26,19 +27,22 @@ class TakesCommand(Command):
 
     def _program(self, args: list[str]) -> int | None:
         """Return where a program begins that has options and no ``--`` in front of it."""
-        flags = {name: one for one in self.params for name in (*one.opts, *one.secondary_opts)}
-        names: list[int] = []
+        flags = {
+            name: param for param in self.params for name in (*param.opts, *param.secondary_opts)
+        }
+        # Where the words are that belong to no option: first the job, then the program.
+        positions: list[int] = []
         index = 0
         while index < len(args) and args[index] != "--":
             word = args[index]
-            if len(names) > 1 and word.startswith("-") and len(word) > 1:
-                return names[1]
+            if len(positions) > 1 and word.startswith("-") and len(word) > 1:
+                return positions[1]
             if word.startswith("--") and word.partition("=")[0] not in flags:
                 return None  # a typo: the parser suggests a similar option
             option = flags.get(word) if word.startswith("-") else None
             if isinstance(option, click.Option) and not option.is_flag:
                 index += 1  # its value
             elif not word.startswith("-"):
-                names.append(index)
+                positions.append(index)
             index += 1
         return None

@@ -43,6 +43,7 @@ def field_default(record: type[Struct], name: str) -> Any:
     """Return the default that a record's field declares."""
     # msgspec.structs.fields evaluates all type hints, which would slow down every command.
     names = record.__struct_fields__
+    # Only the last fields have defaults, so count from the end.
     return record.__struct_defaults__[names.index(name) - len(names)]
 
 
@@ -58,8 +59,8 @@ class Choices(click.Choice):  # type: ignore[type-arg]  # not generic in click 8
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Check each choice, and return the text."""
-        one = super().convert
-        return ",".join(one(word.strip(), param, ctx) for word in str(value).split(","))
+        convert_choice = super().convert
+        return ",".join(convert_choice(word.strip(), param, ctx) for word in str(value).split(","))
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
@@ -130,13 +131,16 @@ def _read(text: str, zone: str, *, past: bool, usual: str = "", after: str | Non
         return parse_time(text, now_us, ZoneInfo(name), past=past)
 
     at_us = read_in(zone)
-    # If the job's zone isn't known, a terminal always gets the note.
-    others = (usual, "Etc/GMT-1") if usual and sys.stderr.isatty() else (usual or here,)
-    if any(read_in(other) != at_us for other in others):
+    if usual and sys.stderr.isatty():
+        # If the job's zone isn't known, a terminal always gets the note: no zone equals both.
+        other_zones = [usual, "Etc/GMT-1"]
+    else:
+        other_zones = [usual or here]
+    if any(read_in(other) != at_us for other in other_zones):
         whose = "this machine's time zone" if zone == here else f"not in this machine's {here}"
         note(f"`{text}` was read in {zone}, {whose}")
-    seconds, rest = divmod(at_us, 1_000_000)
-    return datetime.fromtimestamp(seconds, UTC).replace(microsecond=rest).isoformat()
+    seconds, microseconds = divmod(at_us, 1_000_000)
+    return datetime.fromtimestamp(seconds, UTC).replace(microsecond=microseconds).isoformat()
 
 
 def zones(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
@@ -148,8 +152,8 @@ def read_pairs(option: str, texts: tuple[str, ...] | None, separator: str) -> di
     """Return ``NAME=VALUE`` texts as a dict. Raises UsageError."""
     pairs = {}
     for text in texts or ():
-        name, found, value = text.partition(separator)
-        if not found or not name.strip():
+        name, has_separator, value = text.partition(separator)
+        if not has_separator or not name.strip():
             raise UsageError(f"{option} needs NAME{separator}VALUE, not `{text}`")
         pairs[name.strip()] = value.strip() if separator == ":" else value
     return pairs
@@ -169,7 +173,8 @@ def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
     """Return a JSON value. Raises UsageError with line and column."""
 
     def finite(typed: str) -> float:
-        if not math.isfinite(number := float(typed)):
+        number = float(typed)
+        if not math.isfinite(number):
             raise UsageError(f"{source} contains {typed:.40}, which is not a finite number")
         return number
 

@@ -34,26 +34,33 @@ def delete_finished(*, yes: bool, **query: Any) -> None:
     `everbell job list --finished` lists them. A job stays if another job starts or needs it.
     """
     api = connect(state(), changes=True)
-    first = api.call("jobs_list", query=query | {"limit": NAMED})
-    total = first["page"]["total"]
+    first_page = api.call("jobs_list", query=query | {"limit": NAMED})
+    total = first_page["page"]["total"]
     deleted = 0
-    kept = list[str]()
+    reasons_to_keep = list[str]()
     if total:
-        names = ", ".join(f"`{plain(job['name'])}`" for job in first["data"]) + ", ..." * (
-            total > NAMED
-        )
-        amount = "at least " * bool(first.get("notes")) + count(total, "finished job")
+        names = ", ".join(f"`{plain(job['name'])}`" for job in first_page["data"])
+        if total > NAMED:
+            names += ", ..."
+        amount = count(total, "finished job")
+        if first_page.get("notes"):
+            amount = f"at least {amount}"
         confirm(f"Delete {amount} ({names}), with all runs?", yes=yes)
     cursor = "0" if total else None
     with progress("deleting") as report:
         while cursor is not None:
-            part = api.call("jobs_delete_finished", query=query | {"cursor": cursor})["data"]
-            deleted = deleted + part["deleted"]
-            cursor = part["next"]
-            kept += part["kept"]
+            batch = api.call("jobs_delete_finished", query=query | {"cursor": cursor})["data"]
+            deleted += batch["deleted"]
+            cursor = batch["next"]
+            reasons_to_keep += batch["kept"]
             report(f"{deleted:,} jobs")
-    for why in kept[:NAMED]:
-        note(why)
-    say(f"{count(deleted, 'job')} deleted" + (f", {len(kept)} kept" if kept else ""))
+    for reason in reasons_to_keep[:NAMED]:
+        note(reason)
+    summary = f"{count(deleted, 'job')} deleted"
+    if reasons_to_keep:
+        summary += f", {len(reasons_to_keep)} kept"
+    say(summary)
     if state().form != "table":
-        print_record({"data": {"deleted": deleted, "kept": kept}}, [("DELETED", "deleted")])
+        print_record(
+            {"data": {"deleted": deleted, "kept": reasons_to_keep}}, [("DELETED", "deleted")]
+        )

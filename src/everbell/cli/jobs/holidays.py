@@ -27,16 +27,18 @@ class CalendarFiles:
 
     def expand(self, exclude: Sequence[Any]) -> list[Any]:
         """Return exclusions with the dates of each ``@FILE`` in its place. Raises UsageError."""
-        files = [it for it in exclude if isinstance(it, str) and it.startswith("@")]
-        own = [it for it in exclude if it not in files]
-        if name := next((it for it in own if str(it).lower().endswith(".ics")), None):
-            raise UsageError(f"`{name}` is not a date", hint=f"to read a calendar, write @{name}")
+        files = [entry for entry in exclude if isinstance(entry, str) and entry.startswith("@")]
+        literals = [entry for entry in exclude if entry not in files]
+        for literal in literals:
+            if str(literal).lower().endswith(".ics"):
+                hint = f"to read a calendar, write @{literal}"
+                raise UsageError(f"`{literal}` is not a date", hint=hint)
         dates = {entry for file in files for entry in self._read(file[1:])}
-        found = own + [entry for entry in sorted(dates) if entry not in own]
-        if files and len(found) > MAX_EXCLUSIONS:
-            message = f"{len(found)} exclusions are too many: a job holds {MAX_EXCLUSIONS}"
+        expanded = literals + [entry for entry in sorted(dates) if entry not in literals]
+        if files and len(expanded) > MAX_EXCLUSIONS:
+            message = f"{len(expanded)} exclusions are too many: a job holds {MAX_EXCLUSIONS}"
             raise UsageError(message, hint="export fewer years, or use fewer calendars")
-        return found
+        return expanded
 
     def fill(self, job: Any) -> None:
         """Expand the exclusions of a job from a file, in place. Raises UsageError."""
@@ -54,17 +56,17 @@ class CalendarFiles:
             text = decoded(CALENDAR.read_bytes(file))
         today = day_of(SystemClock().now_us())
         try:
-            found = read_holidays(text, today)
+            holidays = read_holidays(text, today)
         except CalendarError as error:
             hint = "export the calendar as an .ics file; unpack a .zip file first"
             raise UsageError(f"{name} {error}", hint=hint) from None
-        for text in found.notes:
+        for text in holidays.notes:
             note(f"{name}: {text}")
-        if found.last_day < today:
-            say(f"warning: {name}: all its dates have passed; the last was {found.last_day}")
+        if holidays.last_day < today:
+            say(f"warning: {name}: all its dates have passed; the last was {holidays.last_day}")
         else:
-            note(f"{name}: {_summary(found.coming)}; its dates end on {found.last_day}")
-        return found.entries
+            note(f"{name}: {_summary(holidays.coming)}; its dates end on {holidays.last_day}")
+        return holidays.entries
 
 
 def _summary(coming: Mapping[date, str]) -> str:
@@ -86,6 +88,6 @@ def keep_timer_weekdays(change: dict[str, Any], job: Mapping[str, Any]) -> None:
     exclude = change.get("exclude")
     if not exclude or not job["owner"].startswith("systemd:") or any(map(is_weekdays, exclude)):
         return
-    if kept := [it for it in job["exclude"] if is_weekdays(it)]:
-        note(f"kept the exclusion {', '.join(kept)}, which comes from the timer's schedule")
-        change["exclude"] = [*kept, *exclude]
+    if weekdays := [entry for entry in job["exclude"] if is_weekdays(entry)]:
+        note(f"kept the exclusion {', '.join(weekdays)}, which comes from the timer's schedule")
+        change["exclude"] = [*weekdays, *exclude]

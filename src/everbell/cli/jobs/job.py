@@ -136,9 +136,11 @@ def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) ->
     next_run = local_time(str(data["next_run"] or ""), data["timezone"])
     following = f", next run {next_run}" if next_run else ""
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
-    if new_url and (command := _ping_command(data)):
+    if not new_url:
+        return
+    if command := _ping_command(data):
         say(f"report its end with: {command}")
-    if new_url and data.get("start_url"):
+    if data.get("start_url"):
         say(f"start it with: curl -fsS -X POST {data['start_url']}")
 
 
@@ -161,13 +163,13 @@ def _ping_command(job: dict[str, Any]) -> str | None:
 def list_(limit: int, **query: Any) -> None:
     """List jobs."""
     api = connect(state(), reads=True)
-    is_table = state().form == "table"
-    answer = (
-        jobs_with_future(api, query, limit) if is_table else api.pages("jobs_list", query, limit)
-    )
-    zones = {one["timezone"] for one in answer["data"]}
+    if state().form == "table":
+        answer = jobs_with_future(api, query, limit)
+    else:
+        answer = api.pages("jobs_list", query, limit)
+    zones = {job["timezone"] for job in answer["data"]}
     zone = zones.pop() if len(zones) == 1 else local_zone()
-    print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda one: _in_zone(_status(one), zone))
+    print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda job: _in_zone(_status(job), zone))
 
 
 def _in_zone(job: dict[str, Any], zone: str) -> dict[str, Any]:
@@ -191,7 +193,9 @@ def _status(job: dict[str, Any]) -> dict[str, Any]:
 
 def _without_next(job: dict[str, Any]) -> dict[str, Any]:
     """Return a job for display: a parked one has no next run, whatever its schedule says."""
-    return {**job, "next_run": None} if job.get("parked") or job.get("quarantined") else {**job}
+    if job.get("parked") or job.get("quarantined"):
+        return {**job, "next_run": None}
+    return {**job}
 
 
 @job.command("get")
@@ -208,7 +212,8 @@ def get(key: str, project: str | None) -> None:
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
         if needs := data.get("needs"):
             data["needs"] = f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
-        data["expect"] = data.get("expect") and _expected(data["expect"])
+        if data.get("expect"):
+            data["expect"] = _expected(data["expect"])
         if data["parked"]:
             data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
         if data["quarantined"]:
@@ -237,8 +242,8 @@ def _action(action: dict[str, Any]) -> str:
     if kind == "command":
         shown = join(rest.pop("argv"))
     elif kind == "container":
-        way = "service" if "service" in rest else "container"
-        place = f"{way} {rest.pop(way)}"
+        place_kind = "service" if "service" in rest else "container"
+        place = f"{place_kind} {rest.pop(place_kind)}"
         argv = rest.pop("argv", ())
         shown = f"{join(argv)} in {place}" if argv else f"start {place}"
     elif kind == "http":
@@ -257,21 +262,23 @@ def _action(action: dict[str, Any]) -> str:
 
 def _get_jobs(api: Api, keys: tuple[str, ...], project: str | None) -> list[dict[str, Any]]:
     """Return each named job once. Raises as ``get_job``, so call it before the first change."""
-    found = (get_job(api, key, project) for key in keys)
-    return list({one["id"]: one for one in found}.values())
+    jobs = (get_job(api, key, project) for key in keys)
+    return list({job["id"]: job for job in jobs}.values())
 
 
 def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str) -> None:
     api = connect(state(), changes=True)
-    answers = (api.call(operation, one["id"]) for one in _get_jobs(api, keys, project))
+    answers = (api.call(operation, job["id"]) for job in _get_jobs(api, keys, project))
     if len(keys) == 1 or state().form == "table":
         for answer in answers:
             show_changed(answer, verb)
         return
-    done = list(answers)
-    notes = [text for answer in done for text in answer.get("notes") or ()]
-    together = {"data": [answer["data"] for answer in done]}
-    show_changed(together | ({"notes": notes} if notes else {}), verb)
+    all_answers = list(answers)
+    notes = [text for answer in all_answers for text in answer.get("notes") or ()]
+    combined = {"data": [answer["data"] for answer in all_answers]}
+    if notes:
+        combined["notes"] = notes
+    show_changed(combined, verb)
 
 
 @job.command("enable")
@@ -307,41 +314,42 @@ def delete(key: tuple[str, ...], project: str | None, *, yes: bool) -> None:
     api = connect(state(), changes=True)
     jobs = _get_jobs(api, key, project)
     names = {
-        it["id"]: f"job `{it['name']}` (id {it['id']}) of project `{it['project']}`" for it in jobs
+        job["id"]: f"job `{job['name']}` (id {job['id']}) of project `{job['project']}`"
+        for job in jobs
     }
-    for found in jobs:
-        _warn_of_deleting(api, found, set(names))
+    for job in jobs:
+        _warn_of_deleting(api, job, set(names))
     runs = "its runs" if len(jobs) == 1 else "their runs"
     confirm(f"Delete {', '.join(names.values())} and all {runs}?", yes=yes)
-    for number, (job_id, what) in enumerate(names.items()):
+    for number, (job_id, description) in enumerate(names.items()):
         try:
             api.call("jobs_delete", job_id)
         except NotFound:
             if not number:  # a later one may have gone with an earlier one, as its copy
                 raise
-        say(f"{what} deleted")
+        say(f"{description} deleted")
 
 
-def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> None:
-    """Print what is lost with a job; ``deleted`` has the ids of all jobs that go."""
-    this = "this job" if len(deleted) == 1 else f"`{found['name']}`"
+def _warn_of_deleting(api: Api, job: dict[str, Any], deleted_ids: set[int]) -> None:
+    """Print what is lost with a job; ``deleted_ids`` has the ids of all jobs that go."""
+    this = "this job" if len(deleted_ids) == 1 else f"`{job['name']}`"
     with contextlib.suppress(ApiError):  # an older server doesn't have this filter
-        for one in api.pages("jobs_list", {"refers_to": found["uuid"]})["data"]:
-            if one["id"] in deleted:
+        for dependent in api.pages("jobs_list", {"refers_to": job["uuid"]})["data"]:
+            if dependent["id"] in deleted_ids:
                 continue
-            is_alert = found["name"] in one["action"].get("jobs", ())
-            loss = f"reports {this}" if is_alert else f"starts {this}"
-            result = "refer to a job that doesn't exist"
-            if found["name"] in (one.get("needs") or {}).get("jobs", ()):
-                loss = f"needs {this}"
-                result = "wait and fail without it"
-            say(f"warning: `{one['name']}` {loss}, and will {result}")
-    if future := count_future(api, {"job": found["id"]}):
-        whose = "" if len(deleted) == 1 else f" of {this}"
+            is_alert = job["name"] in dependent["action"].get("jobs", ())
+            relation = f"reports {this}" if is_alert else f"starts {this}"
+            consequence = "refer to a job that doesn't exist"
+            if job["name"] in (dependent.get("needs") or {}).get("jobs", ()):
+                relation = f"needs {this}"
+                consequence = "wait and fail without it"
+            say(f"warning: `{dependent['name']}` {relation}, and will {consequence}")
+    if future := count_future(api, {"job": job["id"]}):
+        whose = "" if len(deleted_ids) == 1 else f" of {this}"
         say(f"warning: this cancels {count(future, 'future run')}{whose}")
-    for loss in _undone_work(api, found["id"]):
-        say(f"warning: {this} has {loss}, which will never be done")
-    running = api.call("runs_list", query={"job": found["id"], "state": "running", "limit": 3})
+    for work in _undone_work(api, job["id"]):
+        say(f"warning: {this} has {work}, which will never be done")
+    running = api.call("runs_list", query={"job": job["id"], "state": "running", "limit": 3})
     for run in running["data"]:
         say(f"warning: {this} is running; to stop it: everbell run cancel {run['id']}")
 
@@ -351,9 +359,12 @@ def _undone_work(api: Api, job_id: int) -> Iterator[str]:
     from everbell.cli.runs.cancelling import stored_waiting_runs
 
     with suppress(BadRequest, Invalid, NotFound):  # an older server
-        most = 200  # one page
-        if waiting := stored_waiting_runs(api, {"id": job_id}, most + 1):
-            yield "over " * (len(waiting) > most) + count(min(len(waiting), most), "waiting run")
+        page_size = 200
+        waiting = stored_waiting_runs(api, {"id": job_id}, page_size + 1)
+        if len(waiting) > page_size:
+            yield "over " + count(page_size, "waiting run")
+        elif waiting:
+            yield count(len(waiting), "waiting run")
         if failed := api.call("failed_count", query={"job": job_id})["data"]["failed"]:
             yield count(failed, "failed run")
 
@@ -383,25 +394,25 @@ def run(
     timeout: float | None,
     *,
     wait: bool,
-    **given: Any,
+    **options: Any,
 ) -> int | None:
     """Run a job now, or later. Parameters apply to this run only."""
     from everbell.cli.runs.run import follow_run
 
     api = connect(state(), timeout=timeout, changes=True)
-    found = get_job(api, key, project)
-    body = _run_body(given, found["action"]["kind"])
+    job = get_job(api, key, project)
+    body = _run_body(options, job["action"]["kind"])
     if reason:
         body["reason"] = reason
-    if given["at"] is not None:
-        body["at"] = time_in(given["at"], found["timezone"], "--at")
+    if options["at"] is not None:
+        body["at"] = time_in(options["at"], job["timezone"], "--at")
         ahead_s = datetime.fromisoformat(body["at"]).timestamp() - SystemClock().now_us() / 1e6
         if wait and timeout is None and ahead_s > WAIT_MAX_S:
             hint = "leave out --wait, or say how long to wait with --timeout"
             raise UsageError("--wait would wait for more than an hour", hint=hint)
-        if given["at"].strip().lower() == "now":
+        if options["at"].strip().lower() == "now":
             body["at"] = "now"  # by the server's clock
-    answer = api.call("jobs_run", found["id"], body=body)
+    answer = api.call("jobs_run", job["id"], body=body)
     run_id = str(answer["data"]["id"])
     show_notes(answer)
     if wait:
@@ -411,9 +422,7 @@ def run(
         print_answer(answer, [("ID", "id"), ("STATE", "state")])
         return None
     if "at" in body:
-        click.echo(
-            f"run {run_id} queued for {local_time(answer['data']['slot'], found['timezone'])}"
-        )
+        click.echo(f"run {run_id} queued for {local_time(answer['data']['slot'], job['timezone'])}")
         say(f"cancel it with: everbell run cancel {run_id}")
         return None
     _show_run(api.call("runs_get", run_id)["data"])
@@ -421,18 +430,20 @@ def run(
     return None
 
 
-def _run_body(given: dict[str, Any], kind: str) -> dict[str, Any]:
+def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:
     """Return the parameters for one run of a job with this kind of action. Raises UsageError."""
     body: dict[str, Any] = {}
-    if given.get("data") is not None:
-        body["data"] = read_data(given["data"])
-    if env := read_pairs("--env", given.get("env"), "="):
+    if options.get("data") is not None:
+        body["data"] = read_data(options["data"])
+    if env := read_pairs("--env", options.get("env"), "="):
         body["env"] = env
     if kind != "python":
-        return body | ({"args": list(given["args"])} if given.get("args") else {})
-    for text in given.get("args") or ():
-        name, found, value = text.partition("=")
-        if not found or not name.isidentifier():
+        if options.get("args"):
+            body["args"] = list(options["args"])
+        return body
+    for text in options.get("args") or ():
+        name, separator, value = text.partition("=")
+        if not separator or not name.isidentifier():
             raise UsageError(f"--arg of a Python function needs NAME=VALUE, not `{text}`")
         kwargs = body.setdefault("kwargs", {})
         try:
@@ -455,16 +466,16 @@ def _show_run(run: dict[str, Any]) -> None:
 @project_option
 def import_(file: str, project: str | None) -> None:
     """Create jobs from a JSON file (- = stdin) with an object or a list."""
-    jobs = read_json(read_text(file), "stdin" if file == "-" else file, JOBS)
-    listed = jobs if isinstance(jobs, list) else [jobs]
-    if not all(isinstance(one, dict) for one in listed):
+    document = read_json(read_text(file), "stdin" if file == "-" else file, JOBS)
+    jobs = document if isinstance(document, list) else [document]
+    if not all(isinstance(job, dict) for job in jobs):
         raise UsageError("jobs must be JSON objects", hint='[{"name": ..., "schedule": ...}, ...]')
     calendars = CalendarFiles(Path(file).parent)
-    for one in listed:
-        calendars.fill(one)
+    for job in jobs:
+        calendars.fill(job)
     if project:
-        listed = [{"project": project, **one} for one in listed]
-    answer = connect(state(), changes=True).call("jobs_create", body=listed)
+        jobs = [{"project": project, **job} for job in jobs]
+    answer = connect(state(), changes=True).call("jobs_create", body=jobs)
     show_notes(answer)
     print_answer(answer, COLUMNS)
 
@@ -480,9 +491,9 @@ _reason = click.option("--reason", default="", help="Reason, stored with the ski
 @project_option
 @_slot
 @_reason
-def skip_next(**given: Any) -> None:
+def skip_next(**options: Any) -> None:
     """Skip the next scheduled run of a job."""
-    _skip("jobs_skip_next", **given)
+    _skip("jobs_skip_next", **options)
 
 
 @job.command("run-instead")
@@ -491,24 +502,24 @@ def skip_next(**given: Any) -> None:
 @_slot
 @click.option("--at", metavar="TIME", help="When to run instead (default: now).")
 @_reason
-def run_instead(**given: Any) -> None:
+def run_instead(**options: Any) -> None:
     """Skip the next scheduled run of a job, and run it now or at another time instead."""
-    _skip("jobs_run_instead", **given)
+    _skip("jobs_run_instead", **options)
 
 
-def _skip(operation: str, key: str, project: str | None, **given: Any) -> None:
+def _skip(operation: str, key: str, project: str | None, **options: Any) -> None:
     api: Api = connect(state(), changes=True)
-    found = get_job(api, key, project)
-    body = {name: value for name, value in given.items() if value}
+    job = get_job(api, key, project)
+    body = {name: value for name, value in options.items() if value}
     for name in body.keys() & {"slot", "at"}:
-        body[name] = time_in(body[name], found["timezone"], f"--{name}")
-    answer = api.call(operation, found["id"], body=body)
+        body[name] = time_in(body[name], job["timezone"], f"--{name}")
+    answer = api.call(operation, job["id"], body=body)
     if state().form != "table":
         columns = [("SKIPPED", "skipped.slot"), ("ID", "skipped.id"), ("WHY", "skipped.why")]
         print_answer(answer, [*columns, ("INSTEAD", "instead.id"), ("AT", "instead.due_at")])
         return
     skipped = answer["data"]["skipped"]
     run = answer["data"]["instead"]
-    click.echo(f"skipped the run at {local_time(skipped['slot'], found['timezone'])}")
+    click.echo(f"skipped the run at {local_time(skipped['slot'], job['timezone'])}")
     if run:
         _show_run(api.call("runs_get", run["id"])["data"])

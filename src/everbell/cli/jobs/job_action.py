@@ -71,44 +71,55 @@ _KINDS = ("http", "script", "queue", "external")
 _PLACES = ("container", "service")
 
 
-def action_body(given: dict[str, Any], argv: tuple[str, ...], *, partial: bool) -> dict[str, Any]:
+def action_body(options: dict[str, Any], argv: tuple[str, ...], *, partial: bool) -> dict[str, Any]:
     """Return the action that the options describe, or a part of it. Raises UsageError."""
-    places = {name: given[name] for name in _PLACES if given.get(name) is not None}
-    kinds = [f"--{name}" for name in _KINDS if given.get(name)]
-    kinds += [f"--{name}" for name in places] or (["a command"] if argv else [])
+    places = {name: options[name] for name in _PLACES if options.get(name) is not None}
+    kinds = [f"--{name}" for name in _KINDS if options.get(name)]
+    if places:
+        kinds += [f"--{name}" for name in places]
+    elif argv:
+        kinds.append("a command")
     if len(kinds) > 1:
         raise UsageError(f"{' and '.join(kinds)} can't be combined", hint="use one of them")
     settings: dict[str, Any] = {
-        "headers": read_pairs("--header", given.get("headers"), ":"),
-        "method": str(given.get("method") or "").upper(),
-        **{name: given.get(name) for name in ("batch", "interpreter", "grace", "cwd", "user")},
-        "umask": given.get("umask"),
-        "env": read_pairs("--env", given.get("env"), "="),
+        "headers": read_pairs("--header", options.get("headers"), ":"),
+        "method": str(options.get("method") or "").upper(),
+        **{name: options.get(name) for name in ("batch", "interpreter", "grace", "cwd", "user")},
+        "umask": options.get("umask"),
+        "env": read_pairs("--env", options.get("env"), "="),
     }
     settings = {name: value for name, value in settings.items() if value}
-    if (body := given.get("body")) is not None:
+    if (body := options.get("body")) is not None:
         settings["body"] = read_text(body[1:], PART_OF_JOB) if body.startswith("@") else body
-    if given.get("keep_background") is not None:
-        settings["keep_background"] = given["keep_background"]
+    if options.get("keep_background") is not None:
+        settings["keep_background"] = options["keep_background"]
     if not kinds and settings and not partial:
         option = next(iter(settings)).replace("headers", "header").replace("_", "-")
         hint = "add --http URL, --script FILE or -- COMMAND"
         raise UsageError(f"--{option} needs something to run", hint=hint)
+    return _bare_action(options, places, argv) | settings
+
+
+def _bare_action(
+    options: dict[str, Any], places: dict[str, str], argv: tuple[str, ...]
+) -> dict[str, Any]:
+    """Return the kind of the action and what it runs; nothing if the options name no kind."""
     action: dict[str, Any] = {}
-    if given.get("http"):
-        action = {"kind": "http", "url": given["http"]}
-    elif given.get("queue"):
-        action = {"kind": "queue", "driver": given["queue"]}
-    elif given.get("external"):
+    if options.get("http"):
+        action = {"kind": "http", "url": options["http"]}
+    elif options.get("queue"):
+        action = {"kind": "queue", "driver": options["queue"]}
+    elif options.get("external"):
         action = {"kind": "external"}
-    elif given.get("script"):
-        action = {"kind": "script", "text": read_file(str(given["script"]))}
+    elif options.get("script"):
+        action = {"kind": "script", "text": read_file(str(options["script"]))}
     elif places:
         action = {"kind": "container", **dict.fromkeys(_PLACES, ""), **places}
-        action |= {"argv": list(argv)} if argv else {}
+        if argv:
+            action["argv"] = list(argv)
     elif argv:
         action = {"kind": "command", "argv": list(argv)}
-    return action | settings
+    return action
 
 
 def keep_place(body: dict[str, Any], stored: dict[str, Any], *, leaves: bool) -> None:
@@ -117,13 +128,14 @@ def keep_place(body: dict[str, Any], stored: dict[str, Any], *, leaves: bool) ->
     ``stored`` is the job's action. ``leaves``: it is to run on the machine itself.
     """
     action = body.get("action", {})
-    kinds = (stored["kind"], action.get("kind"))
-    if leaves and (stored["kind"] != "container" or action.get("kind") != "command"):
+    new_kind = action.get("kind")
+    is_in_container = stored["kind"] == "container"
+    if leaves and not (is_in_container and new_kind == "command"):
         hint = "as in: everbell job edit NAME --no-container -- COMMAND"
         raise UsageError("--no-container needs a job in a container, and a command", hint=hint)
-    if kinds in {("container", "command"), ("container", None)} and action and not leaves:
+    if is_in_container and new_kind in {"command", None} and action and not leaves:
         action["kind"] = "container"
-    elif kinds == ("command", "container"):
+    elif stored["kind"] == "command" and new_kind == "container":
         action.setdefault("argv", stored["argv"])
 
 
@@ -142,8 +154,8 @@ def use_full_paths(body: dict[str, Any]) -> None:
         # `Path` would raise an error for a word that is too long for a file name, or that leads
         # through a directory without permission. `os.path` answers that there is no such file.
         is_program = os.path.exists(argv[0])  # noqa: PTH110
-        is_line = " " in argv[0] and not is_program  # for a shell: refused as typed
-        if os.sep in argv[0] and not is_line:
+        is_shell_line = " " in argv[0] and not is_program  # for a shell: refused as typed
+        if os.sep in argv[0] and not is_shell_line:
             argv[0] = os.path.abspath(argv[0])  # noqa: PTH100
         for word in argv[1:]:
             if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117

@@ -58,7 +58,7 @@ RULES = (
         "--exclude",
         metavar="WHEN",
         multiple=True,
-        callback=lambda _context, _option, given: tuple(CalendarFiles().expand(given)),
+        callback=lambda _context, _option, exclusions: tuple(CalendarFiles().expand(exclusions)),
         help="Holidays and other times without runs: 2026-12-25, --12-25 (every year),"
         " --12-24..--01-06, sat,sun 22:00-06:00, or a calendar: @holidays.ics. Repeatable.",
     ),
@@ -89,8 +89,8 @@ RULES = (
 
 def _same_as(name: str, metavar: str, other: str) -> Callable[..., Any]:
     """Return an option that only repeats another one, so that the help leaves it out."""
-    about = f"The same as `{other}`."
-    return click.option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=about)
+    help_text = f"The same as `{other}`."
+    return click.option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=help_text)
 
 
 _SCHEDULE = (
@@ -284,10 +284,10 @@ def definition_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option("--disabled", is_flag=True, help="Don't run it until it is enabled.")
 @definition_options
 def create(
-    name: str, command: tuple[str, ...], project: str | None, *, disabled: bool, **given: Any
+    name: str, command: tuple[str, ...], project: str | None, *, disabled: bool, **options: Any
 ) -> None:
     """Create a job. Put the command to run after `--`."""
-    body = {"name": name, **job_body({**given, "zone": _server_zone}, command)}
+    body = {"name": name, **job_body({**options, "zone": _server_zone}, command)}
     if "action" not in body:
         hint = "add --http URL, --script FILE, or a command after `--`"
         raise UsageError(f"job `{name}` has nothing to run", hint=hint)
@@ -298,11 +298,11 @@ def create(
     api = connect(state(), changes=True)
     if api.is_local:
         use_full_paths(body)
-    copied = _with_schedule(api, body, project, {})
+    schedule_note = _with_schedule(api, body, project, {})
     answer = api.call("jobs_create", body=body)
     show_changed(answer, "created", new_url=True)
-    if copied:
-        note(copied)
+    if schedule_note:
+        note(schedule_note)
     elif "timezone" not in body:
         note_default_zone(answer["data"])
     program = (body["action"].get("argv") or [""])[0]
@@ -310,10 +310,10 @@ def create(
     if is_here and program and not shutil.which(program):
         where = "an executable file here" if "/" in program else "in this shell's PATH"
         note(f"`{program}` is not {where}; make sure that the node finds it")
-    if "schedule" not in body and not given["start_url"] and not given["external"]:
+    if "schedule" not in body and not options["start_url"] and not options["external"]:
         in_project = project_flag(project, names_default=True)
         say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
-    if not given["external"]:
+    if not options["external"]:
         note_if_no_node(api)
 
 
@@ -342,39 +342,39 @@ def edit(
     command: tuple[str, ...],
     project: str | None,
     new_name: str | None,
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Change the given settings of a job. An option for a list, such as --tag, replaces it."""
-    is_off = any(given[name] is False for name in ("start_url", "once", "keep_background"))
-    is_given = any(value is not False and value not in (None, ()) for value in given.values())
+    is_off = any(options[name] is False for name in ("start_url", "once", "keep_background"))
+    is_given = any(value is not False and value not in (None, ()) for value in options.values())
     if not (command or new_name or is_off or is_given):
         raise UsageError("nothing to change", hint="see `everbell job edit --help`")
     api = connect(state(), changes=True)
-    found = get_job(api, key, project)
-    body = job_body({**given, "zone": lambda: found["timezone"]}, command, partial=True)
-    keep_place(body, found["action"], leaves=given["no_container"])
+    job = get_job(api, key, project)
+    body = job_body({**options, "zone": lambda: job["timezone"]}, command, partial=True)
+    keep_place(body, job["action"], leaves=options["no_container"])
     if new_name:
         body["name"] = new_name
-    _remove_fields(body, given, found)
-    keep_timer_weekdays(body, found)
-    _change_tags(body, given["add_tag"], given["remove_tag"], found)
-    if given["new_ping_url"]:
-        if "ping_url" not in found:
-            raise UsageError(f"job `{found['name']}` has no ping URL")
-        body.setdefault("action", {})["url_number"] = found["action"]["url_number"] + 1
-    if given["new_start_url"]:
-        if not body.get("start_by_url", found.get("start_by_url")):
-            raise UsageError(f"job `{found['name']}` has no start URL", hint="add --start-url")
-        body["start_url_number"] = found.get("start_url_number", 1) + 1
-    if api.is_local and not found["action"].get("cwd"):
+    _remove_fields(body, options, job)
+    keep_timer_weekdays(body, job)
+    _change_tags(body, options["add_tag"], options["remove_tag"], job)
+    if options["new_ping_url"]:
+        if "ping_url" not in job:
+            raise UsageError(f"job `{job['name']}` has no ping URL")
+        body.setdefault("action", {})["url_number"] = job["action"]["url_number"] + 1
+    if options["new_start_url"]:
+        if not body.get("start_by_url", job.get("start_by_url")):
+            raise UsageError(f"job `{job['name']}` has no start URL", hint="add --start-url")
+        body["start_url_number"] = job.get("start_url_number", 1) + 1
+    if api.is_local and not job["action"].get("cwd"):
         use_full_paths(body)
-    copied = _with_schedule(api, body, found["project_id"], found)
-    changed = api.call("jobs_change", found["id"], body=body)
-    with_url = ("new_ping_url", "external", "new_start_url", "start_url")
-    show_changed(changed, "changed", new_url=any(given[name] for name in with_url))
-    if copied:
-        note(copied)
-    is_labeled = (found.get("owner") or "").startswith(OWNER_PREFIX)
+    schedule_note = _with_schedule(api, body, job["project_id"], job)
+    changed = api.call("jobs_change", job["id"], body=body)
+    url_options = ("new_ping_url", "external", "new_start_url", "start_url")
+    show_changed(changed, "changed", new_url=any(options[name] for name in url_options))
+    if schedule_note:
+        note(schedule_note)
+    is_labeled = (job.get("owner") or "").startswith(OWNER_PREFIX)
     if is_labeled and body.keys() - {"override", "start_url_number"}:
         note("this job comes from a container's labels, which undo your change within a minute")
 
@@ -395,7 +395,7 @@ def _change_tags(
     body["tags"] = [tag for tag in dict.fromkeys((*stored["tags"], *added)) if tag not in removed]
 
 
-def _remove_fields(body: dict[str, Any], given: dict[str, Any], stored: dict[str, Any]) -> None:
+def _remove_fields(body: dict[str, Any], options: dict[str, Any], stored: dict[str, Any]) -> None:
     """Set the fields of the ``--no-...`` options to null. Raises UsageError."""
     for flag in (
         "schedule",
@@ -408,14 +408,17 @@ def _remove_fields(body: dict[str, Any], given: dict[str, Any], stored: dict[str
         "limit",
     ):
         field = "limits" if flag == "limit" else flag
-        if given[f"no_{flag}"] and field in body:
+        if options[f"no_{flag}"] and field in body:
             raise UsageError(f"--no-{flag} and --{flag} can't be combined".replace("_", "-"))
-        if given[f"no_{flag}"]:
+        if options[f"no_{flag}"]:
             body[field] = None
-    if given["no_expect"]:
+    if options["no_expect"]:
         # Rules that are given with it replace the stored ones, instead of being merged with them.
         rules = body.get("expect")
-        body["expect"] = rules and dict.fromkeys(stored.get("expect") or ()) | rules
+        if rules:
+            removed_rules = dict.fromkeys(stored.get("expect") or ())
+            rules = removed_rules | rules
+        body["expect"] = rules
 
 
 def _with_schedule(
@@ -473,41 +476,50 @@ _WITH_DASHES = ("dst_gap", "dst_overlap", "delivery", "leftovers")
 
 
 def job_body(
-    given: dict[str, Any], argv: tuple[str, ...], *, partial: bool = False
+    options: dict[str, Any], argv: tuple[str, ...], *, partial: bool = False
 ) -> dict[str, Any]:
     """Return the fields of a job that the options set. Raises UsageError.
 
-    ``given`` holds the options, and in ``zone`` a function that returns the job's time zone.
+    ``options`` holds the options, and in ``zone`` a function that returns the job's time zone.
     ``partial``: parts of an action may be given alone, to be merged into the job's own.
     """
     body: dict[str, Any] = {}
-    schedule = _schedule_text(given, ("schedule", "cron", "every", "at", "times", "interval"))
-    override = _schedule_text(given, ("override", "override_times", "override_interval"))
+    schedule = _schedule_text(options, ("schedule", "cron", "every", "at", "times", "interval"))
+    override = _schedule_text(options, ("override", "override_times", "override_interval"))
     if schedule is not None:
         body["schedule"] = schedule
     if override is not None:
         body["override"] = override
-    if action := action_body(given, argv, partial=partial):
+    if action := action_body(options, argv, partial=partial):
         body["action"] = action
+    body |= _simple_fields(options)
+    if options.get("once") is not None:
+        body["repeat"] = not options["once"]
+    if check := _check(options.get("check"), options.get("check_url")):
+        body["check"] = check
+    if options.get("then"):
+        body["then"] = [_then(text) for text in options["then"]]
+    if options.get("data") is not None:
+        body["data"] = read_data(options["data"])
+    return body
+
+
+def _simple_fields(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that the options in ``_FIELDS`` set. Raises UsageError."""
+    body: dict[str, Any] = {}
     for option, field in _FIELDS.items():
-        value = given.get(option)
+        value = options.get(option)
         if value is None or value == ():
             continue
         if option in _TIMES:
-            value = _time(value, given, f"--{option.replace('_', '-')}")
+            value = _time(value, options, f"--{option.replace('_', '-')}")
         elif option in _WITH_DASHES:
             value = value.replace("-", "_")
         name, _, inner = field.partition(".")
-        into = body.setdefault(name, {}) if inner else body
-        into[inner or name] = value
-    if given.get("once") is not None:
-        body["repeat"] = not given["once"]
-    if check := _check(given.get("check"), given.get("check_url")):
-        body["check"] = check
-    if given.get("then"):
-        body["then"] = [_then(text) for text in given["then"]]
-    if given.get("data") is not None:
-        body["data"] = read_data(given["data"])
+        if inner:
+            body.setdefault(name, {})[inner] = value
+        else:
+            body[name] = value
     return body
 
 
@@ -536,11 +548,11 @@ _THEN = re.compile(rf"([^:]+)|(.+):({_WHEN})(?::([^:]+))?")
 
 
 def _then(text: str) -> dict[str, Any]:
-    found = _THEN.fullmatch(text)
-    if found is None:
+    match = _THEN.fullmatch(text)
+    if match is None:
         message = f"--then needs JOB[:{_WHEN}[:DELAY]], not `{text}`"
         raise UsageError(message, hint="examples: report, alarm:failure, clean-up:always:5m")
-    name, name_before, when, delay = found.groups()
+    name, name_before, when, delay = match.groups()
     then: dict[str, Any] = {"job": name or name_before}
     if when:
         then["on"] = when
@@ -555,15 +567,15 @@ _GO_DURATION = re.compile(r"(\d+(\.\d+)?(h|m|s|ms))+")
 _ISO = re.compile(r"\d{4}-?\d\d.*|@.*")
 
 
-def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
+def _schedule_text(options: dict[str, Any], names: tuple[str, ...]) -> str | None:
     """Return the schedule that one of these options gives. Raises UsageError for two of them."""
-    named = [name for name in names if given.get(name) is not None]
+    named = [name for name in names if options.get(name) is not None]
     if not named:
         return None
     if len(named) > 1:
-        options = " and ".join(f"--{name.replace('_', '-')}" for name in named)
-        raise UsageError(f"{options} can't be combined", hint="use one of them")
-    value = str(given[named[0]])
+        flags = " and ".join(f"--{name.replace('_', '-')}" for name in named)
+        raise UsageError(f"{flags} can't be combined", hint="use one of them")
+    value = str(options[named[0]])
     kind = named[0].split("_")[-1]
     if kind in {"cron", "schedule"} and re.fullmatch(r"[\d*/,-]+", value.strip()):
         hint = f'put the expression in quotes, or the shell splits it: --{kind} "0 2 * * *"'
@@ -574,7 +586,7 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
         except ValueError as error:
             raise UsageError(f"--every: `{value}` {error}") from None
     elif kind == "at":
-        value = _time(value, given, "--at")
+        value = _time(value, options, "--at")
     return value if value.startswith("@") else _PREFIX.get(kind, "") + value
 
 
@@ -589,11 +601,11 @@ def _server_zone() -> str:
         return "UTC"
 
 
-def _time(text: str, given: dict[str, Any], option: str) -> str:
+def _time(text: str, options: dict[str, Any], option: str) -> str:
     """Return a relative time, such as ``tomorrow 09:00``, as an absolute one."""
     if _ISO.fullmatch(text.strip()):
         return text
     from everbell.domain.schedule.parse import zone_of_weeks  # --help can do without schedules
 
-    own = zone_of_weeks(given.get("schedule") or "")
-    return time_in(text, own or given.get("tz") or given["zone"](), option)
+    schedule_zone = zone_of_weeks(options.get("schedule") or "")
+    return time_in(text, schedule_zone or options.get("tz") or options["zone"](), option)

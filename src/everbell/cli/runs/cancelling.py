@@ -57,7 +57,8 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
     """Return the ids of a job's waiting runs, once the person agrees. Raises as ``confirm``."""
     run_ids = _waiting(api, job)
     name = job["name"]
-    if job["id"] and (future := count_future(api, {"job": job["id"]})):
+    future = count_future(api, {"job": job["id"]}) if job["id"] else None
+    if future:
         command = f"everbell run list --job {quote(name)} --future"
         note(f"this doesn't cancel {count(future, 'future run')}; see `{command}`")
     if not run_ids:

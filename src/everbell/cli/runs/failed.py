@@ -35,12 +35,12 @@ _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
 
 
-def _selection(what: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def _selection(event: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
     options = (
         click.option("--job", "job_key", metavar="JOB", help="Only this job."),
         project_option,
-        click.option("--since", "from", type=PAST, help=f"{what} after: 2h, yesterday 18:00."),
-        click.option("--until", "to", type=PAST, help=f"{what} before."),
+        click.option("--since", "from", type=PAST, help=f"{event} after: 2h, yesterday 18:00."),
+        click.option("--until", "to", type=PAST, help=f"{event} before."),
     )
 
     def add(command: Callable[..., None]) -> Callable[..., None]:
@@ -51,11 +51,11 @@ def _selection(what: str) -> Callable[[Callable[..., None]], Callable[..., None]
     return add
 
 
-def _selected(api: Api, job_key: str | None, **given: Any) -> dict[str, Any]:
+def _selected(api: Api, job_key: str | None, **options: Any) -> dict[str, Any]:
     """Return the options as the fields of a request."""
     if job_key is not None:
-        given |= {"job": get_job(api, job_key, given["project"])["id"], "project": None}
-    return {name: value for name, value in given.items() if value not in (None, ())}
+        options |= {"job": get_job(api, job_key, options["project"])["id"], "project": None}
+    return {name: value for name, value in options.items() if value not in (None, ())}
 
 
 @click.group(cls=LazyGroup)
@@ -71,10 +71,10 @@ def failed() -> None:
 @failed.command("list")
 @_selection("First failed")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
-def list_(limit: int, **given: Any) -> None:
+def list_(limit: int, **options: Any) -> None:
     """List the work that isn't done, oldest first."""
     api = connect(state(), reads=True)
-    query = _selected(api, **given)
+    query = _selected(api, **options)
     answer = api.pages("failed_list", query, limit)
     if state().form != "table":
         print_answer(answer, COLUMNS)
@@ -90,8 +90,8 @@ def list_(limit: int, **given: Any) -> None:
         print_answer(answer | {"data": rows}, columns, spare=spare)
         if len(works) > PREVIEWS:
             note(f"only the first {PREVIEWS} rows have their input; see `everbell run get ID`")
-    counted = api.call("failed_count", query=query)["data"]
-    for line in summary_lines(counted) or ["no failed work"]:
+    counts = api.call("failed_count", query=query)["data"]
+    for line in summary_lines(counts) or ["no failed work"]:
         say(plain(line))
 
 
@@ -108,12 +108,13 @@ def _previews(api: Api, works: list[dict[str, Any]]) -> dict[str, str]:
     return input_previews(inputs_by_job)
 
 
-def summary_lines(counted: dict[str, Any], most_jobs: int | None = None) -> list[str]:
+def summary_lines(counts: dict[str, Any], most_jobs: int | None = None) -> list[str]:
     """Return how much work isn't done, and which jobs have expired work."""
-    text = FailedCount(*(counted.get(name, 0) for name in FailedCount.__struct_fields__)).text
-    jobs = counted.get("expired_jobs", [])[:most_jobs]
+    amounts = [counts.get(name, 0) for name in FailedCount.__struct_fields__]
+    text = FailedCount(*amounts).text
+    jobs = counts.get("expired_jobs", [])[:most_jobs]
     lines = [f"  `{job['job']}`: {job['count']:,} expired with the history" for job in jobs]
-    if others := counted.get("expired", 0) - sum(job["count"] for job in jobs):
+    if others := counts.get("expired", 0) - sum(job["count"] for job in jobs):
         lines.append(f"  other jobs: {others:,} expired with the history")
     return [text, *lines] if text else []
 
@@ -129,12 +130,12 @@ def summary_lines(counted: dict[str, Any], most_jobs: int | None = None) -> list
 )
 @_dry_run
 @yes_option
-def retry(**given: Any) -> None:
+def retry(**options: Any) -> None:
     """Retry all failed work, or that of the given runs.
 
     You can stop and repeat this command: work that is done or under way isn't sent again.
     """
-    _change("failed_retry", ("retry", "queued again"), **given)
+    _change("failed_retry", verb="retry", outcome="queued again", **options)
 
 
 @failed.command("dismiss")
@@ -142,29 +143,29 @@ def retry(**given: Any) -> None:
 @_selection("First failed")
 @_dry_run
 @yes_option
-def dismiss(**given: Any) -> None:
+def dismiss(**options: Any) -> None:
     """Take failed work off the list without doing it, and cancel its waiting retries.
 
     Its runs stay in the history.
     """
-    _change("failed_dismiss", ("dismiss", "dismissed"), **given)
+    _change("failed_dismiss", verb="dismiss", outcome="dismissed", **options)
 
 
 @failed.command("scan")
 @_selection("Scheduled")
-def scan(**given: Any) -> None:
+def scan(**options: Any) -> None:
     """Search the history for work that an earlier version didn't list, and add it to the list."""
     api = connect(state(), changes=True)
-    _show(_send(api, "failed_scan", _selected(api, **given), "added"), "added to the list")
+    change = _send(api, "failed_scan", _selected(api, **options), "added")
+    _show(change, "added to the list")
 
 
 def _change(
-    operation: str, verbs: tuple[str, str], *, dry_run: bool, yes: bool, **given: Any
+    operation: str, *, verb: str, outcome: str, dry_run: bool, yes: bool, **options: Any
 ) -> None:
     """Show what an operation would do, ask, and do it."""
     api = connect(state(), changes=not dry_run)
-    (verb, done) = verbs
-    body = _selected(api, **given)
+    body = _selected(api, **options)
     if dry_run or not yes:
         preview = _send(api, operation, body | {"dry_run": True}, "counted")
         if dry_run or not preview.count:
@@ -173,10 +174,11 @@ def _change(
         _show_left_out(preview)
         confirm(f"{verb.capitalize()} {count(preview.count, 'failed run')}?", yes=False)
         body["cursor"] = preview.first_cursor
-    _show(_send(api, operation, body, done), done)
+    change = _send(api, operation, body, outcome)
+    _show(change, outcome)
 
 
-def _send(api: Api, operation: str, body: dict[str, Any], done: str) -> FailedChange:
+def _send(api: Api, operation: str, body: dict[str, Any], outcome: str) -> FailedChange:
     """Repeat a request until its last page, and return the sum."""
     from everbell.client.records import FailedChange
 
@@ -185,14 +187,14 @@ def _send(api: Api, operation: str, body: dict[str, Any], done: str) -> FailedCh
     try:
         with interruptible(), progress("failed work") as report:
             while total is None or total.next:
-                sent = body if total is None else body | {"cursor": total.next}
-                answer = api.call(operation, body=sent)
+                page_body = body if total is None else body | {"cursor": total.next}
+                answer = api.call(operation, body=page_body)
                 total = msgspec.convert(answer["data"], FailedChange).added_to(total)
                 notes |= dict.fromkeys(answer.get("notes", ()))
-                report(f"{total.count:,} {done}")
+                report(f"{total.count:,} {outcome}")
     except BaseException:
         if total is not None:
-            say(f"at least {total.count:,} {done} so far; repeat the command to continue")
+            say(f"at least {total.count:,} {outcome} so far; repeat the command to continue")
         raise
     finally:
         for text in notes:
@@ -200,11 +202,11 @@ def _send(api: Api, operation: str, body: dict[str, Any], done: str) -> FailedCh
     return total
 
 
-def _show(change: FailedChange, what: str) -> None:
+def _show(change: FailedChange, outcome: str) -> None:
     if state().form == "json":
         print_json({"data": msgspec.to_builtins(change)})
         return
-    click.echo(f"{count(change.count, 'failed run')} {what}")
+    click.echo(f"{count(change.count, 'failed run')} {outcome}")
     _show_left_out(change)
 
 

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 def count_future(api: Api, query: dict[str, Any]) -> int | None:
     """Return the number of future runs of a job or project; None = the server has no such runs."""
-    wanted = {name: query.get(name) for name in ("job", "project")}
+    scope = {name: query.get(name) for name in ("job", "project")}
     try:
-        page = api.call("runs_list", query=wanted | {"future": True, "limit": 1})["page"]
+        page = api.call("runs_list", query=scope | {"future": True, "limit": 1})["page"]
     except (BadRequest, Invalid):
         return None
     return int(page["total"]) if "total" in page else None
@@ -31,7 +31,9 @@ def list_future(api: Api, query: dict[str, Any], limit: int) -> list[dict[str, A
 def without_future(api: Api, query: dict[str, Any]) -> tuple[dict[str, Any], int]:
     """Return a query for runs that leaves out future ones, and their number."""
     number = count_future(api, query)
-    return (query, 0) if number is None else (query | {"future": False}, number)
+    if number is None:
+        return query, 0
+    return query | {"future": False}, number
 
 
 def jobs_with_future(api: Api, query: dict[str, Any], limit: int) -> dict[str, Any]:

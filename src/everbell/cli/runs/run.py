@@ -140,9 +140,8 @@ def list_(
             future += sum(backlog["future"] for backlog in backlogs)
     print_answer(answer, columns, _row)
     if future and state().form == "table":
-        say(
-            f"{count(future, 'future run')}; add --future to list {'it' if future == 1 else 'them'}"
-        )
+        pronoun = "it" if future == 1 else "them"
+        say(f"{count(future, 'future run')}; add --future to list {pronoun}")
 
 
 def _id_with_runs(job: dict[str, Any]) -> int:
@@ -155,10 +154,14 @@ def _id_with_runs(job: dict[str, Any]) -> int:
 
 def _row(run: dict[str, Any]) -> dict[str, Any]:
     """Return a run for a table: without fractions, and without a reason that explains nothing."""
-    why = "" if (run["trigger"], run["state"]) == ("chain", "succeeded") else run["why"]
+    is_successful_follower = run["trigger"] == "chain" and run["state"] == "succeeded"
+    why = "" if is_successful_follower else run["why"]
     if run["count"] > 1:  # a row for several slots
-        why = f"{run['count']} runs" + (f": {why}" if why else "")
-    duration_ms = run["duration_ms"] and round(run["duration_ms"])
+        amount = f"{run['count']} runs"
+        why = f"{amount}: {why}" if why else amount
+    duration_ms = run["duration_ms"]
+    if duration_ms:
+        duration_ms = round(duration_ms)
     return {**run, "state": _state_word(run), "why": why, "duration_ms": duration_ms}
 
 
@@ -173,43 +176,59 @@ def _state_word(run: dict[str, Any]) -> str:
 @click.option("--tree", is_flag=True, help="Show the runs that it needs, and what those need.")
 def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: bool) -> None:
     """Show a run."""
-    api, chosen = _choose(run_id, job_key, project, allows_request=True)
-    if request := _request(api, chosen):
+    api, chosen_id = _choose(run_id, job_key, project, allows_request=True)
+    if request := _request(api, chosen_id):
         if state().form == "table":
             request = request | _for_people(request)
         print_record({"data": request}, DETAILS)
         return
-    chosen = _run_id_of(api, chosen)
-    answer = api.call("runs_get", chosen)
+    chosen_id = _run_id_of(api, chosen_id)
+    answer = api.call("runs_get", chosen_id)
     if tree:
         from everbell.cli.pipelines.run_needs import print_tree
 
         print_tree(api, answer)
         return
     if state().form == "table":
-        data = _row(answer["data"])
-        data["lateness_ms"] = data["lateness_ms"] and round(data["lateness_ms"])
-        data |= _for_people(data)
-        nodes = api.call("nodes_list")["data"] if data["node"] else []
-        data["node"] = next((it["name"] for it in nodes if it["id"] == data["node"]), data["node"])
-        data["earlier"] = [
-            f"attempt {one['attempt']} {one['state']}"
-            + (f" ({one['error']})" if one["error"] else "")
-            for one in data["attempts"]
-        ]
-        if data["parent"]:
-            data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
-        data["memory_bytes"] = data.get("memory_bytes") and size(data["memory_bytes"])
-        is_late = (data["lateness_ms"] or 0) * 1000 > LATE_US
-        data["waited_for"] = _wait_text(data.get("waited_for")) if is_late else None
-        data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
-        data["then"] = [_named(one) for one in _followers(api, data)]
-        if (work := data.get("work")) and work["id"] != data["id"]:
+        print_record({"data": _details(api, answer["data"])}, [*DETAILS, *ONLY_FOR_PEOPLE])
+    else:
+        print_record(answer, DETAILS)
+
+
+def _details(api: Api, run: dict[str, Any]) -> dict[str, Any]:
+    """Return a run as `run get` shows it to people, with the names of its node and related runs."""
+    data = _row(run)
+    if data["lateness_ms"]:
+        data["lateness_ms"] = round(data["lateness_ms"])
+    data |= _for_people(data)
+    if data["node"]:
+        data["node"] = _node_name(api, data["node"])
+    data["earlier"] = [_attempt_text(attempt) for attempt in data["attempts"]]
+    if data["parent"]:
+        data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
+    if data.get("memory_bytes"):
+        data["memory_bytes"] = size(data["memory_bytes"])
+    is_late = (data["lateness_ms"] or 0) * 1000 > LATE_US
+    data["waited_for"] = _wait_text(data.get("waited_for")) if is_late else None
+    data["needs"] = [f"{need['job']} ({need['state']})" for need in data.get("needs", ())]
+    data["then"] = [_named(follower) for follower in _followers(api, data)]
+    if work := data.get("work"):
+        if work["id"] != data["id"]:
             data["first_run"] = work["id"]
-        if work and work["run"] != data["id"]:
+        if work["run"] != data["id"]:
             data["deciding_run"] = f"{state_text(work['state'])} (run {work['run']})"
-        answer = {"data": data}
-    print_record(answer, [*DETAILS, *ONLY_FOR_PEOPLE] if state().form == "table" else DETAILS)
+    return data
+
+
+def _node_name(api: Api, node_id: str) -> str:
+    """Return the name of a node, or its id if it is not listed."""
+    nodes = api.call("nodes_list")["data"]
+    return next((node["name"] for node in nodes if node["id"] == node_id), node_id)
+
+
+def _attempt_text(attempt: dict[str, Any]) -> str:
+    error = f" ({attempt['error']})" if attempt["error"] else ""
+    return f"attempt {attempt['attempt']} {attempt['state']}{error}"
 
 
 def _for_people(run: dict[str, Any]) -> dict[str, Any]:
@@ -236,7 +255,7 @@ def _followers(api: Api, run: dict[str, Any]) -> list[dict[str, Any]]:
     query = {"project": run["project_id"], "trigger": "chain"}
     query |= {"from": run["slot"], "to": run["slot"], "limit": 200}
     same_slot = api.call("runs_list", query=query)["data"]
-    return [one for one in same_slot if one["parent"] == run["id"]]
+    return [other for other in same_slot if other["parent"] == run["id"]]
 
 
 @run.command("logs")
@@ -247,9 +266,9 @@ def _followers(api: Api, run: dict[str, Any]) -> list[dict[str, Any]]:
 @click.option(
     "--attempt", metavar="N", type=click.IntRange(1), help="Only this attempt (default: the last)."
 )
-def logs(**given: Any) -> None:
+def logs(**options: Any) -> None:
     """Print the output of a run. With --job, of the latest run that has started."""
-    _print_logs(**given)
+    _print_logs(**options)
 
 
 @click.command("logs", cls=Command)
@@ -281,16 +300,16 @@ def _print_logs(
     *,
     follow: bool,
 ) -> None:
-    api, chosen = _choose(run_id, job_key, project, started=not follow)
+    api, chosen_id = _choose(run_id, job_key, project, started=not follow)
     if follow:
-        follow_run(api, chosen)
+        follow_run(api, chosen_id)
         return
-    output = api.output(chosen, attempt)
+    output = api.output(chosen_id, attempt)
     if not output:
-        found = api.call("runs_get", chosen)["data"]
-        say(f"run {chosen} has no output; it is " + _state(_state_word(found), found["why"]))
-        if found["started_at"]:
-            _explain_silence(api, found)
+        run = api.call("runs_get", chosen_id)["data"]
+        say(f"run {chosen_id} has no output; it is " + _state(_state_word(run), run["why"]))
+        if run["started_at"]:
+            _explain_silence(api, run)
     elif sys.stdout.isatty():
         click.echo(for_terminal(output.decode(errors="replace")), nl=False)
     else:
@@ -308,8 +327,8 @@ def watch(
     run_id: str | None, job_key: str | None, project: str | None, timeout: float | None
 ) -> int:
     """Follow a run until it ends; exit with 0 if it succeeded, 3 if not."""
-    api, chosen = _choose(run_id, job_key, project, timeout=timeout)
-    return follow_run(api, chosen, report=state().form != "table")
+    api, chosen_id = _choose(run_id, job_key, project, timeout=timeout)
+    return follow_run(api, chosen_id, report=state().form != "table")
 
 
 def _choose(
@@ -332,13 +351,17 @@ def _choose(
     if run_id is not None:
         return api, run_id if allows_request else _run_id_of(api, run_id)
     assert job_key is not None
-    query = {"job": _id_with_runs(get_job(api, job_key, project)), "limit": 50 if started else 1}
-    latest = api.call("runs_list", query=without_future(api, query)[0])["data"]
+    job_id = _id_with_runs(get_job(api, job_key, project))
+    query, _ = without_future(api, {"job": job_id, "limit": 50 if started else 1})
+    latest = api.call("runs_list", query=query)["data"]
     if not latest:
         hint = f"start one with `everbell job run {job_key}`"
         raise NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
-    has_started = [one for one in latest if one["started_at"] or one["attempt"] > 1]
-    return api, str((has_started if started and has_started else latest)[0]["id"])
+    if started:
+        for run in latest:
+            if run["started_at"] or run["attempt"] > 1:
+                return api, str(run["id"])
+    return api, str(latest[0]["id"])
 
 
 def _request(api: Api, given_id: str) -> dict[str, Any] | None:
@@ -399,12 +422,15 @@ def cancel(
         for answer in answers:
             _show_cancelled(answer)
     elif run_ids:
-        click.echo(f"{count(len(list(answers)), 'waiting run')} of `{job['name']}` cancelled")
+        cancelled = list(answers)
+        click.echo(f"{count(len(cancelled), 'waiting run')} of `{job['name']}` cancelled")
 
 
 def _show_cancelled(answer: dict[str, Any]) -> None:
-    ended = answer["data"]["state"] == "cancelled"
-    _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
+    has_ended = answer["data"]["state"] == "cancelled"
+    _show_run(
+        answer, "cancelled" if has_ended else "is being cancelled, waiting for a node to end it"
+    )
 
 
 @run.command("retry")
@@ -446,15 +472,16 @@ def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
     from everbell.client.base import Output
     from everbell.client.errors import AnswerLost, Unreachable
 
-    found = api.call("runs_get", run_id)["data"]
-    if found["state"] in {"queued", "claimed"} and (why := found.get("why")):
+    run = api.call("runs_get", run_id)["data"]
+    why = run.get("why")
+    if why and run["state"] in {"queued", "claimed"}:
         say(f"run {run_id} is {_state('queued', why)}")
     printer = _Printer()
-    ended = None
+    ended_run = None
     try:
         for event in api.follow(run_id):
             if not isinstance(event, Output):
-                ended = event.run
+                ended_run = event.run
             elif not report:
                 printer.add(event)
     except TimeoutError:
@@ -470,11 +497,11 @@ def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
     printer.end_line()
     if report:
         print_answer(api.call("runs_get", run_id), [("ID", "id"), ("STATE", "state")])
-    if ended is None:
-        found = api.call("runs_get", run_id)["data"]
-        say(f"run {run_id} is still {_state(_state_word(found), found.get('why', ''))}")
+    if ended_run is None:
+        run = api.call("runs_get", run_id)["data"]
+        say(f"run {run_id} is still {_state(_state_word(run), run.get('why', ''))}")
         return EXIT_PENDING
-    return _show_result(ended)
+    return _show_result(ended_run)
 
 
 def _state(name: str, why: str) -> str:

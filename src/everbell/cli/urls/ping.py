@@ -49,8 +49,9 @@ def ping(target: str, command: tuple[str, ...], project: str | None, event: str 
         return _run(target, project, command)
     url = _url(target, project)
     text = b""
-    while event == "log" and (more := sys.stdin.buffer.read(MAX_TEXT)):
-        text = (text + more)[-MAX_TEXT:]
+    if event == "log":
+        while chunk := sys.stdin.buffer.read(MAX_TEXT):
+            text = (text + chunk)[-MAX_TEXT:]
     if error := _send(_with_event(url, event or ""), text):
         raise error
     return EXIT_OK
@@ -67,19 +68,23 @@ def _url(target: str, project: str | None) -> str:
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
         server = state().server_url or "127.0.0.1:9091"
-        return f"{server if '://' in server else f'http://{server}'}/ping/{target}"
-    found = get_job(connect(state(), reads=True), target, project)
-    if "ping_url" not in found:
+        if "://" not in server:
+            server = f"http://{server}"
+        return f"{server}/ping/{target}"
+    job = get_job(connect(state(), reads=True), target, project)
+    if "ping_url" not in job:
         hint = f"`everbell job edit {target} --external` changes that"
         raise UsageError(f"job `{target}` does not run elsewhere", hint=hint)
-    return str(found["ping_url"])
+    return str(job["ping_url"])
 
 
 def _with_event(url: str, event: str, rid: str = "") -> str:
     """Return a ping URL with an event in its path; ``rid`` replaces the one in its query."""
     parts = urlsplit(url)
-    query = [it for it in parts.query.split("&") if it and not (rid and it.startswith("rid="))]
-    query += [f"rid={rid}"] if rid else []
+    query = [pair for pair in parts.query.split("&") if pair]
+    if rid:
+        query = [pair for pair in query if not pair.startswith("rid=")]
+        query.append(f"rid={rid}")
     path = f"{parts.path.rstrip('/')}/{event}".rstrip("/")
     return parts._replace(path=path, query="&".join(query), fragment="").geturl()
 
@@ -126,8 +131,11 @@ def _send(
     attempts = Attempts(request.repeat)
     error: ClientError | None = None
     failure: Failure
-    for pause_s in (*(PAUSES_S if pauses_s is None else pauses_s), None):
-        if (problem := _send_by_proxy(url, text)) is None:
+    if pauses_s is None:
+        pauses_s = PAUSES_S
+    for pause_s in (*pauses_s, None):  # no pause follows the last attempt
+        problem = _send_by_proxy(url, text)
+        if problem is None:
             return None
         if problem and error is None:
             say(f"the ping through the proxy failed ({problem}); trying without it")
@@ -157,7 +165,8 @@ def _run(target: str, project: str | None, command: tuple[str, ...]) -> int:
         url = _url(target, project)
     except (EverbellError, ClientError) as problem:
         say(f"the command runs, but can't be reported: {problem}")
-        return execute(command)[0]
+        code, _ = execute(command)
+        return code
     rid = SystemEntropy().token_bytes(8).hex()
     # The command doesn't wait for the server. If the start is lost, the end still counts.
     starting = Thread(target=_send, args=(_with_event(url, "start", rid), b"", ()), daemon=True)

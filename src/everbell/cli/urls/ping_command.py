@@ -34,7 +34,7 @@ def execute(command: tuple[str, ...]) -> tuple[int, bytes]:
     signal.signal(signal.SIGTERM, lambda number, _: process.send_signal(number))
     assert process.stdout is not None
     assert process.stderr is not None
-    end = b""
+    output_end = b""
     until_s = None
     clock = SystemClock()
     with process, selectors.DefaultSelector() as pipes:
@@ -42,18 +42,23 @@ def execute(command: tuple[str, ...]) -> tuple[int, bytes]:
         pipes.register(process.stderr, selectors.EVENT_READ, (sys.stderr.buffer, 2))
         while pipes.get_map() and (until_s is None or clock.monotonic() < until_s):
             for key, _ in pipes.select(POLL_S):
-                if not (data := os.read(key.fd, MAX_TEXT)):
+                stream, _ = key.data
+                data = os.read(key.fd, MAX_TEXT)
+                if not data:
                     pipes.unregister(key.fd)
-                end = (end + data)[-MAX_TEXT:]
+                output_end = (output_end + data)[-MAX_TEXT:]
                 with contextlib.suppress(OSError):  # the command would block if reading stopped
-                    key.data[0].write(data)
-                    key.data[0].flush()
+                    stream.write(data)
+                    stream.flush()
             if until_s is None and process.poll() is not None:
                 until_s = clock.monotonic() + FILTERS_S
         for key in pipes.get_map().values():
-            _pass_on(key.fd, key.data[1])
+            _, target_fd = key.data
+            _pass_on(key.fd, target_fd)
     code = process.wait()
-    return code if code >= 0 else 128 - code, end
+    if code < 0:  # killed by a signal, which a shell reports as 128 plus its number
+        code = 128 - code
+    return code, output_end
 
 
 def _pass_on(pipe: int, target: int) -> None:
