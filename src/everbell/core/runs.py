@@ -150,13 +150,13 @@ async def link_earlier_runs(store: Store, beside: Sequence[RunKey] | None = None
         await store.add_links(await work_keys(store, unlinked))
 
 
-async def _work_in_notes(store: Store, retry: Run, known: Mapping[RunKey, RunKey]) -> RunKey:
+async def _work_in_notes(store: Store, retry: Run, work_by_run: Mapping[RunKey, RunKey]) -> RunKey:
     """Follow the notes of retries back to the first run, or as far as they go."""
     while True:
         retried_key = retried_in_note(retry)
         if retried_key is None:
             return retry.key
-        work = known.get(retried_key) or work_in_key(retried_key)
+        work = work_by_run.get(retried_key) or work_in_key(retried_key)
         if work is None:
             work = dict(await store.read_links([retried_key])).get(retried_key)
         if work is not None:

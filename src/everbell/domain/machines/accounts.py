@@ -5,22 +5,42 @@ from __future__ import annotations
 from everbell.domain.job import US, Definition
 
 _DAY_US = 86_400 * US
+# The positions of fields in a line. All three are numbers of days; dates count from 1970.
+_LAST_CHANGE = 2
+_MAX_AGE = 4
+_EXPIRY = 7
 
 
 def expired_accounts(shadow: str, now_us: int, *, passwords: bool = False) -> dict[str, str]:
     """Return what has expired, by user. ``passwords``: also those that must be changed."""
     today = now_us // _DAY_US
-    found = {}
-    for name, *fields in (line.split(":") for line in shadow.split("\n") if line.count(":") > 6):
-        changed, longest, ends = (
-            int(it) if (it := fields[at]).isdecimal() else None for at in (1, 3, 6)
-        )
-        is_old = changed == 0 or (changed and longest is not None and today - changed > longest)
-        if ends is not None and ends <= today:
-            found[name] = f"the account {name} has expired"
-        elif passwords and is_old:
-            found[name] = f"the password of {name} has expired"
-    return found
+    problems = {}
+    for line in shadow.split("\n"):
+        fields = line.split(":")
+        if len(fields) <= _EXPIRY:
+            continue
+        name = fields[0]
+        expiry = _days(fields[_EXPIRY])
+        has_old_password = _must_change_password(fields, today)
+        if expiry is not None and expiry <= today:
+            problems[name] = f"the account {name} has expired"
+        elif passwords and has_old_password:
+            problems[name] = f"the password of {name} has expired"
+    return problems
+
+
+def _must_change_password(fields: list[str], today: int) -> bool:
+    last_change = _days(fields[_LAST_CHANGE])
+    max_age = _days(fields[_MAX_AGE])
+    if last_change == 0:  # means "at the next login"
+        return True
+    if last_change is None or max_age is None:
+        return False
+    return today - last_change > max_age
+
+
+def _days(field: str) -> int | None:
+    return int(field) if field.isdecimal() else None
 
 
 def ends_with_account(definition: Definition) -> bool:

@@ -41,9 +41,9 @@ SWITCH_LABEL = "everbell.switches-users"
 """Label that says with ``yes`` or ``no`` whether a node can run commands as other users."""
 
 
-def labels_of(host: str, given: Iterable[str]) -> tuple[str, ...]:
+def labels_of(host: str, configured: Iterable[str]) -> tuple[str, ...]:
     """Return the labels of a node: its host name, and those from its settings."""
-    return tuple(dict.fromkeys((f"host={host}", *given)))
+    return tuple(dict.fromkeys((f"host={host}", *configured)))
 
 
 def host_in(labels: Iterable[str]) -> str:
@@ -53,9 +53,16 @@ def host_in(labels: Iterable[str]) -> str:
 
 def given_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels from a node's settings, without those that describe its machine."""
-    own = {"host", USER_LABEL, COMMANDS_LABEL, PROJECT_LABEL, CONTAINER_JOBS_LABEL, PROGRAM_LABEL}
-    own |= {DIRECTORY_LABEL, SWITCH_LABEL}
-    return tuple(label for label in labels if label.partition("=")[0] not in own)
+    built_in = {
+        "host",
+        USER_LABEL,
+        COMMANDS_LABEL,
+        PROJECT_LABEL,
+        CONTAINER_JOBS_LABEL,
+        PROGRAM_LABEL,
+    }
+    built_in |= {DIRECTORY_LABEL, SWITCH_LABEL}
+    return tuple(label for label in labels if label.partition("=")[0] not in built_in)
 
 
 def directory_label(real_path: str) -> str:
@@ -109,8 +116,8 @@ EXPOSED_HINT = "set execution.project_uids or execution.user, unless you trust e
 
 
 def _value(name: str, labels: Iterable[str]) -> str:
-    found = (label.partition("=")[2] for label in labels if label.startswith(f"{name}="))
-    return next(found, "")
+    values = (label.partition("=")[2] for label in labels if label.startswith(f"{name}="))
+    return next(values, "")
 
 
 def label_wanted(run_on: str) -> str | None:

@@ -22,44 +22,48 @@ def no_machine_texts(
     jobs: Iterable[Definition], nodes: Sequence[Node], now_us: int, project_id: int | None
 ) -> dict[str, str]:
     """Return the reasons by the names of such jobs; nothing if no node is running."""
-    living = [it for it in nodes if is_online(it, now_us) and "worker" in it.roles]
+    online = [node for node in nodes if is_online(node, now_us)]
+    workers = [node for node in online if "worker" in node.roles]
     agents = list(latest_sessions(nodes).values())
-    if not living and not (agents and any(is_online(it, now_us) for it in nodes)):
+    if not online or not (workers or agents):
         return {}
-    working = [it for it in living if not (it.is_agent and it.drained)]
-    return {
-        job.name: _text(job, agents, now_us, project_id)
-        for job in jobs
-        if job.run_on and not any(can_run(it, job, project_id) for it in working)
-    }
+    working = [node for node in workers if not (node.is_agent and node.drained)]
+    texts = {}
+    for job in jobs:
+        if job.run_on and not any(can_run(node, job, project_id) for node in working):
+            texts[job.name] = _text(job, agents, now_us, project_id)
+    return texts
 
 
 def _text(job: Definition, agents: list[Node], now_us: int, project: int | None) -> str:
     """Return why no machine runs a job. It names none: the keys of a project don't see them."""
     label = f"the label `{label_wanted(job.run_on) or job.run_on}`"
-    matching = [it for it in agents if matches(job.run_on, it.labels)]
+    matching = [agent for agent in agents if matches(job.run_on, agent.labels)]
     if not matching:
-        how = "; set containers.socket on one" if job.run_on.endswith(CONTAINERS) else ""
-        return f"no running node has {label}{how}"
+        advice = "; set containers.socket on one" if job.run_on.endswith(CONTAINERS) else ""
+        return f"no running node has {label}{advice}"
     if kind := unsupported_kind(job):
         return f"no running node has {label}, and agents can't run {kind} jobs"
-    if not (own := [it for it in matching if node_runs(it, job, project)]):
+    able = [agent for agent in matching if node_runs(agent, job, project)]
+    if not able:
         return f"the agents with {label} only run jobs of other projects"
-    who = "the agent" if len(own) == 1 else "every agent"
-    if part := new_for_agent(job, max(it.format for it in own)):
-        return f"{who} with {label} runs an older version, which doesn't know {part}: upgrade it"
-    if any(is_online(it, now_us) for it in own):
-        return f"{who} with {label} is drained{'' if len(own) == 1 else ' or offline'}"
-    since = time_text(max(it.heartbeat_us for it in own))
-    return f"{who} with {label} has been offline since {since}"
+    subject = "the agent" if len(able) == 1 else "every agent"
+    if part := new_for_agent(job, max(agent.format for agent in able)):
+        return (
+            f"{subject} with {label} runs an older version, which doesn't know {part}: upgrade it"
+        )
+    if any(is_online(agent, now_us) for agent in able):
+        state = "drained" if len(able) == 1 else "drained or offline"
+        return f"{subject} with {label} is {state}"
+    since = time_text(max(agent.heartbeat_us for agent in able))
+    return f"{subject} with {label} has been offline since {since}"
 
 
 def is_drained(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
     """Return whether a person has drained every machine that could run a job."""
-    own = (it for it in nodes if not it.is_agent and (it.drained or is_online(it, now_us)))
-    able = [
-        it
-        for it in (*own, *latest_sessions(nodes).values())
-        if node_runs(it, job.definition, job.project_id)
+    machines = [
+        node for node in nodes if not node.is_agent and (node.drained or is_online(node, now_us))
     ]
-    return bool(able) and all(it.drained for it in able)
+    machines += latest_sessions(nodes).values()
+    able = [machine for machine in machines if node_runs(machine, job.definition, job.project_id)]
+    return bool(able) and all(machine.drained for machine in able)

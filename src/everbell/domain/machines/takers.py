@@ -26,14 +26,17 @@ def missing_roles(nodes: Iterable[Node], now_us: int) -> list[str]:
     """
     alive = [node for node in nodes if is_online(node, now_us) and not node.is_agent]
     staying = [node for node in alive if node.state != "draining" or node.drained]
+    if not staying:
+        return []
     roles = {role for node in staying for role in node.roles}
-    return [role for role in ("scheduler", "worker") if role not in roles] if staying else []
+    return [role for role in ("scheduler", "worker") if role not in roles]
 
 
 def taken_since_us(machines: Iterable[Node]) -> dict[str, int]:
     """Return each ``run_on`` that these nodes and agents match, and since when one of them does."""
     since_us: dict[str, int] = {}
     for machine in machines:
-        for run_on in machine.labels if machine.is_agent else (UNBOUND, *machine.labels):
+        matched = machine.labels if machine.is_agent else (UNBOUND, *machine.labels)
+        for run_on in matched:
             since_us[run_on] = min(machine.started_us, since_us.get(run_on, machine.started_us))
     return since_us

@@ -68,8 +68,11 @@ class RecentCalls:
 
     def expire(self, now_s: float) -> None:
         """Forget the answers and calls that no longer count."""
-        while self._answers and self._answers[0][0] <= now_s - ANSWERED_S:
-            _, destination = self._answers.popleft()
+        while self._answers:
+            answered_s, destination = self._answers[0]
+            if answered_s > now_s - ANSWERED_S:
+                break
+            self._answers.popleft()
             _add(self.answer_counts, destination, -1)
         while self._called_s and next(iter(self._called_s.values())) <= now_s - CALLED_S:
             self._forget_oldest()
@@ -226,6 +229,7 @@ class Capacity:
 
     def fitting(self, lane: Lane, count: int) -> int:
         """Return how many of ``count`` runs of a lane can start."""
+        # A binary search for the first run that would wait: all runs after it would wait too.
         return bisect_left(range(count), True, key=lambda ahead: bool(self.waits_for(lane, ahead)))
 
     def is_full(self, project_id: int) -> bool:
@@ -236,9 +240,9 @@ class Capacity:
     def full_lanes(self, project_id: int | None = None) -> dict[Lane, Wait]:
         """Return the lanes that are known to have no room, each with its limit; None = of all."""
         # A search may run in another thread than the node's, which changes ``recent``. So copy it.
-        known = (*self._open_calls, *self._rations, *self.recent.timed_out.copy())
-        wanted = (lane for lane in known if project_id in {None, lane.project_id})
-        return {lane: wait for lane in wanted if (wait := self.waits_for(lane))}
+        lanes = (*self._open_calls, *self._rations, *self.recent.timed_out.copy())
+        lanes_of_project = (lane for lane in lanes if project_id in {None, lane.project_id})
+        return {lane: wait for lane in lanes_of_project if (wait := self.waits_for(lane))}
 
     def ration(self, lane: Lane, count: int) -> None:
         """Let a lane have at most ``count`` more runs."""

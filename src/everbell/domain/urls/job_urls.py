@@ -63,14 +63,20 @@ def without_revoked_url(new: Definition, stored: Job) -> Definition:
     old = stored.definition
     kind = kind_of_url(new)
     highest = max(_number(old), old.start_url_number)
-    is_same = kind == kind_of_url(old)
+    is_same_kind = kind == kind_of_url(old)
     if kind != "start":
-        # 1 is the default, which earlier releases can read.
-        kept = highest if highest > stored.version else 1
-        new = replace(new, start_url_number=old.start_url_number if is_same else kept)
+        if is_same_kind:
+            start_url_number = old.start_url_number
+        elif highest > stored.version:
+            start_url_number = highest
+        else:
+            start_url_number = 1  # the default, which earlier releases can read
+        new = replace(new, start_url_number=start_url_number)
     if not kind:
         return new
-    return _at_least(new, _number(old) if is_same else max(highest, stored.version) + 1)
+    if is_same_kind:
+        return _at_least(new, _number(old))
+    return _at_least(new, max(highest, stored.version) + 1)
 
 
 def after_versions(new: Definition, earlier: Iterable[Definition]) -> Definition:
@@ -78,12 +84,16 @@ def after_versions(new: Definition, earlier: Iterable[Definition]) -> Definition
 
     Version 1.0 didn't keep the number of a removed URL with the job.
     """
-    return _at_least(new, max((it.start_url_number + 1 for it in earlier), default=1))
+    highest = max((version.start_url_number for version in earlier), default=0)
+    return _at_least(new, highest + 1)
 
 
 def with_new_url(new: Definition, old: Definition) -> Definition:
     """Return a job's new definition without the URL of the old one."""
-    return _at_least(new, _number(old) + 1) if kind_of_url(new) == kind_of_url(old) != "" else new
+    kind = kind_of_url(new)
+    if kind and kind == kind_of_url(old):
+        return _at_least(new, _number(old) + 1)
+    return new
 
 
 def replaced_url_notes(old: Definition, new: Definition) -> list[str]:

@@ -68,18 +68,20 @@ def match(ping: Ping, runs: Sequence[ReportedRun], upcoming: ReportedRun | None)
 
     ``runs`` are the latest runs of the job, newest first; ``upcoming`` is its next planned run.
     """
-    known = [upcoming, *runs] if upcoming is not None and upcoming.pings else runs
-    if ping.rid and ping.kind != "log" and (key := _repeated(ping, known)):
-        return Match(key, is_repeat=True)
+    candidates = [upcoming, *runs] if upcoming is not None and upcoming.pings else runs
+    if ping.rid and ping.kind != "log":
+        key = _repeated(ping, candidates)
+        if key:
+            return Match(key, is_repeat=True)
     # 1. The end and the output of a run that has reported its start.
-    started = [run for run in known if run.is_started]
+    started = [run for run in candidates if run.is_started]
     if ping.rid:
         started = [run for run in started if run.pings[0].rid == ping.rid] or started
     if started and ping.kind != "start":
         return Match(started[0].key)
     # 2. The latest run that waits for a report. Earlier runs than the last reported one were
     #    missed: otherwise, each later ping would count for the slot before its own.
-    for run in known:
+    for run in candidates:
         if run.pings:
             break
         if run.is_open:
@@ -90,7 +92,7 @@ def match(ping: Ping, runs: Sequence[ReportedRun], upcoming: ReportedRun | None)
     last_us = next((run.key.slot_us for run in runs if run.trigger in PLANNED), None)
     if upcoming is not None and last_us is not None:
         near_us = min(near_us, (upcoming.key.slot_us - last_us) // 2)
-    if key := _repeated(ping, known, min(REPEAT_US, near_us)):
+    if key := _repeated(ping, candidates, min(REPEAT_US, near_us)):
         return Match(key, is_repeat=True)
     if upcoming is None or upcoming.pings or upcoming.key.slot_us - ping.at_us > near_us:
         return Match(None)
@@ -124,11 +126,12 @@ def encode_ping(ping: Ping) -> bytes:
     return msgspec.msgpack.encode(ping)
 
 
-def decode_pings(found: Iterable[tuple[str, str, bytes]]) -> dict[str, list[Ping]]:
+def decode_pings(rows: Iterable[tuple[str, str, bytes]]) -> dict[str, list[Ping]]:
     """Return what the store remembers: the pings of each scope, in order."""
     pings: dict[str, list[Ping]] = {}
-    for scope, _, value in found:
+    for scope, _, value in rows:
         pings.setdefault(scope, []).append(msgspec.msgpack.decode(value, type=Ping))
-    for those in pings.values():
-        those.sort(key=lambda ping: (ping.at_us, ping.kind in ENDS))
+    for pings_of_run in pings.values():
+        # Of the pings with the same time, the end comes last.
+        pings_of_run.sort(key=lambda ping: (ping.at_us, ping.kind in ENDS))
     return pings

@@ -42,11 +42,13 @@ async def refuse_new_parts(
 
     ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
     """
-    known = oldest_format(await services.store.current_nodes(), services.clock.now_us())
-    if known == FORMAT:
+    oldest = oldest_format(await services.store.current_nodes(), services.clock.now_us())
+    if oldest == FORMAT:
         return
     for wanted, stored in changes:
-        used = () if stored is None else set(new_parts(stored, known))
-        if part := next((it for it in new_parts(wanted, known) if it not in used), ""):
-            await require_format(services, actor, f"job {wanted.name!r:.80}: {part}", known + 1)
-            return
+        used_parts = () if stored is None else set(new_parts(stored, oldest))
+        for part in new_parts(wanted, oldest):
+            if part not in used_parts:
+                subject = f"job {wanted.name!r:.80}: {part}"
+                await require_format(services, actor, subject, oldest + 1)
+                return

@@ -70,8 +70,8 @@ async def list_nodes(services: Services) -> list[Node]:
 
     A node with an expired lease is shown as dead, even if no other node has declared it dead.
     """
-    now = services.clock.now_us()
-    return [_as_seen(node, now) for node in await services.store.list_nodes()]
+    now_us = services.clock.now_us()
+    return [_as_seen(node, now_us) for node in await services.store.list_nodes()]
 
 
 async def names(services: Services, actor: Actor, ids: Iterable[str]) -> dict[str, str]:
@@ -80,10 +80,10 @@ async def names(services: Services, actor: Actor, ids: Iterable[str]) -> dict[st
     An actor of one project gets none, because a name contains that of the machine.
     """
     actor.require("read")
-    wanted = set(ids) - {""}
-    if actor.project_id is not None or not wanted:
+    node_ids = set(ids) - {""}
+    if actor.project_id is not None or not node_ids:
         return {}
-    return await node_names(services.store, wanted)
+    return await node_names(services.store, node_ids)
 
 
 async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
@@ -92,55 +92,59 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     nodes = _without_old_sessions(await list_nodes(services), actor)
     assignment = await services.store.get_assignment()
     loads = await services.store.shard_loads()
-    now = services.clock.now_us()
-    alive = {node.id for node in nodes if node.state not in _GONE}
+    now_us = services.clock.now_us()
+    alive_ids = {node.id for node in nodes if node.state not in _GONE}
     shards, weights = _owned(assignment, loads)
-    able = [place for place in places(nodes, now) if place.capacity > 0]
-    uneven = ratio(able, loads, assignment.owners) if assignment.owners and able else math.inf
-    members = _by_machine(
-        NodeStatus(
-            node=node,
-            shards=shards.get(node.id, 0) if node.id in alive else 0,
-            load=round(weights.get(node.id, 0.0), 1) if node.id in alive else 0.0,
-            notes=_notes(node, nodes, now) if node.id in alive else (),
-        )
-        for node in nodes
-    )
+    able = [place for place in places(nodes, now_us) if place.capacity > 0]
+    load_ratio = ratio(able, loads, assignment.owners) if assignment.owners and able else math.inf
+    processes = []
+    for node in nodes:
+        if node.id in alive_ids:
+            status = NodeStatus(
+                node=node,
+                shards=shards.get(node.id, 0),
+                load=round(weights.get(node.id, 0.0), 1),
+                notes=_notes(node, nodes, now_us),
+            )
+        else:
+            status = NodeStatus(node=node)
+        processes.append(status)
+    members = _by_machine(processes)
     return ClusterStatus(
         members=members if actor.project_id is None else tuple(map(_outline, members)),
         epoch=assignment.epoch,
-        assigned=sum(count for owner, count in shards.items() if owner in alive),
+        assigned=sum(count for owner, count in shards.items() if owner in alive_ids),
         shards=SHARDS,
-        alive=sum(it.node.is_up for it in members),
+        alive=sum(member.node.is_up for member in members),
         load=round(sum(loads.values()), 1),
-        ratio=round(uneven, 3) if math.isfinite(uneven) else None,
+        ratio=round(load_ratio, 3) if math.isfinite(load_ratio) else None,
     )
 
 
 def _by_machine(members: Iterable[NodeStatus]) -> tuple[NodeStatus, ...]:
     """Add up the live processes of each group, and leave out those that it has replaced."""
     groups: dict[tuple[object, ...], list[NodeStatus]] = {}
-    for it in members:
-        groups.setdefault(group_of(it.node), []).append(it)
-    found = []
+    for member in members:
+        groups.setdefault(group_of(member.node), []).append(member)
+    machines = []
     for group in groups.values():
-        live = [it for it in group if it.node.state not in _GONE]
+        live = [member for member in group if member.node.state not in _GONE]
         if not live:
-            found.append(max(group, key=lambda it: it.node.heartbeat_us))
+            machines.append(max(group, key=lambda member: member.node.heartbeat_us))
             continue
-        first = min(live, key=lambda it: it.node.started_us)
-        sums = {name: sum(getattr(it.node, name) for it in live) for name in _SUMS}
-        found.append(
+        oldest = min(live, key=lambda member: member.node.started_us)
+        sums = {name: sum(getattr(member.node, name) for member in live) for name in _SUMS}
+        machines.append(
             NodeStatus(
-                node=replace(first.node, **sums),
-                shards=sum(it.shards for it in live),
-                load=round(sum(it.load for it in live), 1),
-                notes=tuple(dict.fromkeys(note for it in live for note in it.notes)),
+                node=replace(oldest.node, **sums),
+                shards=sum(member.shards for member in live),
+                load=round(sum(member.load for member in live), 1),
+                notes=tuple(dict.fromkeys(note for member in live for note in member.notes)),
                 processes=len(live),
                 process_ids=tuple(member.node.id for member in live),
             )
         )
-    return tuple(found)
+    return tuple(machines)
 
 
 async def replication(services: Services, actor: Actor) -> Replication | None:
@@ -154,21 +158,20 @@ async def replication(services: Services, actor: Actor) -> Replication | None:
 
 def _without_old_sessions(nodes: list[Node], actor: Actor) -> list[Node]:
     """Return the nodes, and the latest session of each agent that may run the actor's jobs."""
-    agents = {
-        it.id for it in latest_sessions(nodes).values() if serves(it.labels, actor.project_id)
-    }
-    return [it for it in nodes if not it.is_agent or it.id in agents]
+    sessions = latest_sessions(nodes).values()
+    session_ids = {session.id for session in sessions if serves(session.labels, actor.project_id)}
+    return [node for node in nodes if not node.is_agent or node.id in session_ids]
 
 
-def _outline(it: NodeStatus) -> NodeStatus:
+def _outline(member: NodeStatus) -> NodeStatus:
     """Return a node without details of its machine and of other projects."""
     hidden = {"host": "", "pid": 0, "address": "", "reason": "", "drained": "", "cores": 1}
     usage = dict.fromkeys(("workers", "running", "queued", "rss_bytes", "cpu_percent"), 0)
     machine = dict.fromkeys(("machine_cpu", "memory_total_bytes", "memory_free_bytes"), 0)
-    labels = given_labels(it.node.labels)
+    labels = given_labels(member.node.labels)
     return NodeStatus(
-        node=replace(it.node, name=it.node.id, labels=labels, **hidden, **usage, **machine),
-        process_ids=it.process_ids,
+        node=replace(member.node, name=member.node.id, labels=labels, **hidden, **usage, **machine),
+        process_ids=member.process_ids,
     )
 
 
@@ -206,18 +209,15 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
     """
     actor.require("admin")
     actor.require_all_projects("remove a node")
-    found = await list_nodes(services)
-    chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]
-    if not chosen:
-        raise missing("node", key)
-    living = next((it for it in chosen if it.state not in _GONE), None)
+    chosen = await _matching(services, key)
+    living = next((node for node in chosen if node.state not in _GONE), None)
     if living is not None:
         message = f"node {living.name} is {living.state}; only dead nodes can be removed"
         raise ConflictError(message, hint="stop its process first")
     await nodes_without_history_until_us(services.store, keep=True)
-    for one in chosen:
-        store = audited_store(services, actor, "node.remove", target=one.name)
-        await store.remove_node(one.id, services.clock.now_us())
+    for node in chosen:
+        store = audited_store(services, actor, "node.remove", target=node.name)
+        await store.remove_node(node.id, services.clock.now_us())
 
 
 async def check_store(services: Services) -> None:
@@ -234,8 +234,8 @@ def _as_seen(node: Node, now_us: int) -> Node:
 
 
 def _notes(node: Node, nodes: Iterable[Node], now_us: int) -> tuple[str, ...]:
-    said = [f"{subject}: {text}" for subject, text in notices(node, nodes, now_us).items()]
-    return (node.reason, *said) if node.state == "up" and node.reason else tuple(said)
+    notes = [f"{subject}: {text}" for subject, text in notices(node, nodes, now_us).items()]
+    return (node.reason, *notes) if node.state == "up" and node.reason else tuple(notes)
 
 
 def _owned(
@@ -249,20 +249,27 @@ def _owned(
     return shards, weights
 
 
+async def _matching(services: Services, key: str) -> list[Node]:
+    """Return the node with this id, or else all nodes with this name. Raises NotFoundError."""
+    nodes = await list_nodes(services)
+    if with_id := [node for node in nodes if node.id == key]:
+        return with_id
+    if with_name := [node for node in nodes if node.name == key]:
+        return with_name
+    raise missing("node", key)
+
+
 async def _find(services: Services, key: str) -> Node:
     """Return a node by id, or the live or most recent one of a name."""
-    found = await list_nodes(services)
-    chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]
-    if not chosen:
-        raise missing("node", key)
-    return max(chosen, key=_rank)
+    return max(await _matching(services, key), key=_rank)
 
 
 async def _member(services: Services, name: str) -> NodeStatus:
-    found = [it for it in (await survey(services)).members if it.node.name == name]
-    if not found:
+    cluster = await survey(services)
+    members = [member for member in cluster.members if member.node.name == name]
+    if not members:
         raise missing("node", name)
-    return max(found, key=lambda it: _rank(it.node))
+    return max(members, key=lambda member: _rank(member.node))
 
 
 def _rank(node: Node) -> tuple[bool, bool, int]:
@@ -273,6 +280,5 @@ def _rank(node: Node) -> tuple[bool, bool, int]:
 async def ids_of(services: Services, actor: Actor, names: Collection[str]) -> set[str]:
     """Return the ids of all nodes that ever had one of these names or hosts."""
     actor.require("read")
-    return {
-        it.id for it in await services.store.list_nodes() if it.name in names or it.host in names
-    }
+    nodes = await services.store.list_nodes()
+    return {node.id for node in nodes if node.name in names or node.host in names}

@@ -41,17 +41,18 @@ class Boot(NamedTuple):
 def this_boot(proc: Path = Path("/proc")) -> Boot | None:
     """Return this machine's boot; None = the system doesn't tell, as on macOS."""
     try:
-        found = (proc / "sys/kernel/random/boot_id").read_text().strip()
-        seconds = (proc / "stat").read_text().partition("\nbtime ")[2].split()[0]
+        kernel_boot_id = (proc / "sys/kernel/random/boot_id").read_text().strip()
+        _, _, after_btime = (proc / "stat").read_text().partition("\nbtime ")
+        seconds = after_btime.split()[0]
     except (OSError, IndexError):
         return None
     # A container with its own systemd boots later than its kernel, and can do so again.
     systemd = proc.parent / "run/systemd"
     with contextlib.suppress(OSError):
         if (systemd / "container").exists():
-            began = int((systemd / "inaccessible").lstat().st_mtime)  # made once, by each boot
-            return Boot(f"{found}+{began}", began * US)
-    return Boot(found, int(seconds) * US)
+            began_s = int((systemd / "inaccessible").lstat().st_mtime)  # made once, by each boot
+            return Boot(f"{kernel_boot_id}+{began_s}", began_s * US)
+    return Boot(kernel_boot_id, int(seconds) * US)
 
 
 async def start_jobs(
@@ -61,21 +62,23 @@ async def start_jobs(
 
     The run's key comes from the boot, so a second node or a crash midway queues none twice.
     """
-    last = directory / FILE_NAME
-    own = await _own_jobs(services, lambda job: matches(job.definition.run_on, labels))
-    if not own or _is_recorded(last, boot):
+    boot_file = directory / FILE_NAME
+    own_jobs = await _own_jobs(services, lambda job: matches(job.definition.run_on, labels))
+    if not own_jobs or _is_recorded(boot_file, boot):
         return
-    await _queue(services, own, boot)
-    last.write_text(f"{boot.id}\n")
+    await _queue(services, own_jobs, boot)
+    boot_file.write_text(f"{boot.id}\n")
 
 
-def _is_recorded(last: Path, boot: Boot) -> bool:
-    if not last.exists():
+def _is_recorded(boot_file: Path, boot: Boot) -> bool:
+    if not boot_file.exists():
         return False
-    known = last.read_text(errors="replace").strip()
+    recorded_id = boot_file.read_text(errors="replace").strip()
     # Version 1.1 recorded only the kernel's part of a container's boot.
-    is_same_kernel = boot.id.startswith(f"{known}+")
-    return known == boot.id or (is_same_kernel and last.stat().st_mtime * US >= boot.at_us)
+    is_same_kernel = boot.id.startswith(f"{recorded_id}+")
+    return recorded_id == boot.id or (
+        is_same_kernel and boot_file.stat().st_mtime * US >= boot.at_us
+    )
 
 
 async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s: float) -> None:
@@ -83,15 +86,18 @@ async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s
     store = services.store
     now_us = services.clock.now_us()
     name = f"boot of agent {agent.name}"
-    new = msgspec.json.encode((boot_id, max(now_us - int(ago_s * US), 0), now_us)).decode()
-    known_id, at_us, seen_us = msgspec.json.decode(await store.meta(name, new))
-    if known_id != boot_id:
+    reported_us = max(now_us - int(ago_s * US), 0)
+    new_record = msgspec.json.encode((boot_id, reported_us, now_us)).decode()
+    stored_id, at_us, seen_us = msgspec.json.decode(await store.meta(name, new_record))
+    if stored_id != boot_id:
         if 0 <= now_us - seen_us < BOOT_GAP_US:
             return
-        _, at_us, _ = msgspec.json.decode(await store.meta(name, new, overwrite=True))
+        _, at_us, _ = msgspec.json.decode(await store.meta(name, new_record, overwrite=True))
     labels = agent.node_labels
-    own = await _own_jobs(services, lambda job: agent_runs(labels, job.definition, job.project_id))
-    await _queue(services, own, Boot(boot_id, at_us))
+    own_jobs = await _own_jobs(
+        services, lambda job: agent_runs(labels, job.definition, job.project_id)
+    )
+    await _queue(services, own_jobs, Boot(boot_id, at_us))
 
 
 async def _own_jobs(services: Services, is_own: Callable[[Job], bool]) -> list[Job]:
@@ -101,20 +107,20 @@ async def _own_jobs(services: Services, is_own: Callable[[Job], bool]) -> list[J
         tagged = all_jobs(services.store, JobFilter(tag=AT_BOOT))
         return [job async for job in tagged if is_own(job)]
 
-    own = await read()
-    wanted = {job.id for job in own if job.definition.on_each and job.enabled}
-    copied = {job.copy_of for job in own if job.enabled}
-    if wanted <= copied:
-        return own
+    own_jobs = await read()
+    template_ids = {job.id for job in own_jobs if job.definition.on_each and job.enabled}
+    copied_ids = {job.copy_of for job in own_jobs if job.enabled}
+    if template_ids <= copied_ids:
+        return own_jobs
     # A new machine reports its boot only once, and before the poll has created its copies.
     await update_copies(services)
     return await read()
 
 
-async def _queue(services: Services, own: Sequence[Job], boot: Boot) -> None:
-    held = await services.store.list_holds()
-    own_by_id = {job.id: job for job in own}
-    for job in own:
+async def _queue(services: Services, own_jobs: Sequence[Job], boot: Boot) -> None:
+    active_holds = await services.store.list_holds()
+    own_by_id = {job.id: job for job in own_jobs}
+    for job in own_jobs:
         if not runs_at_boot(job.definition) or job.definition.on_each:
             continue
         # The copy for a new machine is newer than the boot, so the age of its original counts.
@@ -122,7 +128,7 @@ async def _queue(services: Services, own: Sequence[Job], boot: Boot) -> None:
         original = own_by_id.get(job.copy_of or job.id)
         if original is None or original.created_us > boot.at_us:
             continue
-        if not job.enabled or job.parked or holds.held_by(job, held):
+        if not job.enabled or job.parked or holds.held_by(job, active_holds):
             log.info("job %r doesn't run at this boot: it is disabled, parked or on hold", job.name)
             continue
         key = RunKey(boot.at_us, job.id, f"b{boot.id[:8]}")

@@ -61,8 +61,10 @@ async def _report(store: Store, host: str) -> Report:
 
 async def reports(store: Store, hosts: Iterable[str], now_us: int) -> dict[str, Report]:
     """Return the recent reports of these machines."""
-    found = {host: await _report(store, host) for host in sorted(set(hosts))}
-    return {host: it for host, it in found.items() if now_us - it.at_us < FRESH_US}
+    reports_by_host = {host: await _report(store, host) for host in sorted(set(hosts))}
+    return {
+        host: report for host, report in reports_by_host.items() if now_us - report.at_us < FRESH_US
+    }
 
 
 async def update(services: Services, host: str, project: int | str, listed: ContainerList) -> None:
@@ -75,21 +77,23 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
     now_us = services.clock.now_us()
     report = replace(before, at_us=now_us)
     try:
-        if problem := within_limits(listed).problem:
-            raise UserError(problem)
+        if list_problem := within_limits(listed).problem:
+            raise UserError(list_problem)
         report = await _update(services, host, await _project(services, project), listed, report)
     except UserError as error:
         text = f"no job of a label is updated: {error.message}"
         report = replace(report, problems=(Problem(text, error.hint),))
-    shown = (Problem(*map(_printable, it)) for it in report.problems[:MAX_PROBLEMS])
+    shown = (Problem(*map(_printable, problem)) for problem in report.problems[:MAX_PROBLEMS])
     report = replace(report, problems=tuple(shown))
-    for text, hint in (it for it in report.problems if it not in before.problems):
-        log.warning("containers on %s: %s%s", host, text, f"; {hint}" if hint else "")
+    for problem in report.problems:
+        if problem not in before.problems:
+            text, hint = problem
+            log.warning("containers on %s: %s%s", host, text, f"; {hint}" if hint else "")
     await services.store.meta(_key(host), msgspec.json.encode(report).decode(), overwrite=True)
 
 
 def _printable(text: str) -> str:
-    return "".join(it if it.isprintable() else " " for it in text[:1000])
+    return "".join(character if character.isprintable() else " " for character in text[:1000])
 
 
 async def _project(services: Services, key: int | str) -> Project:
@@ -106,47 +110,45 @@ async def _project(services: Services, key: int | str) -> Project:
 async def _update(
     services: Services, host: str, project: Project, listed: ContainerList, report: Report
 ) -> Report:
-    items = await services.offload.run(read_labels, listed)
+    labels = await services.offload.run(read_labels, listed)
     owner = OWNER_PREFIX + host
-    bound = f"host={host}"
-    where = JobFilter(run_on=bound, owner=owner, kind="container")
-    own = [job async for job in all_jobs(services.store, where)]
+    run_on = f"host={host}"
+    where = JobFilter(run_on=run_on, owner=owner, kind="container")
+    own_jobs = [job async for job in all_jobs(services.store, where)]
     claims = defaultdict[str, list[Labeled | Refused]](list)
-    for it in (it for it in items if it.name):
-        claims[it.name].append(it)
+    for label in labels:
+        if label.name:
+            claims[label.name].append(label)
     gone = [
         job
-        for job in own
+        for job in own_jobs
         if job.project_id != project.id
-        or not any(_may_have(it, job) for it in claims.get(job.name, ()))
+        or not any(_may_have(claim, job) for claim in claims.get(job.name, ()))
     ]
     if len(claims) + len(gone) > MAX_JOBS:
         message = f"the machine would have {len(claims) + len(gone)} jobs from labels"
         raise LimitError(message, hint=f"at most {MAX_JOBS}; delete those with the tag {GONE_TAG}")
     named = [(project.id, name) for name in claims if name.isprintable()]
-    found = await services.store.named_jobs(named) if named else []
-    stored = {job.name: job for job in found if job.project_id == project.id}
+    namesakes = await services.store.named_jobs(named) if named else []
+    stored = {job.name: job for job in namesakes if job.project_id == project.id}
     abandoned = await _abandoned(services.store, stored.values(), owner)
     problems = []
     if listed.ofelia and listed.is_ofelia_running:
         problems.append(Problem("Ofelia is running too, so jobs may run twice", "stop it"))
-    for it in items:
-        job = stored.get(it.name)
-        if isinstance(it, Refused):
-            problems.append(it.problem)
-            if job and job.enabled and job.definition.owner == owner and _may_have(it, job):
+    for label in labels:
+        job = stored.get(label.name)
+        if isinstance(label, Refused):
+            problems.append(label.problem)
+            if job and job.enabled and job.definition.owner == owner and _may_have(label, job):
                 text = f"the job `{job.name}` keeps its earlier definition"
                 problems.append(Problem(text, "correct its labels, or disable it"))
             continue
         try:
-            _check_name(it, claims[it.name], job, owner, is_abandoned=it.name in abandoned)
-            await _store(services, project, it.body | {"run_on": bound, "owner": owner}, job)
-            problems += it.notes
+            _check_name(label, claims[label.name], job, owner, is_abandoned=label.name in abandoned)
+            await _store(services, project, label.body | {"run_on": run_on, "owner": owner}, job)
+            problems += label.notes
         except UserError as error:
-            first = error.problems[0] if error.problems else error
-            field = getattr(first, "pointer", "").removeprefix("/").removeprefix("action/")
-            text = f"{it.place}: {f'{field} ' * bool(field)}{first.message}"
-            problems.append(Problem(text, first.hint))
+            problems.append(_problem_of(label, error))
         await services.clock.sleep(0)  # hundreds of jobs must not delay a run
     missing = {job.id: report.missing.get(job.id, report.at_us) for job in gone if job.enabled}
     for job in gone:
@@ -155,11 +157,19 @@ async def _update(
     return replace(report, problems=tuple(dict.fromkeys(problems)), missing=missing)
 
 
-async def _abandoned(store: Store, found: Iterable[Job], owner: str) -> set[str]:
+def _problem_of(label: Labeled, error: UserError) -> Problem:
+    """Return the first problem of an error, with the place of the label and the job's field."""
+    first = error.problems[0] if error.problems else error
+    field = getattr(first, "pointer", "").removeprefix("/").removeprefix("action/")
+    message = f"{field} {first.message}" if field else first.message
+    return Problem(f"{label.place}: {message}", first.hint)
+
+
+async def _abandoned(store: Store, stored_jobs: Iterable[Job], owner: str) -> set[str]:
     """Return the names of those jobs that come from the labels of a removed machine."""
     hosts_by_job = {
         job.name: job.definition.owner.removeprefix(OWNER_PREFIX)
-        for job in found
+        for job in stored_jobs
         if job.definition.owner.startswith(OWNER_PREFIX) and job.definition.owner != owner
     }
     if not hosts_by_job:
@@ -170,20 +180,22 @@ async def _abandoned(store: Store, found: Iterable[Job], owner: str) -> set[str]
 
 def _target(job: Job) -> str:
     action = job.definition.action
-    return action.service or action.container if isinstance(action, ContainerAction) else ""
+    if not isinstance(action, ContainerAction):
+        return ""
+    return action.service or action.container
 
 
-def _may_have(item: Labeled | Refused, job: Job) -> bool:
-    """Return whether the job with an item's name is that of its container or service.
+def _may_have(label: Labeled | Refused, job: Job) -> bool:
+    """Return whether the job with a label's name is that of its container or service.
 
     A target that can't have given the job its name comes from an edit, which is set back.
     """
     target = _target(job)
-    return target == item.target or not job.name.startswith(f"{target.replace('/', '-')}-")
+    return target == label.target or not job.name.startswith(f"{target.replace('/', '-')}-")
 
 
 def _check_name(
-    item: Labeled,
+    label: Labeled,
     claims: list[Labeled | Refused],
     stored: Job | None,
     owner: str,
@@ -194,20 +206,23 @@ def _check_name(
 
     ``is_abandoned``: the stored job is that of a removed machine, so another one may take it over.
     """
-    theirs = stored.definition.owner if stored else ""
-    is_foreign = theirs != owner and not is_abandoned
+    stored_owner = stored.definition.owner if stored else ""
+    is_foreign = stored_owner != owner and not is_abandoned
     # Anyone can name an owner, but only someone with all rights can store a job in a container.
     if stored and (is_foreign or not _target(stored)):
-        whose = f"belongs to {theirs}" if theirs not in {"", owner} else "exists already"
+        whose = (
+            f"belongs to {stored_owner}" if stored_owner not in {"", owner} else "exists already"
+        )
         hint = "rename one of them, or use another project for this machine's labels"
-        if is_foreign and theirs.startswith(OWNER_PREFIX):
+        if is_foreign and stored_owner.startswith(OWNER_PREFIX):
             hint += "; if this machine replaces that one, remove that agent or node"
         raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
-    if stored and not _may_have(item, stored):
-        hint = f"rename the label; if the job has moved, edit it to run in {item.target}"
+    if stored and not _may_have(label, stored):
+        hint = f"rename the label; if the job has moved, edit it to run in {label.target}"
         raise ConflictError(f"the job `{stored.name}` belongs to {_target(stored)}", hint=hint)
-    if sum(stored is None or _may_have(it, stored) for it in claims) > 1:
-        message = f"other labels also give the job `{item.name}`"
+    valid_claims = [claim for claim in claims if stored is None or _may_have(claim, stored)]
+    if len(valid_claims) > 1:
+        message = f"other labels also give the job `{label.name}`"
         raise ConflictError(message, hint="rename one of them")
 
 
@@ -238,10 +253,11 @@ async def _store(
 
 
 async def _disable(services: Services, job: Job) -> None:
+    # A job has at most 32 tags, and one is added.
     tags = [tag for tag in job.definition.tags if tag != GONE_TAG][:31]
     draft = Draft(definition=replace(job.definition, tags=(*tags, GONE_TAG)), enabled=False)
     now_us = services.clock.now_us()
-    await keep_in_view(services.store, job.id, lambda it: replace(it, gone_us=now_us))
+    await keep_in_view(services.store, job.id, lambda record: replace(record, gone_us=now_us))
     with contextlib.suppress(ConflictError, NotFoundError):  # a person has just changed it
         await jobs.change(services, LABELS, job.id, lambda _: draft, job.version)
         log.warning("job %s is disabled: its container or label is gone", job.name)

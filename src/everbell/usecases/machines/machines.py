@@ -78,7 +78,7 @@ async def update_copies(
     unreadable = {job.copy_of or job.id for job in bound if not is_readable(job)}
     bound = [job for job in bound if (job.copy_of or job.id) not in unreadable]
     templates = {job.id: job for job in bound if job.definition.on_each}
-    left = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
+    unmatched = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []
     versions = {job.id: job.version for job in bound}
     is_settled = versions == settled
@@ -91,7 +91,7 @@ async def update_copies(
             if node_runs(node, template.definition, template.project_id)
         }
         for host, definition in wanted_copies(template, machines).items():
-            copy = left.pop((template.id, definition.run_on), None)
+            copy = unmatched.pop((template.id, definition.run_on), None)
             try:
                 updated = await _update(services, template, definition, copy, host)
                 if _may_have_returned(updated, settled or {}, services.clock.now_us()):
@@ -101,8 +101,9 @@ async def update_copies(
                 log.debug("%s: %s", definition.name, error.message)
             except UserError as error:
                 refused.append((template, definition.name, error))
-    await _end_runs(services, templates, [it for it in left.values() if it.copy_of in templates])
-    for copy in left.values():
+    machineless = [copy for copy in unmatched.values() if copy.copy_of in templates]
+    await _end_runs(services, templates, machineless)
+    for copy in unmatched.values():
         with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
             if copy.copy_of not in templates:
                 await jobs.delete(services, MACHINES, copy.id)
@@ -178,24 +179,23 @@ async def _update(
     """Create or change a copy if necessary, and return it."""
     if copy is not None:
         # A copy that runs once has its own start.
-        if (without_pins(copy.definition), copy.enabled) != (
-            without_pins(restarted(copy, definition, services.clock.now_us())),
-            template.enabled,
-        ):
-            draft = Draft(definition=definition, enabled=template.enabled)
-            return await jobs.change(services, MACHINES, copy.id, lambda _: draft)
-        return copy
+        wanted = restarted(copy, definition, services.clock.now_us())
+        is_current = without_pins(copy.definition) == without_pins(wanted)
+        if is_current and copy.enabled == template.enabled:
+            return copy
+        draft = Draft(definition=definition, enabled=template.enabled)
+        return await jobs.change(services, MACHINES, copy.id, lambda _: draft)
     # Every node uses the same uuid, so that only one can store the job.
     uuid = str(uuid5(UUID(template.uuid), host))
     now_us = services.clock.now_us()
-    first, invalid = schedule_problem(definition, uuid, now_us, now_us)
+    first_slot_us, invalid = schedule_problem(definition, uuid, now_us, now_us)
     if invalid is not None:
         raise invalid if isinstance(invalid, UserError) else ValidationError(invalid.message)
     new = NewJob(
         uuid=uuid,
         project_id=template.project_id,
         definition=definition,
-        next_slot_us=first if template.enabled else None,
+        next_slot_us=first_slot_us if template.enabled else None,
         enabled=template.enabled,
         copy_of=template.id,
     )
@@ -208,8 +208,12 @@ async def _update(
 def _machines(nodes: Iterable[Node]) -> dict[str, Node]:
     """Return the latest node of each machine that runs jobs."""
     # A finishing node still sends heartbeats, but the node that replaced it has the current labels.
-    ordered = sorted(nodes, key=lambda it: it.started_us if it.is_finishing else it.heartbeat_us)
-    return {host_in(it.labels): it for it in ordered if "worker" in it.roles and it.labels}
+    ordered = sorted(
+        nodes, key=lambda node: node.started_us if node.is_finishing else node.heartbeat_us
+    )
+    return {
+        host_in(node.labels): node for node in ordered if "worker" in node.roles and node.labels
+    }
 
 
 async def without_machine(
@@ -236,8 +240,8 @@ async def other_user(store: Store) -> list[str]:
     They were imported while commands ran as the user of the node. Where ``execution.user`` or
     ``execution.project_uids`` is set, an import stores the user.
     """
-    apart = any(is_isolated(node.labels) for node in await store.current_nodes())
-    if not apart:
+    has_isolated_node = any(is_isolated(node.labels) for node in await store.current_nodes())
+    if not has_isolated_node:
         return []
     return [
         job.name

@@ -173,7 +173,7 @@ def _was_passed_over(copy: Job, run: Run) -> bool:
     """Return whether a run never began because its machine was gone."""
     if run.attempt > 1:
         return False
-    is_skipped = (run.state, run.reason) == ("skipped", "disabled")
+    is_skipped = run.state == "skipped" and run.reason == "disabled"
     is_missed = run.state == "missed" and copy.definition.is_one_time
     return is_skipped or is_missed or run.error == MACHINE_GONE
 
@@ -191,10 +191,10 @@ def _latest_slots(copy: Job, after_us: int, until_us: int) -> list[int]:
     schedule = compile_schedule(copy.definition, copy.uuid, copy.created_us)
     if schedule is None:
         return []
-    most = min(copy.definition.misfire.max_catch_up, QUEUE_MAX)
+    max_slots = min(copy.definition.misfire.max_catch_up, QUEUE_MAX)
     slots: list[int] = []
     slot_us = schedule.previous_us(until_us + 1)
-    while slot_us is not None and slot_us > after_us and len(slots) < most:
+    while slot_us is not None and slot_us > after_us and len(slots) < max_slots:
         slots.append(slot_us)
         slot_us = schedule.previous_us(slot_us)
     return slots[::-1]

@@ -26,9 +26,9 @@ async def list_all(
     Raises NotFoundError (project).
     """
     actor.require("read")
-    ids = await projects.visible_project_ids(services, actor, project)
-    found = await services.store.list_limits(ids)
-    return found[page.offset : page.offset + page.limit], len(found)
+    project_ids = await projects.visible_project_ids(services, actor, project)
+    limits = await services.store.list_limits(project_ids)
+    return limits[page.offset : page.offset + page.limit], len(limits)
 
 
 async def get(
@@ -72,7 +72,8 @@ async def put(
     actor.require("write")
     _check(name, most)
     owner = await projects.named_or_default(services, actor, project)
-    before = {one.name: one for one in await services.store.list_limits((owner.id,))}.get(name)
+    limits = await services.store.list_limits((owner.id,))
+    before = next((limit for limit in limits if limit.name == name), None)
     store = audited_store(services, actor, "limit.set", before, target=name, project_id=owner.id)
     stored = await store.set_limit(Limit(project_id=owner.id, name=name, most=most), is_new=is_new)
     services.hints.changed(Change())
@@ -106,9 +107,9 @@ async def _project(services: Services, actor: Actor, name: str, key: int | str |
 
 
 async def _find(services: Services, owner: Project, name: str) -> Limit:
-    for one in await services.store.list_limits((owner.id,)):
-        if one.name == name:
-            return one
+    for limit in await services.store.list_limits((owner.id,)):
+        if limit.name == name:
+            return limit
     raise missing("limit", name)
 
 

@@ -10,9 +10,10 @@ from everbell.usecases.context import Services
 async def credentials_of(services: Services, project: Project) -> list[Credential]:
     """Return the keys, agents and people of a project that aren't revoked."""
     kinds: tuple[CredentialKind, ...] = ("key", "agent", "person")
-    return [
-        it
-        for kind in kinds
-        for it in (await services.store.list_credentials(Page(limit=1_000_000), kind))[0]
-        if it.project_id == project.id and not it.archived
-    ]
+    of_project = []
+    for kind in kinds:
+        credentials, _ = await services.store.list_credentials(Page(limit=1_000_000), kind)
+        of_project += [
+            credential for credential in credentials if credential.project_id == project.id
+        ]
+    return [credential for credential in of_project if not credential.archived]

@@ -25,7 +25,7 @@ from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
 
 _ABOUT_DEFAULT = "Jobs that name no project"
-_MADE = "default_project"
+_DEFAULT_CREATED_KEY = "default_project"
 TRIES = 5
 """How many times to try a change that conflicts with other requests."""
 
@@ -103,8 +103,8 @@ async def change(
             # Strictly later, because it identifies this state of the project.
             updated_us=max(services.clock.now_us(), project.updated_us + 1),
         )
-        renamed = changed.name != project.name
-        if renamed:
+        is_renamed = changed.name != project.name
+        if is_renamed:
             # The response could reveal the names of other projects.
             actor.require_all_projects("rename it")
             _require_for_rules(services, actor, project.name, changed.name)
@@ -130,8 +130,8 @@ async def delete(
     project = await find(services, actor, key)
     actor.require_all_projects("delete it")
     _require_for_rules(services, actor, project.name, project.uuid)
-    ended = await credentials_of(services, project)
-    if ended and not actor.has("admin"):
+    credentials = await credentials_of(services, project)
+    if credentials and not actor.has("admin"):
         message = f"project {project.name!r} has keys, agents or people, which would end with it"
         raise ForbiddenError(message, hint="ask an administrator to delete it")
     store = audited_store(
@@ -142,11 +142,16 @@ async def delete(
         await keep_name(services, "project", project.id, project.name)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
-    for it in ended:  # the store has archived them; this gives each an entry in the audit log
-        is_key = it.kind == "key"
-        what, target = ("credential.revoke", "") if is_key else (f"{it.kind}.remove", it.name)
-        archived = await services.store.get_credential(it.id)
-        store = audited_store(services, actor, what, it, target=target)
+    # The store has archived them. This gives each an entry in the audit log.
+    for credential in credentials:
+        if credential.kind == "key":
+            action = "credential.revoke"
+            target = ""
+        else:
+            action = f"{credential.kind}.remove"
+            target = credential.name
+        archived = await services.store.get_credential(credential.id)
+        store = audited_store(services, actor, action, credential, target=target)
         await store.change_credential(archived, archived)
 
 
@@ -155,9 +160,9 @@ def _require_for_rules(services: Services, actor: Actor, *names: str) -> None:
 
     Access rules name their projects, so a name gives people rights.
     """
-    used = {parse_rule(text).project for text in services.settings.sign_in.access}
+    names_in_rules = {parse_rule(text).project for text in services.settings.sign_in.access}
     for name in names:
-        if name and name in used and not actor.has("admin"):
+        if name and name in names_in_rules and not actor.has("admin"):
             hint = "only an administrator can create, rename or delete such a project"
             raise ForbiddenError(f"an access rule names the project {name!r}", hint=hint)
 
@@ -181,7 +186,7 @@ async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
 
     Several processes can do this at the same time.
     """
-    if await store.meta(_MADE):
+    if await store.meta(_DEFAULT_CREATED_KEY):
         return
     now_us = clock.now_us()
     new = Project(
@@ -194,12 +199,14 @@ async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
     )
     with contextlib.suppress(ConflictError):
         await store.add_project(new)
-    await store.meta(_MADE, "yes")
+    await store.meta(_DEFAULT_CREATED_KEY, "yes")
 
 
 async def named_or_default(services: Services, actor: Actor, key: int | str | None) -> Project:
     """Return the given project, or the default one. Raises NotFoundError."""
-    return await (default(services, actor) if key is None else find(services, actor, key))
+    if key is None:
+        return await default(services, actor)
+    return await find(services, actor, key)
 
 
 async def visible_project_ids(
@@ -209,15 +216,18 @@ async def visible_project_ids(
 
     Raises NotFoundError.
     """
-    return actor.project_ids if key is None else ((await find(services, actor, key)).id,)
+    if key is None:
+        return actor.project_ids
+    project = await find(services, actor, key)
+    return (project.id,)
 
 
 async def by_ids(services: Services, ids: set[int]) -> dict[int, Project]:
     """Return the projects that exist, by id."""
     if not ids:
         return {}
-    found, _ = await services.store.list_projects(tuple(sorted(ids)), Page(limit=len(ids)))
-    return {project.id: project for project in found}
+    projects, _ = await services.store.list_projects(tuple(sorted(ids)), Page(limit=len(ids)))
+    return {project.id: project for project in projects}
 
 
 def _check(name: str, description: str) -> None:

@@ -38,22 +38,24 @@ async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
     Return the limit if the store must count again when it adds the jobs: if counting is cheap, or
     if other processes could exceed the limit before the next count here.
     """
-    most = services.settings.api.max_jobs
-    exact = most <= CHEAP_COUNT
+    max_jobs = services.settings.api.max_jobs
+    must_recount = max_jobs <= CHEAP_COUNT
     adding = Counter(job.project_id for job in new)
     now_s = services.clock.monotonic()
-    for project_id, count in adding.items():
+    for project_id, new_count in adding.items():
         # Counting a large project is slow, so add the new jobs to the last count for a while.
-        counted_s, known = services.counts.get(project_id, (-math.inf, 0))
-        if now_s - counted_s > RECOUNT_S or known + count > most:
+        counted_s, stored_count = services.counts.get(project_id, (-math.inf, 0))
+        if now_s - counted_s > RECOUNT_S or stored_count + new_count > max_jobs:
             where = JobFilter(project_ids=(project_id,))
             counted_s = now_s
-            known = (await services.store.list_jobs(where, Page(limit=1)))[1]
-        if known + count > most:
-            raise too_many_jobs(known + count, most)
-        exact = exact or known + count > NEAR * most
-        services.counts[project_id] = (counted_s, known + count)
-    return most if exact else None
+            _, stored_count = await services.store.list_jobs(where, Page(limit=1))
+        total = stored_count + new_count
+        if total > max_jobs:
+            raise too_many_jobs(total, max_jobs)
+        if total > NEAR * max_jobs:
+            must_recount = True
+        services.counts[project_id] = (counted_s, total)
+    return max_jobs if must_recount else None
 
 
 @asynccontextmanager
@@ -64,7 +66,9 @@ async def room_for_alerts(
 
     Raises LimitError if a project would have too many.
     """
-    adding = Counter(owner for owner, one in new if kind_of(one.action).sends_messages)
+    adding = Counter(
+        project_id for project_id, definition in new if kind_of(definition.action).sends_messages
+    )
     services.new_alerts.update(adding)
     try:
         for project_id in adding:
@@ -90,10 +94,10 @@ def check_bytes(services: Services, actor: Actor) -> None:
         return
     wait_s = services.stored_per_day.excess_s(actor.project_id, services.clock.monotonic())
     if wait_s >= 0:
-        most = services.settings.api.max_project_definitions
+        max_mib = services.settings.api.max_project_definitions
         wait = duration_text(math.floor(wait_s) + 1)
         raise LimitError(
-            f"this project has stored more than {most:g} MiB of jobs and changes within a day",
+            f"this project has stored more than {max_mib:g} MiB of jobs and changes within a day",
             hint=f"try again in {wait} (setting api.max_project_definitions)",
         )
 
@@ -117,8 +121,8 @@ def _long_size(definition: Definition) -> int:
 async def count_size(services: Services, project_id: int, size: int) -> None:
     """Count stored bytes of a project, and wait if it stores them too fast."""
     now_s = services.clock.monotonic()
-    if most := services.settings.api.max_project_definitions:
-        services.stored_per_day.add(project_id, size / (most * MIB), now_s)
+    if max_mib := services.settings.api.max_project_definitions:
+        services.stored_per_day.add(project_id, size / (max_mib * MIB), now_s)
     services.stored_per_second.add(project_id, size / PACE_BYTES, now_s)
     wait_s = services.stored_per_second.excess_s(project_id, now_s)
     if wait_s > 0:

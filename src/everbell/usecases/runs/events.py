@@ -51,7 +51,8 @@ class RunEvents:
         self._subscribers: list[Subscriber] = []
         self._polling: asyncio.Task[None] | None = None
         self._states: dict[RunKey, tuple[str, int]] = {}
-        self._since_us = self._polled_us = 0
+        self._since_us = 0
+        self._polled_us = 0
         self._swept_s = 0.0
 
     def add(self, subscriber: Subscriber) -> None:
@@ -63,11 +64,16 @@ class RunEvents:
         if len(self._subscribers) >= MAX_SUBSCRIBERS:
             raise LimitError(f"this node already has {MAX_SUBSCRIBERS} subscribers")
         if self._polling is None or self._polling.done():
-            self._since_us = self._polled_us = self._services.clock.now_us()
+            self._since_us = self._services.clock.now_us()
+            self._polled_us = self._since_us
             self._polling = asyncio.get_running_loop().create_task(self._poll())
         self._subscribers.append(subscriber)
         # Active runs count as changed, so the other subscribers receive them again.
-        self._states = {key: it for key, it in self._states.items() if it[0] in FINAL}
+        self._states = {
+            key: (state, attempt)
+            for key, (state, attempt) in self._states.items()
+            if state in FINAL
+        }
 
     def remove(self, subscriber: Subscriber) -> None:
         """Send nothing more."""
@@ -87,12 +93,13 @@ class RunEvents:
                     self._remember(run)
                     if run.finished_us is None or run.finished_us >= self._since_us:
                         self._send(run, out)
-            await clock.sleep(max(self._poll_s, self._pauses * (clock.monotonic() - began_s)))
+            took_s = clock.monotonic() - began_s
+            await clock.sleep(max(self._poll_s, self._pauses * took_s))
 
     async def _current(self) -> list[Run]:
         """Return the active and the newest runs, and those that were active until now."""
         store = self._services.store
-        known = self._states
+        states = self._states
         clock = self._services.clock
         from_us: int | None = self._polled_us - RECENT_US
         now_us = clock.now_us()
@@ -107,14 +114,18 @@ class RunEvents:
             RunFilter(from_us=from_us, future=False, now_us=now_us), WINDOW
         )
         self._polled_us = now_us
-        found = {run.key: run for run in (*reversed(active), *reversed(newest))}
-        left = [key for key, it in known.items() if it[0] not in FINAL and key not in found]
-        for key in left[:FOLLOWED]:
-            state = known.pop(key)
+        runs_by_key = {run.key: run for run in (*reversed(active), *reversed(newest))}
+        unlisted = [
+            key
+            for key, (state, _) in states.items()
+            if state not in FINAL and key not in runs_by_key
+        ]
+        for key in unlisted[:FOLLOWED]:
+            state = states.pop(key)
             with contextlib.suppress(NotFoundError):  # its job was deleted
-                found[key] = await store.get_run(key)
-                known[key] = state  # at the end, so that the next poll reads others
-        return list(found.values())
+                runs_by_key[key] = await store.get_run(key)
+                states[key] = state  # at the end, so that the next poll reads others
+        return list(runs_by_key.values())
 
     def _knows(self, run: Run) -> bool:
         return self._states.get(run.key) == (run.state, run.attempt)
@@ -126,6 +137,9 @@ class RunEvents:
             del self._states[next(iter(self._states))]
 
     def _send(self, run: Run, shown: RunOut) -> None:
-        for one in self._subscribers:
-            if one.actor.sees(run.project_id) and one.job_id in {None, run.key.job_id}:
-                one.send(shown)
+        for subscriber in self._subscribers:
+            if subscriber.actor.sees(run.project_id) and subscriber.job_id in {
+                None,
+                run.key.job_id,
+            }:
+                subscriber.send(shown)

@@ -72,12 +72,13 @@ class Cursor(NamedTuple):
         """Read a cursor; without one, a pass begins now. Raises ValidationError."""
         if not text:
             return cls(now_us)
-        if not (match := CURSOR.fullmatch(text)):
+        match = CURSOR.fullmatch(text)
+        if not match:
             hint = "send `next` from the last response"
             raise ValidationError.of(FieldProblem("/cursor", "can't be read", hint=hint))
-        return cls(
-            int(match[1]), Place(int(match[2]), RunKey.parse(match[3])) if match[2] else None
-        )
+        until_us, failed_us, run_id = match.groups()
+        after = Place(int(failed_us), RunKey.parse(run_id)) if failed_us else None
+        return cls(int(until_us), after)
 
 
 class Handled(msgspec.Struct, frozen=True):
@@ -114,9 +115,9 @@ async def summary(services: Services, actor: Actor, selection: Selection) -> Fai
     where = await _filter(services, actor, selection)
     counted = await store.count_failed(where)
     amounts = dict(await store.list_expired(where, EXPIRED_JOBS)) if counted.expired else {}
+    stored_jobs = await store.get_jobs(list(amounts)) if amounts else []
     expired_jobs = tuple(
-        ExpiredWorkOut(job_id=job.id, job=job.name, count=amounts[job.id])
-        for job in (await store.get_jobs(list(amounts)) if amounts else ())
+        ExpiredWorkOut(job_id=job.id, job=job.name, count=amounts[job.id]) for job in stored_jobs
     )
     return FailedCountOut(**asdict(counted), expired_jobs=expired_jobs)
 
@@ -162,7 +163,7 @@ async def retry(
     where = await _filter(services, actor, selection)
     if cursor.after is None:
         await link_earlier_runs(store)
-    page, following = await _page(store, where, cursor, PAGE, PAGE_BYTES)
+    page, next_cursor = await _page(store, where, cursor, PAGE, PAGE_BYTES)
 
     # 1. Choose. Work that has failed again since this pass began has had its retry.
     waiting = [
@@ -173,7 +174,7 @@ async def retry(
     retrying = len(page) - len(waiting)
     chosen, left_out = await _choose(store, actor, waiting, include)
     if dry_run or not chosen:
-        return Handled(len(chosen), following, left_out, retrying)
+        return Handled(len(chosen), next_cursor, left_out, retrying)
 
     # 2. Queue. Thousands of runs can share a slot, so each key gets a number.
     now_us = services.clock.now_us()
@@ -192,7 +193,7 @@ async def retry(
         versions = {job.id: job.version for job, _ in chosen}
         if any(job.version != versions[job.id] for job in await store.get_jobs(list(versions))):
             return Handled(queued, cursor)
-    return Handled(queued, following, left_out, retrying + len(chosen) - queued)
+    return Handled(queued, next_cursor, left_out, retrying + len(chosen) - queued)
 
 
 async def dismiss(
@@ -206,10 +207,10 @@ async def dismiss(
     actor.require("write")
     store = services.store
     where = await _filter(services, actor, selection)
-    page, following = await _page(store, where, cursor, PAGE)
+    page, next_cursor = await _page(store, where, cursor, PAGE)
     if dry_run:
-        amount = 0 if following else (await store.count_failed(where)).expired
-        return Handled(len(page) + amount, following)
+        amount = 0 if next_cursor else (await store.count_failed(where)).expired
+        return Handled(len(page) + amount, next_cursor)
     await link_earlier_runs(store, [work.run.key for work in page])
     # First, because a request that is interrupted and repeated doesn't find dismissed work again.
     await _cancel_waiting_retries(services, actor, page)
@@ -221,13 +222,21 @@ async def dismiss(
     # Again, because a retry may have been queued meanwhile.
     if running := await _cancel_waiting_retries(services, actor, page):
         services.warn(_still_running(running))
-    while not following and (first := await store.list_expired(where, 1)):
-        for job in await store.get_jobs([first[0][0]]):
+    if next_cursor is None:
+        dismissed += await _dismiss_expired(services, actor, where)
+    return Handled(dismissed, next_cursor)
+
+
+async def _dismiss_expired(services: Services, actor: Actor, where: WorkFilter) -> int:
+    """Dismiss expired work with an entry in the audit log for each project; return its amount."""
+    dismissed = 0
+    while expired := await services.store.list_expired(where, 1):
+        job_id, _amount = expired[0]
+        for job in await services.store.get_jobs([job_id]):
             audited = _audited(services, actor, "dismiss", job.project_id, ())
-            dismissed += await audited.dismiss_expired(
-                replace(where, project_ids=(job.project_id,))
-            )
-    return Handled(dismissed, following)
+            in_project = replace(where, project_ids=(job.project_id,))
+            dismissed += await audited.dismiss_expired(in_project)
+    return dismissed
 
 
 async def _cancel_waiting_retries(
@@ -287,9 +296,9 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     await link_earlier_runs(store, [run.key for run in candidates])
     for audited, runs in _by_project(services, actor, "scan", candidates):
         added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])
-    return Handled(
-        added, cursor._replace(after=Place(0, page[-1].key)) if page[PAGE - 1 :] else None
-    )
+    if len(page) < PAGE:
+        return Handled(added, None)
+    return Handled(added, cursor._replace(after=Place(0, page[-1].key)))
 
 
 async def _filter(services: Services, actor: Actor, selection: Selection) -> WorkFilter:
@@ -299,21 +308,23 @@ async def _filter(services: Services, actor: Actor, selection: Selection) -> Wor
         raise ValidationError.of(FieldProblem("/to", "is before `from`"))
     where = WorkFilter(project_ids=actor.project_ids, from_us=from_us, to_us=to_us)
     if project is not None:
-        where = replace(where, project_ids=((await projects.find(services, actor, project)).id,))
+        project_ids = await projects.visible_project_ids(services, actor, project)
+        where = replace(where, project_ids=project_ids)
     if job_key is not None:
         job = await jobs.find(services, actor, job_key, project)
-        where = replace(where, job_ids=(job.id, *await jobs.ids_of_copies(services, [job])))
+        copy_ids = await jobs.ids_of_copies(services, [job])
+        where = replace(where, job_ids=(job.id, *copy_ids))
     elif job_ids:
         # `project_ids` keeps out the work of any job that the actor can't see.
         chosen = await services.store.get_jobs(list(job_ids))
-        where = replace(
-            where, job_ids=tuple({*job_ids, *await jobs.ids_of_copies(services, chosen)})
-        )
+        copy_ids = await jobs.ids_of_copies(services, chosen)
+        where = replace(where, job_ids=tuple({*job_ids, *copy_ids}))
     if run_ids is not None:
         keys = [RunKey.parse(run_id) for run_id in run_ids]
         for place, key in enumerate(keys):
             with suppress(NotFoundError):  # the first run may have left the history before a retry
-                keys[place] = await work_key(services.store, await services.store.get_run(key))
+                run = await services.store.get_run(key)
+                keys[place] = await work_key(services.store, run)
         where = replace(where, keys=tuple(keys))
     return where
 
@@ -333,16 +344,16 @@ async def _choose(
     store: Store, actor: Actor, works: Sequence[FailedWork], include: Collection[str]
 ) -> tuple[list[tuple[Job, FailedWork]], Counter[Obstacle]]:
     """Return the work to retry with its jobs, and count the rest. Raises ForbiddenError."""
-    of_job: dict[int, list[FailedWork]] = {}
+    works_by_job: dict[int, list[FailedWork]] = {}
     for work in works:
-        of_job.setdefault(work.key.job_id, []).append(work)
+        works_by_job.setdefault(work.key.job_id, []).append(work)
     chosen = list[tuple[Job, FailedWork]]()
     left_out = Counter[Obstacle]()
-    for job in await store.get_jobs(list(of_job)):
-        with_old_input = await _with_old_input(store, actor, job, of_job[job.id])
+    for job in await store.get_jobs(list(works_by_job)):
+        with_old_input = await _with_old_input(store, actor, job, works_by_job[job.id])
         if with_old_input and "old_input" in include:
             await control.require(store, actor, [job])
-        for work in of_job[job.id]:
+        for work in works_by_job[job.id]:
             all_obstacles = obstacles(work.run, job, has_old_input=work.key in with_old_input)
             if remaining := [obstacle for obstacle in all_obstacles if obstacle not in include]:
                 left_out[remaining[0]] += 1
@@ -390,6 +401,10 @@ def _audited(
 ) -> Store:
     """Return a store whose entry names the first run if all are of one job, or else the project."""
     is_one_job = len({run.key.job_id for run in runs}) == 1
-    kind, target = ("run", runs[0].id) if is_one_job else ("project", str(project_id))
-    what = f"{kind}.{verb}_failed"
-    return audited_store(services, actor, what, target=target, project_id=project_id)
+    if is_one_job:
+        action = f"run.{verb}_failed"
+        target = runs[0].id
+    else:
+        action = f"project.{verb}_failed"
+        target = str(project_id)
+    return audited_store(services, actor, action, target=target, project_id=project_id)

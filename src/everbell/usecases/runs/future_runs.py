@@ -59,16 +59,17 @@ async def run_at(
     if kind.runs_elsewhere or kind.sends_messages:
         message = "can't be used with alerts, or jobs that run elsewhere"
         raise ValidationError.of(FieldProblem("/at", message, hint="leave it out"))
-    keys = {it: later_key(max(at_us, now_us), job.id, it, unique) for it in Rights}
+    keys = {rights: later_key(max(at_us, now_us), job.id, rights, unique) for rights in Rights}
     # The first request counts, even if the project is full now, or the actor has other rights.
-    for key in keys.values() if plan is not None and plan.replayed else ():
-        with suppress(NotFoundError):
-            return await services.store.get_run(key)
-    most = services.settings.api.max_future_runs
+    if plan is not None and plan.replayed:
+        for key in keys.values():
+            with suppress(NotFoundError):
+                return await services.store.get_run(key)
+    max_runs = services.settings.api.max_future_runs
     where = RunFilter(project_ids=(job.project_id,), future=True, now_us=now_us)
-    if at_us > now_us and await services.store.count_future_runs(where) >= most:
+    if at_us > now_us and await services.store.count_future_runs(where) >= max_runs:
         raise LimitError(
-            f"the project has reached its limit of {most:,} future runs",
+            f"the project has reached its limit of {max_runs:,} future runs",
             hint="cancel some (`everbell run list --future`), or raise api.max_future_runs",
         )
     # Anyone with the scope `run` may start any job; only parameters take rights.
@@ -78,14 +79,15 @@ async def run_at(
 
 def notes(job: Job, run: Run, at_us: int) -> list[str]:
     """Return what the requester of a run for a time may not expect."""
-    found = ["that time has passed, so the run is due now"] if at_us < run.key.slot_us else []
+    texts = []
+    if at_us < run.key.slot_us:
+        texts.append("that time has passed, so the run is due now")
     if job.definition.needs is not None:
-        found.append("a manual run doesn't wait for the jobs that this one needs")
+        texts.append("a manual run doesn't wait for the jobs that this one needs")
     if not job.enabled or job.parked:
-        found.append(
-            f"the run can't start while the job is {'parked' if job.enabled else 'disabled'}"
-        )
-    return found
+        state = "parked" if job.enabled else "disabled"
+        texts.append(f"the run can't start while the job is {state}")
+    return texts
 
 
 async def count(services: Services, actor: Actor, where: RunFilter) -> int:

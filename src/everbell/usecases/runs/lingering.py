@@ -26,7 +26,7 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run | None:
     """Stop the run of a deleted job; return None if it isn't running. Raises ForbiddenError."""
     actor.require("run")
     for work in await list_all(services, actor):
-        if (work.key.id, work.cause) == (run_id, "job_deleted"):
+        if work.key.id == run_id and work.cause == "job_deleted":
             store = audited_store(
                 services, actor, "run.cancel", target=run_id, project_id=work.project_id
             )
@@ -40,8 +40,8 @@ async def warn_after_deletion(services: Services, job: Job) -> None:
     """Warn about the runs of a deleted job that continue."""
     now_us = services.clock.now_us()
     started = [work for work in await of_job(services, job) if work.started_us <= now_us]
-    if runs := [work.key.id for work in started if work.cause == "job_deleted"]:
+    if run_ids := [work.key.id for work in started if work.cause == "job_deleted"]:
         services.warn(
             f"`{job.name}` was deleted while it was running; `everbell status` lists the runs that"
-            f" continue, and `everbell run cancel {runs[0]}` stops one"
+            f" continue, and `everbell run cancel {run_ids[0]}` stops one"
         )

@@ -15,7 +15,7 @@ from everbell.usecases.runs.runs import output
 
 LINE_BYTES = 4000
 """How much of one line is kept."""
-_END_BYTES = 300
+_LINE_TAIL_BYTES = 300
 """How much of the end of a longer line is kept too: an error may follow a long row of dots."""
 
 
@@ -57,41 +57,46 @@ class Splitter:
         """Return the lines that end in a chunk."""
         ended = []
         offset = chunk.offset
-        if self.open is not None and "result" in {chunk.stream} - {self.open.stream}:
-            ended = [self.open]
+        # A result begins on a line of its own, even if the output has left one open.
+        if self.open is not None and chunk.stream == "result" and self.open.stream != "result":
+            ended.append(self.open)
             self.open = None
         *parts, rest = chunk.data.split(b"\n")
         for part in parts:
-            ended.append(self._with(chunk, offset, part))
-            offset = offset + len(part) + 1
+            ended.append(self._extended(chunk, offset, part))
+            offset += len(part) + 1
             self.open = None
         if rest:
-            self.open = self._with(chunk, offset, rest)
+            self.open = self._extended(chunk, offset, rest)
         return ended
 
-    def _with(self, chunk: OutputChunk, offset: int, part: bytes) -> Line:
+    def _extended(self, chunk: OutputChunk, offset: int, part: bytes) -> Line:
+        """Return the open line with a part added, or a new line that begins at ``offset``."""
         line = self.open or Line(offset, chunk.stream, chunk.at_us, b"")
         if len(line.data) + len(part) <= LINE_BYTES and not line.cut:
             return line._replace(data=line.data + part)
         # A progress bar draws itself again after each carriage return; its last state matters.
-        known = (line.end if line.cut else line.data) + part
-        if start := last_drawn(known):
-            line = Line(*line[:3], b"")
-            part = known[start:]
-        kept = part[: LINE_BYTES - len(line.data)]
-        made = _CutLine(*line[:3], line.data + kept, line.cut + len(part) - len(kept))
-        made.end = (line.end + part[len(kept) :])[-_END_BYTES:]
-        return made
+        latest_bytes = line.end if line.cut else line.data
+        latest_bytes += part
+        if start := last_drawn(latest_bytes):
+            line = Line(line.offset, line.stream, line.at_us, b"")
+            part = latest_bytes[start:]
+        room = LINE_BYTES - len(line.data)
+        data = line.data + part[:room]
+        overflow = part[room:]
+        cut_line = _CutLine(line.offset, line.stream, line.at_us, data, line.cut + len(overflow))
+        cut_line.end = (line.end + overflow)[-_LINE_TAIL_BYTES:]
+        return cut_line
 
 
 async def chunks(
     services: Services, run: Run, attempt: int, offset: int = 0
 ) -> AsyncIterator[OutputChunk]:
     """Yield the stored output of an attempt from a byte offset on."""
-    while found := await output(services, run, attempt, offset):
-        for chunk in found:
+    while page := await output(services, run, attempt, offset):
+        for chunk in page:
             yield chunk
-        offset = found[-1].offset + len(found[-1].data)
+        offset = page[-1].offset + len(page[-1].data)
 
 
 class Excerpt(NamedTuple):
@@ -114,26 +119,38 @@ async def excerpt(
 
     ``most``: how many lines, and how many of their bytes.
     """
+    max_lines, max_bytes = most
     splitter = Splitter()
     lines = list[Line]()
-    skipped = 0
-    later = 0
+    # How many lines are in front of the excerpt, and how many after it.
+    earlier_count = 0
+    later_count = 0
     size = 0
     async for chunk in chunks(services, run, attempt):
         size = chunk.offset + len(chunk.data)
-        ended = await services.offload.run(splitter.feed, chunk)
-        lines += [it for it in ended if before is None or it.offset < before]
-        later += sum(before is not None and it.offset >= before for it in ended)
-        skipped = skipped + max(0, len(lines) - most[0])
-        lines = lines[-most[0] :]
-    if splitter.open is not None and before is None:
-        lines.append(splitter.open)
-    total = skipped + len(lines) + later + (splitter.open is not None and before is not None)
+        for line in await services.offload.run(splitter.feed, chunk):
+            if before is None or line.offset < before:
+                lines.append(line)
+            else:
+                later_count += 1
+        earlier_count += max(0, len(lines) - max_lines)
+        lines = lines[-max_lines:]
+
+    resume = size
+    if splitter.open is not None:
+        resume = splitter.open.offset
+        if before is None:
+            lines.append(splitter.open)
+        else:
+            later_count += 1
+    total = earlier_count + len(lines) + later_count
+
     length = sum(len(line.data) for line in lines)
-    while length > most[1] and len(lines) > 1:
-        length = length - len(lines.pop(0).data)
-        skipped = skipped + 1
-    return Excerpt(lines, skipped + 1, total, size, splitter.open.offset if splitter.open else size)
+    while length > max_bytes and len(lines) > 1:
+        dropped = lines.pop(0)
+        length -= len(dropped.data)
+        earlier_count += 1
+    return Excerpt(lines, first=earlier_count + 1, total=total, size=size, resume=resume)
 
 
 async def last_line(services: Services, actor: Actor, run: Run) -> str:

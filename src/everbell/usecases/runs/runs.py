@@ -71,27 +71,28 @@ async def trigger(
         raise ValidationError("the run can't be started", problems=problems)
     await _check_arguments(services, actor, job, given)
     key = key or _new_key(services, job)
+    due_us = key.slot_us
+    if is_alert(job) and given == NO_INPUT:
+        due_us = await _test_due_us(services, key)
     new = NewRun(
         key=key,
         project_id=job.project_id,
         version=job.version,
         trigger="manual",
-        due_us=await _test_due_us(services, key)
-        if is_alert(job) and given == NO_INPUT
-        else key.slot_us,
+        due_us=due_us,
         reason=Reason(code, reason).stored,
         input=encode_input(given),
     )
     return await _queue(services, job, new, audited_store(services, actor, "run.start"))
 
 
-async def _check_arguments(services: Services, actor: Actor, job: Job, given: RunInput) -> None:
+async def _check_arguments(services: Services, actor: Actor, job: Job, run_input: RunInput) -> None:
     """Warn of an unread argument. Raises ConflictError if an older node would drop all of them."""
-    if delivery_of(job.definition, given).is_rewritten:
+    if delivery_of(job.definition, run_input).is_rewritten:
         await require_format(
             services, actor, "arguments for a shell line", Since.APPENDED_ARGUMENTS
         )
-    for warning in input_warnings(job.definition, given):
+    for warning in input_warnings(job.definition, run_input):
         services.warn(warning)
 
 
@@ -110,11 +111,11 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
     """
     run, job = await _ended(services, actor, run_id)
     key = retry_key(run.key, services.clock.now_us(), short_id(services.entropy))
-    other = (await read_work(services.store, run)).deciding
+    deciding = (await read_work(services.store, run)).deciding
     started = await _retry(services, actor, run, job, key)
-    if other.key != run.key and (is_done(other) or other.state not in FINAL):
-        verb = "has already done" if is_done(other) else "is already doing"
-        services.warn(f"run {other.id} {verb} the same work, so this retry repeats it")
+    if deciding.key != run.key and (is_done(deciding) or deciding.state not in FINAL):
+        verb = "has already done" if is_done(deciding) else "is already doing"
+        services.warn(f"run {deciding.id} {verb} the same work, so this retry repeats it")
     return started
 
 
@@ -140,11 +141,14 @@ async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Rep
             hint="retry the scheduled run instead; `everbell run list` shows it",
         )
     first = work.deciding
-    found = await downstream_of(services.store, job, work.key)
+    downstream = await downstream_of(services.store, job, work.key)
     if first.state in FINAL and first.state != "succeeded":
         first = await _retry(services, actor, first, job, _repair_key(first))
-    started = [await _retry(services, actor, it, of, _repair_key(it)) for it, of in found.runs]
-    return Repaired(first, started, found.has_more)
+    started = [
+        await _retry(services, actor, given_up, its_job, _repair_key(given_up))
+        for given_up, its_job in downstream.runs
+    ]
+    return Repaired(first, started, downstream.has_more)
 
 
 def _repair_key(run: Run) -> RunKey:
@@ -172,7 +176,8 @@ async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Jo
 
 async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunKey) -> Run:
     await control.require_for_retry(services.store, actor, job, run)
-    new = await new_retry(services, job, run, key, await work_key(services.store, run))
+    work = await work_key(services.store, run)
+    new = await new_retry(services, job, run, key, work)
     new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
     await _check_arguments(services, actor, job, decode_input(new.input))
     return await _queue(services, job, new, audited_store(services, actor, "run.retry"))

@@ -78,19 +78,22 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     now_us = services.clock.now_us()
     where = RunFilter(job_id=job.id, from_us=now_us + 1, triggers=("schedule", "catch_up"))
     rows = {run.key.slot_us: run for run in await services.store.list_runs(where, AHEAD_MAX)}
-    slot_us = await services.offload.run(_wanted, job, schedule, request, rows, now_us)
+    slot_us = await services.offload.run(_slot_to_skip, job, schedule, request, rows, now_us)
     if slot_us in rows:
         return Skipped(job, rows[slot_us], await _replacement(services, rows[slot_us]))
     key = RunKey(slot_us, job.id)
     instead = None
+    instead_key = None
+    note = request.reason
     if request.instead:
         at_us = max(request.at_us or 0, now_us)
-        reason = f"instead of {key.id}" + (f": {request.reason}" if request.reason else "")
-        instead = ReplacementRun(at_us=at_us, trigger_id=replacement_id(slot_us), reason=reason)
-    moved = ""
-    if instead is not None:
-        moved = f"{RunKey(instead.at_us, job.id, instead.trigger_id).id} runs instead"
-    why = Reason(BY_HAND, ": ".join(filter(None, (moved, request.reason)))).stored
+        trigger_id = replacement_id(slot_us)
+        because = f": {request.reason}" if request.reason else ""
+        reason = f"instead of {key.id}{because}"
+        instead = ReplacementRun(at_us=at_us, trigger_id=trigger_id, reason=reason)
+        instead_key = RunKey(at_us, job.id, trigger_id)
+        note = f"{instead_key.id} runs instead{because}"
+    why = Reason(BY_HAND, note).stored
     undecided = UndecidedSlots(
         cursor_us=cursor_us,
         marks=(SlotDecision(slot_us=slot_us, state="skipped", reason=why),),
@@ -100,24 +103,25 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     skipped = {slot_us, *(at_us for at_us, row in rows.items() if row.skip_note is not None)}
     while next_us is not None and next_us in skipped:
         next_us = await services.offload.run(schedule.next_us, next_us)
-    store = audited_store(
-        services, actor, "job.run_instead" if request.instead else "job.skip_next", job
-    )
+    action = "job.run_instead" if request.instead else "job.skip_next"
+    store = audited_store(services, actor, action, job)
     stored = await store.change_job(
         replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, undecided
     )
     services.hints.changed(Change(jobs=(job.id,)))
     run = None
-    if instead is not None:
-        run = await services.store.get_run(RunKey(instead.at_us, job.id, instead.trigger_id))
+    if instead_key is not None:
+        run = await services.store.get_run(instead_key)
     return Skipped(stored, await services.store.get_run(key), run)
 
 
 def _planned(job: Job) -> tuple[Schedule, int]:
     """Return the schedule and the next slot. Raises ConflictError if there is none."""
-    reason = job.quarantined and f"is quarantined: {job.quarantined}"
+    reason = ""
     if not job.enabled:
         reason = "is disabled"
+    elif job.quarantined:
+        reason = f"is quarantined: {job.quarantined}"
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
@@ -127,7 +131,7 @@ def _planned(job: Job) -> tuple[Schedule, int]:
     return schedule, job.next_slot_us
 
 
-def _wanted(
+def _slot_to_skip(
     job: Job, schedule: Schedule, request: SkipRequest, rows: dict[int, Run], now_us: int
 ) -> int:
     """Return the slot to skip; one that the caller names may be skipped already."""

@@ -33,8 +33,8 @@ async def stop_runs(
     actor.require("run")
     copies = await jobs.copies(services, job) if job.definition.on_each else ()
     keys: list[RunKey] = []
-    for one in (job, *copies):
-        where = RunFilter(job_id=one.id, to_us=until_us, future=None).only_with_place()
+    for job_or_copy in (job, *copies):
+        where = RunFilter(job_id=job_or_copy.id, to_us=until_us, future=None).only_with_place()
         before = None
         while page := await services.store.list_runs(where, PAGE, before):
             keys += [run.key for run in page]
@@ -42,9 +42,9 @@ async def stop_runs(
     for key in keys:
         with contextlib.suppress(ConflictError, NotFoundError):  # it has ended meanwhile
             await runs.cancel(services, actor, key.id)
-    if left := await _wait(services, keys, TERM_S):
-        await kill(services, left)
-        await _wait(services, left, KILLED_S)
+    if unfinished := await _wait(services, keys, TERM_S):
+        await kill(services, unfinished)
+        await _wait(services, unfinished, KILLED_S)
     return keys
 
 
@@ -64,13 +64,14 @@ async def _wait(services: Services, keys: Sequence[RunKey], timeout_s: float) ->
     clock = services.clock
     store = services.store
     end_s = clock.monotonic() + timeout_s
-    left = list(keys)
-    while left:
+    unfinished = list(keys)
+    while unfinished:
         with contextlib.suppress(NotFoundError):  # its job was deleted
-            if (await store.get_run(left[-1])).state not in FINAL:
+            run = await store.get_run(unfinished[-1])
+            if run.state not in FINAL:
                 if clock.monotonic() > end_s:
                     break
                 await clock.sleep(POLL_S)
                 continue
-        left.pop()
-    return left
+        unfinished.pop()
+    return unfinished

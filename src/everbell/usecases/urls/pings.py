@@ -49,10 +49,10 @@ async def receive(
     while True:
         now_us = services.clock.now_us()
         ping = Ping(kind=kind, at_us=now_us, code=code, text=text, rid=rid)
-        found = match(ping, *await _latest(services, job))
-        if found.key is not None and found.is_repeat:
-            return found.key
-        key = found.key
+        latest, upcoming = await _latest(services, job)
+        key, is_repeat = match(ping, latest, upcoming)
+        if key is not None and is_repeat:
+            return key
         if key is None:
             if kind == "log":
                 hint = "send it between /start and the end of the job"
@@ -68,14 +68,18 @@ async def receive(
 async def _latest(services: Services, job: Job) -> tuple[list[ReportedRun], ReportedRun | None]:
     """Return the latest runs of the job, newest first, and the next planned one."""
     where = RunFilter(job_id=job.id, future=False, now_us=services.clock.now_us())
-    found = await services.store.list_runs(where, LATEST)
+    stored_runs = await services.store.list_runs(where, LATEST)
     next_us = job.next_slot_us if may_plan(job, held=False) else None
     upcoming = None if next_us is None else RunKey(next_us, job.id)
-    keys = [run.key for run in found] + ([] if upcoming is None else [upcoming])
+    keys = [run.key for run in stored_runs]
+    if upcoming is not None:
+        keys.append(upcoming)
     pings = decode_pings(await services.store.recall([scope_of(key) for key in keys]))
 
     def reported(key: RunKey, trigger: Trigger, state: State) -> ReportedRun:
         return ReportedRun(key, trigger, state not in FINAL, pings.get(scope_of(key), ()))
 
-    runs = [reported(run.key, run.trigger, run.state) for run in found if run.key != upcoming]
-    return runs, None if upcoming is None else reported(upcoming, "schedule", "queued")
+    runs = [reported(run.key, run.trigger, run.state) for run in stored_runs if run.key != upcoming]
+    if upcoming is None:
+        return runs, None
+    return runs, reported(upcoming, "schedule", "queued")

@@ -23,7 +23,7 @@ def _key(job: Job) -> str:
 
 async def note_refusal(services: Services, job: Job, reason: str) -> None:
     """Log a refusal, and store it in place of the job's previous one."""
-    reason = "".join(it if it.isprintable() else " " for it in reason[:REASON_MAX])
+    reason = "".join(char if char.isprintable() else " " for char in reason[:REASON_MAX])
     log.warning("the start URL of job %s refused a request: %s", job.name, reason)
     stored = msgspec.json.encode((services.clock.now_us(), reason)).decode()
     try:
@@ -34,7 +34,10 @@ async def note_refusal(services: Services, job: Job, reason: str) -> None:
 
 async def last_refusal(services: Services, job: Job) -> str:
     """Return a sentence about the last refusal; "" if there is none as recent as the history."""
-    if not job.definition.start_by_url or not (stored := await services.store.meta(_key(job))):
+    if not job.definition.start_by_url:
+        return ""
+    stored = await services.store.meta(_key(job))
+    if not stored:
         return ""
     at_us, reason = msgspec.json.decode(stored, type=tuple[int, str])
     if services.clock.now_us() - at_us > services.settings.engine.history_days * DAY_S * US:

@@ -38,9 +38,9 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
     ``actor`` only gives the audit log an address. Raises ConflictError if the job is stopped or has
     too many queued runs, LimitError for too much data, and the errors of ``idempotency.plan``.
     """
-    given = RunInput(data=delivery.data)
+    run_input = RunInput(data=delivery.data)
     # Refusals come before the plan, so that a redelivery doesn't get the time of a refused one.
-    encode_input(given)
+    encode_input(run_input)
     await _refuse_stopped(services, job)
     # The token stands for the rights of the user who gave the job its URL.
     actor = replace(actor, name=START_URL, scopes=("run", "exec"))
@@ -48,7 +48,7 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
     plan = await idempotency.plan(services, actor, request, delivery.body, 0)
     key = RunKey(plan.slot_us, job.id, plan.trigger_id)
     run = await runs.trigger(
-        services, job, key, code=START_URL, reason=delivery.event, given=given, actor=actor
+        services, job, key, code=START_URL, reason=delivery.event, given=run_input, actor=actor
     )
     return run, plan.replayed
 
