@@ -66,26 +66,27 @@ def _layout(verb: str) -> Layout:
     )
 
 
-def _parse(text: str, given: dict[str, Any], anchor_us: int | None = None) -> Schedule:
+def _parse(text: str, options: dict[str, Any], anchor_us: int | None = None) -> Schedule:
     from everbell.domain.schedule import parse_schedule
     from everbell.domain.schedule.parse import check_new_text
     from everbell.domain.schedule.zones import get_zone
 
-    get_zone(given["tz"], given["tz"], 0)  # its error points into the zone, not into the text
-    start = _us(given["start_at"], given["tz"], "--start-at")
-    end = _us(given["end_at"], given["tz"], "--end-at")
+    zone = options["tz"]
+    get_zone(zone, zone, 0)  # its error points into the zone, not into the text
+    start_us = _parse_time_us(options["start_at"], zone, "--start-at")
+    end_us = _parse_time_us(options["end_at"], zone, "--end-at")
     check_new_text(text)
     return parse_schedule(
         text,
-        given["tz"],
-        anchor_us=anchor_us if start is None else start,
-        start_us=start,
-        end_us=end,
-        dst_gap=(given["dst_gap"] or Dst().gap).replace("-", "_"),
-        dst_overlap=given["dst_overlap"] or Dst().overlap,
-        week_start=given["week_start"] or field_default(Definition, "week_start"),
-        exclude=given["exclude"],
-        on_day_off=given["on_day_off"],
+        zone,
+        anchor_us=anchor_us if start_us is None else start_us,
+        start_us=start_us,
+        end_us=end_us,
+        dst_gap=(options["dst_gap"] or Dst().gap).replace("-", "_"),
+        dst_overlap=options["dst_overlap"] or Dst().overlap,
+        week_start=options["week_start"] or field_default(Definition, "week_start"),
+        exclude=options["exclude"],
+        on_day_off=options["on_day_off"],
     )
 
 
@@ -96,20 +97,20 @@ def _after(text: str | None, zone: str) -> datetime:
     return datetime.fromisoformat(time_in(text or "now", zone, "--after"))
 
 
-def _us(text: str | None, zone: str, flag: str) -> int | None:
+def _parse_time_us(text: str | None, zone: str, flag: str) -> int | None:
     if text is None:
         return None
     return int(datetime.fromisoformat(time_in(text, zone, flag)).timestamp()) * 1_000_000
 
 
 def _explained(
-    text: str, given: dict[str, Any], count: int, after: datetime
+    text: str, options: dict[str, Any], count: int, after: datetime
 ) -> tuple[Schedule, Explanation]:
     from everbell.domain.schedule.explain import explain as explained
 
     after_us = int(after.timestamp()) * 1_000_000
-    found = _parse(text, given, after_us)
-    return found, explained(found, after_us, count)
+    parsed = _parse(text, options, after_us)
+    return parsed, explained(parsed, after_us, count)
 
 
 def rows(slots: Iterable[Slot], tz: str, after: datetime) -> list[dict[str, Any]]:
@@ -128,15 +129,15 @@ def rows(slots: Iterable[Slot], tz: str, after: datetime) -> list[dict[str, Any]
     ]
 
 
-def _changes(found: Explanation, tz: str) -> list[dict[str, Any]]:
+def _changes(explanation: Explanation, tz: str) -> list[dict[str, Any]]:
     return [
         {
-            "at": iso_in(one.at_us, tz),
-            "before": one.before_s,
-            "after": one.after_s,
-            "note": one.note,
+            "at": iso_in(change.at_us, tz),
+            "before": change.before_s,
+            "after": change.after_s,
+            "note": change.note,
         }
-        for one in found.changes
+        for change in explanation.changes
     ]
 
 
@@ -153,34 +154,41 @@ def _changes(found: Explanation, tz: str) -> list[dict[str, Any]]:
     help="Number of times to show.",
 )
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
-def explain(text: str, count: int, after: str | None, **given: Any) -> None:
+def explain(text: str, count: int, after: str | None, **options: Any) -> None:
     """Explain a schedule: in words, with its next times and the effect of clock changes."""
-    since = _after(after, given["tz"])
-    found, said = _explained(text, given, count, since)
-    next_rows = rows(said.slots, found.tz, since)
-    excluded = rows(said.excluded, found.tz, since)
-    changes = _changes(said, found.tz)
+    since = _after(after, options["tz"])
+    parsed, explanation = _explained(text, options, count, since)
+    next_rows = rows(explanation.slots, parsed.tz, since)
+    excluded = rows(explanation.excluded, parsed.tz, since)
+    changes = _changes(explanation, parsed.tz)
     if state().form == "json":
-        data: dict[str, Any] = {"schedule": text, "timezone": found.tz, "words": said.words}
-        data |= {"warnings": list(said.warnings), "next": next_rows, "excluded": excluded}
-        print_json({"data": {**data, "clock_changes": changes}})
+        data = {
+            "schedule": text,
+            "timezone": parsed.tz,
+            "words": explanation.words,
+            "warnings": list(explanation.warnings),
+            "next": next_rows,
+            "excluded": excluded,
+            "clock_changes": changes,
+        }
+        print_json({"data": data})
         return
-    click.echo(said.words)
-    for warning in said.warnings:
+    click.echo(explanation.words)
+    change_dates = [change["at"][: len("YYYY-MM-DD")] for change in changes]
+    for warning in explanation.warnings:
         # What happens at the next clock changes is shown below.
-        if not any(change["at"][:10] in warning for change in changes):
+        if not any(date in warning for date in change_dates):
             note(warning)
-    for row in sorted(next_rows + excluded, key=lambda one: str(one["utc"])):
+    for row in sorted(next_rows + excluded, key=lambda row: str(row["utc"])):
         tail = f"  ({row['note']})" if row["note"] else ""
-        click.echo(f"  {local_time(row['at'], found.tz)}  {row['in']}{tail}")
+        click.echo(f"  {local_time(row['at'], parsed.tz)}  {row['in']}{tail}")
     if count and not next_rows:
         click.echo("  no more runs")
     for change in changes:
-        way = "forward" if change["after"] > change["before"] else "back"
+        direction = "forward" if change["after"] > change["before"] else "back"
         moved = rough_duration(abs(change["after"] - change["before"]))
-        click.echo(
-            f"clocks go {way} {moved} at {local_time(change['at'], found.tz)}: {change['note']}"
-        )
+        changed_at = local_time(change["at"], parsed.tz)
+        click.echo(f"clocks go {direction} {moved} at {changed_at}: {change['note']}")
 
 
 @schedule.command("next", layout=_layout("next"))
@@ -196,23 +204,23 @@ def explain(text: str, count: int, after: str | None, **given: Any) -> None:
     help="Number of times to show.",
 )
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
-def next_(text: str, count: int, after: str | None, **given: Any) -> None:
+def next_(text: str, count: int, after: str | None, **options: Any) -> None:
     """Print the next times of a schedule."""
-    since = _after(after, given["tz"])
-    found, said = _explained(text, given, count, since)
+    since = _after(after, options["tz"])
+    parsed, explanation = _explained(text, options, count, since)
     columns = [("AT", "at"), ("UTC", "utc"), ("IN", "in"), ("NOTE", "note")]
-    print_answer({"data": rows(said.slots, found.tz, since)}, columns)
+    print_answer({"data": rows(explanation.slots, parsed.tz, since)}, columns)
 
 
 @schedule.command("check")
 @_options
-def check(text: str, **given: Any) -> None:
+def check(text: str, **options: Any) -> None:
     """Check a schedule; exit code 2 if it is invalid."""
-    found = _parse(text, given)
-    warnings = found.lint(SystemClock().now_us())
+    parsed = _parse(text, options)
+    warnings = parsed.lint(SystemClock().now_us())
     for warning in warnings:
         note(warning)
     if state().form == "json":
-        print_json({"data": {"ok": True, "words": found.describe(), "warnings": warnings}})
+        print_json({"data": {"ok": True, "words": parsed.describe(), "warnings": warnings}})
     else:
         click.echo("ok")

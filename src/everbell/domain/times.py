@@ -44,23 +44,23 @@ def parse_duration(value: str | float) -> float:
     Raises ValueError with the reason.
     """
     text = str(value).strip().lower()
-    wrong = ValueError("is not a duration, such as 30s, 5m, 1h30m or 5 minutes")
+    invalid = ValueError("is not a duration, such as 30s, 5m, 1h30m or 5 minutes")
     if isinstance(value, bool) or not text or len(text) > MAX_LENGTH:
-        raise wrong
+        raise invalid
     if re.fullmatch(r"\d+(\.\d+)?", text):
         return float(text)
     if isinstance(value, int | float):
         if not math.isfinite(value):
-            raise wrong
+            raise invalid
         return float(value)
     seconds = 0.0
     end = 0
     while end < len(text):
-        found = _PART.match(text, end)
-        if found is None or found[2] not in _UNITS_S:
-            raise wrong
-        seconds += float(found[1]) * _UNITS_S[found[2]]
-        end = found.end()
+        match = _PART.match(text, end)
+        if match is None or match[2] not in _UNITS_S:
+            raise invalid
+        seconds += float(match[1]) * _UNITS_S[match[2]]
+        end = match.end()
     return seconds
 
 
@@ -77,7 +77,8 @@ def duration_text(seconds: float, *, days: bool = True) -> str:
         return f"{Decimal(str(seconds)).normalize():f}s"
     left = int(seconds)
     parts = ""
-    for unit, size in _SHORT if days else _SHORT[1:]:
+    units = _SHORT if days else _SHORT[1:]
+    for unit, size in units:
         if left >= size:
             parts += f"{left // size}{unit}"
             left %= size
@@ -123,19 +124,19 @@ def parse_time(
         ValueError: the reason, to be put after the text or the name of its field.
     """
     text = text.strip()
-    others = "2h ago or yesterday 18:00" if past else "in 2h or tomorrow 09:00"
-    wrong = ValueError(f"is not a time, such as 2026-03-29T01:00:00Z, {others}")
+    examples = "2h ago or yesterday 18:00" if past else "in 2h or tomorrow 09:00"
+    invalid = ValueError(f"is not a time, such as 2026-03-29T01:00:00Z, {examples}")
     if len(text) > MAX_LENGTH:
-        raise wrong
+        raise invalid
     relative = _relative(text.lower(), now_us, zone, past=past)
     if relative is not None:
         return relative
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
-        raise wrong from None
+        raise invalid from None
     if at.tzinfo is None:
-        if zone is None and len(text) > 10:
+        if zone is None and len(text) > len("YYYY-MM-DD"):
             raise ValueError(_NO_ZONE)
         at = at.replace(tzinfo=zone or UTC)
     return (at - _EPOCH) // _US
@@ -152,34 +153,37 @@ def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool)
     """Return a relative time; None if the text isn't one."""
     day = _DAY.fullmatch(text)
     clock = _CLOCK.fullmatch(text)
-    span = _span_us(text)
-    if day is None and clock is None and span is None and text != "now":
+    span_us = _span_us(text)
+    if day is None and clock is None and span_us is None and text != "now":
         return None
     if now_us is None:
         raise ValueError("counts from now: give a date and a time, such as 2026-03-29T01:00:00Z")
-    if span is not None or text == "now":
-        span = span or 0
-        return now_us + (-abs(span) if past and not text.startswith(("in ", "now")) else span)
+    if text == "now":
+        return now_us
+    if span_us is not None:
+        if past and not text.startswith(("in ", "now")):
+            return now_us - abs(span_us)
+        return now_us + span_us
     if zone is None:
         raise ValueError(_NO_ZONE)
     today = (_EPOCH + timedelta(microseconds=now_us)).astimezone(zone).date()
     if day is None:
         first = today
-        step = 1
-        at = text
+        step_days = 1
+        clock_text = text
     elif day[1] in _DAYS:
         return _at_clock(today + timedelta(days=_DAYS[day[1]]), day[2] or "00:00", zone)
     else:
         ahead = (_WEEKDAY[day[1]] - today.weekday()) % 7
         first = today + timedelta(days=ahead)
-        step = 7
-        at = day[2] or "00:00"
-    found = _at_clock(first, at, zone)
-    if past and found > now_us:
-        return _at_clock(first - timedelta(days=step), at, zone)
-    if not past and found < now_us:
-        return _at_clock(first + timedelta(days=step), at, zone)
-    return found
+        step_days = 7
+        clock_text = day[2] or "00:00"
+    at_us = _at_clock(first, clock_text, zone)
+    if past and at_us > now_us:
+        return _at_clock(first - timedelta(days=step_days), clock_text, zone)
+    if not past and at_us < now_us:
+        return _at_clock(first + timedelta(days=step_days), clock_text, zone)
+    return at_us
 
 
 def _span_us(text: str) -> int | None:
@@ -198,11 +202,13 @@ def _span_us(text: str) -> int | None:
 
 
 def _at_clock(day: date, clock: str, zone: tzinfo) -> int:
-    found = _CLOCK.fullmatch("12:00" if clock == "noon" else clock)
-    if found is None:
+    match = _CLOCK.fullmatch("12:00" if clock == "noon" else clock)
+    if match is None:
         raise ValueError(f"has no time of day that can be read: `{clock[:20]}`")
-    hour, minute, second = (int(part or 0) for part in found.groups()[:3])
-    if half := found[6]:
-        hour = int(found[4]) % 12 + 12 * (half == "p")
-        minute = int(found[5] or 0)
+    hour, minute, second = (int(part or 0) for part in match.groups()[:3])
+    if half := match[6]:
+        hour = int(match[4]) % 12
+        if half == "p":
+            hour += 12
+        minute = int(match[5] or 0)
     return (datetime.combine(day, time(hour, minute, second), zone) - _EPOCH) // _US

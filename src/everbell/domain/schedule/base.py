@@ -103,15 +103,15 @@ class Schedule(ABC):
     def slots_us(self, after_us: int, limit: int, until_us: int | None = None) -> list[int]:
         """Return up to ``limit`` slots after one point in time and not later than another."""
         check_budget()
-        found: list[int] = []
+        slots: list[int] = []
         step = self.next_us
         at = step(after_us) if limit > 0 else None
         while at is not None and (until_us is None or at <= until_us):
-            found.append(at)
-            if len(found) >= limit:
+            slots.append(at)
+            if len(slots) >= limit:
                 break
             at = step(at)
-        return found
+        return slots
 
     def slots(self, after: datetime, limit: int) -> list[datetime]:
         """Return the next slots after an aware datetime, in the schedule's time zone.
@@ -129,12 +129,12 @@ class Schedule(ABC):
             NaiveDatetimeError: ``before`` has no zone.
         """
         zone = ZoneInfo(self._tz)
-        found: list[datetime] = []
+        slots: list[datetime] = []
         at = self.previous_us(to_us(before))
-        while at is not None and len(found) < limit:
-            found.append(aware(at, zone))
+        while at is not None and len(slots) < limit:
+            slots.append(aware(at, zone))
             at = self.previous_us(at)
-        return found
+        return slots
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Schedule) and self._key == other._key

@@ -20,7 +20,9 @@ _WEEKEND = (WEEKDAYS[6], WEEKDAYS[0])
 
 def zone_name(zone: tzinfo) -> str:
     """Return the name of a zone of zoneinfo or pytz. Raises ScheduleError if it has none."""
-    name = "UTC" if zone == UTC else getattr(zone, "key", None) or getattr(zone, "zone", None)
+    if zone == UTC:
+        return "UTC"
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None)
     if not name:
         message = f"the time zone {zone!r} has no name"
         hint = 'use ZoneInfo("Europe/Stockholm")'
@@ -120,9 +122,9 @@ class Period(When):
                 position=0,
                 hint="make a job for each, or use cron(...)",
             )
-        found = [_clock(time) for time in times]
-        shown = ",".join(":".join(f"{part:02}" for part in one) for one in found)
-        return When(f"times {shown}", self.timezone)
+        clocks = [_clock(time) for time in times]
+        listed = ",".join(f"{hour:02}:{minute:02}:{second:02}" for hour, minute, second in clocks)
+        return When(f"times {listed}", self.timezone)
 
 
 class Count:
@@ -255,7 +257,8 @@ def _days(owner: object, name: str) -> Days:
 
 
 def _elapsed(seconds: float) -> When:
-    return When(f"@every {f'{seconds:f}'.rstrip('0').rstrip('.')}s")
+    number = f"{seconds:f}".rstrip("0").rstrip(".")
+    return When(f"@every {number}s")
 
 
 every = Every()
@@ -283,6 +286,9 @@ def _clock(text: str) -> tuple[int, int, int]:
     hour = int(match[1])
     minute = int(match[2] or 0)
     second = int(match[3] or 0)
-    if match[4]:
-        hour = hour % 12 + 12 * (match[4].lower() == "pm")
+    half = match[4]
+    if half:
+        hour %= 12
+        if half.lower() == "pm":
+            hour += 12
     return hour, minute, second

@@ -8,7 +8,7 @@ from bisect import bisect_left, bisect_right
 NONE = -1
 
 
-def _low(mask: int) -> int:
+def _lowest_bit(mask: int) -> int:
     return (mask & -mask).bit_length() - 1
 
 
@@ -49,8 +49,8 @@ class ListTimes(ClockTimes):
             hours |= 1 << time // 3600
             minutes |= 1 << time // 60 % 60
             seconds |= 1 << time % 60
-        full = seconds.bit_count() * minutes.bit_count() * hours.bit_count()
-        return (seconds, minutes, hours) if full == len(self.times) else (-1, *self.times)
+        combinations = seconds.bit_count() * minutes.bit_count() * hours.bit_count()
+        return (seconds, minutes, hours) if combinations == len(self.times) else (-1, *self.times)
 
     def at_or_after(self, second: int) -> int:
         """The first member at or after a second of the day, or -1."""
@@ -66,18 +66,26 @@ class ListTimes(ClockTimes):
 class MaskTimes(ClockTimes):
     """All combinations of an hour, a minute and a second mask."""
 
-    __slots__ = ("_first_ms", "_high_s", "_last_ms", "_low_s", "hours", "minutes", "seconds")
+    __slots__ = (
+        "_first_in_hour",
+        "_high_s",
+        "_last_in_hour",
+        "_low_s",
+        "hours",
+        "minutes",
+        "seconds",
+    )
 
     def __init__(self, seconds: int, minutes: int, hours: int) -> None:
         self.seconds = seconds
         self.minutes = minutes
         self.hours = hours
-        self._low_s = _low(seconds)
+        self._low_s = _lowest_bit(seconds)
         self._high_s = seconds.bit_length() - 1
-        self._first_ms = _low(minutes) * 60 + self._low_s
-        self._last_ms = (minutes.bit_length() - 1) * 60 + self._high_s
-        self.first = _low(hours) * 3600 + self._first_ms
-        self.last = (hours.bit_length() - 1) * 3600 + self._last_ms
+        self._first_in_hour = _lowest_bit(minutes) * 60 + self._low_s
+        self._last_in_hour = (minutes.bit_length() - 1) * 60 + self._high_s
+        self.first = _lowest_bit(hours) * 3600 + self._first_in_hour
+        self.last = (hours.bit_length() - 1) * 3600 + self._last_in_hour
 
     def rule(self) -> tuple[int, ...]:
         """The three masks."""
@@ -85,6 +93,7 @@ class MaskTimes(ClockTimes):
 
     def at_or_after(self, second: int) -> int:
         """The first member at or after a second of the day, or -1."""
+        # `mask & -mask` keeps the lowest bit. Calling `_lowest_bit` would slow every step down.
         hour, rest = divmod(second, 3600)
         if self.hours >> hour & 1:
             minute, rest = divmod(rest, 60)
@@ -100,7 +109,7 @@ class MaskTimes(ClockTimes):
         left = self.hours >> (hour + 1)
         if not left:
             return NONE
-        return (hour + (left & -left).bit_length()) * 3600 + self._first_ms
+        return (hour + (left & -left).bit_length()) * 3600 + self._first_in_hour
 
     def at_or_before(self, second: int) -> int:
         """The last member at or before a second of the day, or -1."""
@@ -117,4 +126,4 @@ class MaskTimes(ClockTimes):
         left = self.hours & ((1 << hour) - 1)
         if not left:
             return NONE
-        return (left.bit_length() - 1) * 3600 + self._last_ms
+        return (left.bit_length() - 1) * 3600 + self._last_in_hour

@@ -10,7 +10,7 @@ from everbell.domain.schedule import fields
 from everbell.domain.schedule.clock_times import ListTimes, MaskTimes
 from everbell.domain.schedule.days import DayRule, DayTable
 from everbell.domain.schedule.describe import describe_cron
-from everbell.domain.schedule.fields import Field, FieldParser
+from everbell.domain.schedule.fields import CronFields, FieldParser
 from everbell.domain.schedule.lint import lint_cron
 from everbell.domain.schedule.options import Options
 from everbell.domain.schedule.wall import WallSchedule
@@ -24,7 +24,6 @@ DESCRIPTORS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-_OTHERS = ("@every", "@at", "@reboot")
 _ORDER = (
     fields.SECOND,
     fields.MINUTE,
@@ -51,10 +50,10 @@ def parse_descriptor(options: Options, word: str, at: int) -> WallSchedule:
                 "to run a job after a restart, give it no schedule and the tag @reboot",
             )
         lowered = word.lower()
-        known = (*DESCRIPTORS, *_OTHERS[:2])
-        close = difflib.get_close_matches(lowered[:20], known, 1, 0.6)
-        case = " (descriptors are lower case)" if lowered in known else ""
-        hint = f"did you mean {close[0]}?{case}" if close else "known: " + ", ".join(known)
+        descriptors = (*DESCRIPTORS, "@every", "@at")
+        close = difflib.get_close_matches(lowered[:20], descriptors, 1, 0.6)
+        case = " (descriptors are lower case)" if lowered in descriptors else ""
+        hint = f"did you mean {close[0]}?{case}" if close else "known: " + ", ".join(descriptors)
         options.fail(at, f"unknown descriptor {word[:20]!r}", hint)
     return build_cron(options, _split(cron, 0), cron)
 
@@ -75,9 +74,10 @@ def _wrong_count(options: Options, words: list[tuple[str, int]], at: int) -> Non
     count = len(words)
     if count == 0:
         options.fail(at, "the schedule is empty", _FORMS)
-    if re.match(r"[A-Za-z]{2,}", words[0][0]):
-        options.fail(words[0][1], f"can't read {words[0][0][:20]!r} as a schedule", _FORMS)
-    position = words[7][1] if count > 7 else words[-1][1]
+    first_word, first_at = words[0]
+    if re.match(r"[A-Za-z]{2,}", first_word):
+        options.fail(first_at, f"can't read {first_word[:20]!r} as a schedule", _FORMS)
+    _, position = words[7] if count > 7 else words[-1]
     hint = _FORMS if count < 5 else "give the schedule only, without a command after it"
     options.fail(position, f"a cron expression has 5, 6 or 7 fields, not {count}", hint)
 
@@ -94,18 +94,20 @@ def build_cron(
     ``times``: sorted seconds of the day, in place of those that the fields give.
     ``warnings``: about the phrase that the fields come from.
     """
-    six = len(words) == 6
+    has_six_fields = len(words) == 6
     if len(words) == 5:
         words = [("0", 0), *words]
-    parsed = tuple(
+    in_order = [
         FieldParser(kind, word, whole=whole, position=position, hash_key=options.hash_key).parse()
         for kind, (word, position) in zip(_ORDER, words, strict=False)
-    )
-    second, minute, hour = parsed[:3]
+    ]
+    parsed = CronFields(*in_order)
+    minute = parsed.minute
+    hour = parsed.hour
     # As in Debian's cron, the first character of the minute and hour fields decides.
-    wild = minute.text.startswith("*") or hour.text.startswith("*")
-    if wild and options.on_day_off:
-        position = (minute if minute.text.startswith("*") else hour).position
+    is_wildcard = minute.text.startswith("*") or hour.text.startswith("*")
+    if is_wildcard and options.on_day_off:
+        position = minute.position if minute.text.startswith("*") else hour.position
         hint = "write fixed times such as 0 9 25 * *, or leave on_day_off out and exclude sat,sun"
         options.fail(position, "on_day_off can't move every minute or every hour", hint)
     days = DayTable(day_rule(parsed))
@@ -115,22 +117,23 @@ def build_cron(
         options.identity,
         options.zone,
         days,
-        ListTimes(times) if times else MaskTimes(second.mask, minute.mask, hour.mask),
-        gap=options.gap and not wild,
-        overlap="both" if wild else options.overlap,
+        ListTimes(times) if times else MaskTimes(parsed.second.mask, minute.mask, hour.mask),
+        gap=options.gap and not is_wildcard,
+        overlap="both" if is_wildcard else options.overlap,
         words=partial(describe_cron, parsed, times),
-        lint=lambda: warnings + lint_cron(parsed, six=six),
+        lint=lambda: warnings + lint_cron(parsed, has_six_fields=has_six_fields),
     )
 
 
-def day_rule(parsed: tuple[Field, ...]) -> DayRule:
-    """Return the rule for days from seven (or six) parsed fields."""
-    day, month, weekday = parsed[3:6]
-    year = parsed[6] if len(parsed) > 6 else None
+def day_rule(parsed: CronFields) -> DayRule:
+    """Return the rule for days of a cron expression."""
+    day = parsed.day
+    weekday = parsed.weekday
+    year = parsed.year
     return DayRule(
         days=day.mask,
         weekdays=weekday.mask,
-        months=month.mask,
+        months=parsed.month.mask,
         years=() if year is None or year.every else tuple(year.values()),
         from_end=day.from_end,
         nearest=day.nearest,
@@ -139,12 +142,12 @@ def day_rule(parsed: tuple[Field, ...]) -> DayRule:
     )
 
 
-def _never(options: Options, parsed: tuple[Field, ...]) -> None:
-    day = parsed[3]
-    month = parsed[4]
+def _never(options: Options, parsed: CronFields) -> None:
+    day = parsed.day
+    month = parsed.month
     names = ", ".join(fields.MONTHS[value - 1].capitalize() for value in month.values())
     message = f"this date never occurs: day of month {day.text} in {names}"
-    if len(parsed) > 6 and not parsed[6].every:
-        message += f" of {parsed[6].text}"
+    if parsed.year is not None and not parsed.year.every:
+        message += f" of {parsed.year.text}"
     hint = "for the last day of a month write L, such as 0 0 L * *"
     options.fail(day.position, message, hint)

@@ -24,8 +24,8 @@ _LENGTHS = (0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 
 def month_length(year: int, month: int) -> int:
     """Return the number of days in a month."""
-    leap = month == 2 and year % 4 == 0 and (year % 100 != 0 or year % 400 == 0)
-    return 29 if leap else _LENGTHS[month]
+    is_leap_month = month == 2 and year % 4 == 0 and (year % 100 != 0 or year % 400 == 0)
+    return 29 if is_leap_month else _LENGTHS[month]
 
 
 class DayRule(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,9 +59,10 @@ class DayRule(msgspec.Struct, frozen=True, kw_only=True):
         for day in range(length):
             if self.weekdays >> ((first_weekday + day) % 7) & 1:
                 by_weekday |= 1 << day
-        for weekday, k in self.nth:
+        for weekday, rank in self.nth:
             first = (weekday - first_weekday) % 7
-            day = first + 7 * (k - 1) if k else first + 7 * ((length - 1 - first) // 7)
+            weeks_later = rank - 1 if rank else (length - 1 - first) // 7
+            day = first + 7 * weeks_later
             if day < length:
                 by_weekday |= 1 << day
         return by_date & by_weekday if self.both else by_date | by_weekday
@@ -109,10 +110,10 @@ class DayTable:
         month = at.month
         for year in self._years(at.year, last_year):
             first = month + 1 if year == at.year else 1
-            rest = self.rule.months >> first << first
-            while rest:
-                month = (rest & -rest).bit_length() - 1
-                rest &= rest - 1
+            months_left = self.rule.months >> first << first
+            while months_left:
+                month = (months_left & -months_left).bit_length() - 1
+                months_left &= months_left - 1
                 window = self._window(year, month)
                 if window.mask:
                     return window
@@ -123,10 +124,11 @@ class DayTable:
         at = date.fromordinal(day + EPOCH_ORDINAL)
         month = at.month
         for year in self._years_back(at.year, first_year):
-            rest = self.rule.months & ((1 << month) - 1 if year == at.year else ALL_MONTHS)
-            while rest:
-                month = rest.bit_length() - 1
-                rest ^= 1 << month
+            earlier_months = (1 << month) - 1 if year == at.year else ALL_MONTHS
+            months_left = self.rule.months & earlier_months
+            while months_left:
+                month = months_left.bit_length() - 1
+                months_left ^= 1 << month
                 window = self._window(year, month)
                 if window.mask:
                     return window
@@ -134,20 +136,14 @@ class DayTable:
 
     def possible(self) -> bool:
         """Return whether any day can match (all 28 types of months occur within 400 years)."""
-        if self.rule.years:
-            return any(
-                self._window(year, month).mask
-                for year in self.rule.years
-                for month in range(1, 13)
-                if self.rule.months >> month & 1
-            )
-        return any(
-            self.rule.mask(length, weekday)
-            for month in range(1, 13)
-            if self.rule.months >> month & 1
-            for length in {_LENGTHS[month], 29 if month == 2 else _LENGTHS[month]}
-            for weekday in range(7)
-        )
+        rule = self.rule
+        months = [month for month in range(1, 13) if rule.months >> month & 1]
+        if rule.years:
+            return any(self._window(year, month).mask for year in rule.years for month in months)
+        lengths = [_LENGTHS[month] for month in months]
+        if 2 in months:
+            lengths.append(29)
+        return any(rule.mask(length, weekday) for length in lengths for weekday in range(7))
 
     def _years(self, first: int, last: int) -> Iterator[int]:
         if not self.rule.years:
@@ -166,9 +162,9 @@ class DayTable:
         mask = 0
         if rule.months >> month & 1 and (not rule.years or year in rule.years):
             shape = (length, ordinal % 7)  # ordinal 7 was a Sunday
-            known = self._masks.get(shape)
-            if known is None:
-                known = self._masks[shape] = rule.mask(*shape)
-            mask = known
+            cached = self._masks.get(shape)
+            if cached is None:
+                cached = self._masks[shape] = rule.mask(*shape)
+            mask = cached
         first = ordinal - EPOCH_ORDINAL
         return Window(first, first + length, mask)

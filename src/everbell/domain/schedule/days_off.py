@@ -26,19 +26,22 @@ _NAMED_MAX = 3
 
 def moved_note(schedule: Schedule, slot_us: int) -> str:
     """Return from which days a slot has moved; "" = it hasn't."""
-    if isinstance(schedule, PinnedSchedule) and (note := schedule.note_at(slot_us)):
-        return note
+    if isinstance(schedule, PinnedSchedule):
+        note = schedule.note_at(slot_us)
+        if note:
+            return note
     days = _days(schedule)
     if not isinstance(days, MovedDays):
         return ""
-    day = _day(schedule, slot_us - schedule.core()[1])
+    _, shift_us = schedule.core()
+    day = _day(schedule, slot_us - shift_us)
     origins = days.origins(day)
-    moved = [it for it in origins if it != day]
+    moved = [origin for origin in origins if origin != day]
     if not moved:
         return ""
     if len(origins) == 1:
         return f"moved from {_day_text(moved[0])}, which {_why_off(days, moved[0])}"
-    named = join_words([_day_text(it) for it in moved[:_NAMED_MAX]])
+    named = join_words([_day_text(origin) for origin in moved[:_NAMED_MAX]])
     if len(moved) > _NAMED_MAX:
         named = f"{len(moved)} days off"
     return f"also stands for {named}" if day in origins else f"moved from {named}"
@@ -74,9 +77,10 @@ def too_far_warning(schedule: Schedule, after_us: int) -> str:
     """Return a warning if a slot of the next year has no working day to move to; "" = none."""
     days = _days(schedule)
     today = _day(schedule, after_us)
-    if not isinstance(days, MovedDays) or (day := _first_dropped(days, today)) is None:
+    if not isinstance(days, MovedDays):
         return ""
-    if schedule.next_us(after_us) is None:
+    day = _first_dropped(days, today)
+    if day is None or schedule.next_us(after_us) is None:
         return ""
     why = f"no working day is within {MOVE_MAX} days"
     return f"the run of {_day_text(day, year=True)} is dropped: {why}"
@@ -87,16 +91,18 @@ def cut_off_warning(
 ) -> str:
     """Return a warning if a coming slot moves across the job's start or end; "" = none does."""
     days = _days(schedule)
-    (core, shift_us) = schedule.core()
+    core, shift_us = schedule.core()
     if not isinstance(days, MovedDays):
         return ""
-    outside: list[tuple[int, str]] = []
-    if start_us is not None and (at := core.previous_us(start_us - shift_us)) is not None:
-        outside.append((at, "before the job's start"))
-    if end_us is not None and (at := core.next_us(end_us - shift_us)) is not None:
-        outside.append((at, "after the job's end"))
+    outside: list[tuple[int | None, str]] = []
+    if start_us is not None:
+        outside.append((core.previous_us(start_us - shift_us), "before the job's start"))
+    if end_us is not None:
+        outside.append((core.next_us(end_us - shift_us), "after the job's end"))
     first_us = after_us if start_us is None else max(after_us, start_us)
     for at, where in outside:
+        if at is None:
+            continue
         day = _day(schedule, at)
         for origin in days.origins(day):
             planned_us = at + shift_us + (origin - day) * _DAY_US
@@ -120,9 +126,8 @@ def excluded_warning(schedule: Schedule, after_us: int) -> str:
     more = f" and {len(lost) - 1} more in the next year" if len(lost) > 1 else ""
     text = f"the run of {_day_text(day, year=True)}{more} won't happen"
     text += f", because of the exclusion `{schedule.calendar.entry_at(lost[0])}`"
-    can_move = _days(schedule) is not None and not isinstance(
-        _days(schedule), MovedDays | WorkingDays
-    )
+    days = _days(schedule)
+    can_move = days is not None and not isinstance(days, MovedDays | WorkingDays)
     if can_move and schedule.calendar.covers_day(day):
         text += "; to move such runs, set on_day_off (--on-day-off previous, or next)"
     return text
@@ -135,7 +140,7 @@ def _first_dropped(days: MovedDays, today: int) -> int | None:
 
 
 def _has_slot_on(schedule: Schedule, day: int) -> bool:
-    shift_us = schedule.core()[1]
+    _, shift_us = schedule.core()
     # No zone is a whole day ahead of UTC.
     at = schedule.next_us((day - 1) * _DAY_US + shift_us)
     while at is not None and _day(schedule, at - shift_us) < day:
@@ -155,7 +160,7 @@ def _day_end_us(schedule: Schedule, at_us: int) -> int:
 
 
 def _days(schedule: Schedule) -> DayTable | None:
-    core = schedule.core()[0]
+    core, _ = schedule.core()
     return core.days if isinstance(core, WallSchedule) else None
 
 
@@ -173,5 +178,7 @@ def _why_off(days: MovedDays, day: int) -> str:
 def _day_text(day: int, *, year: bool = False) -> str:
     """Return ``Fri 25 Dec``, whatever the locale."""
     at = date.fromordinal(day + EPOCH_ORDINAL)
-    text = f"{WEEKDAYS[at.isoweekday() % 7][:3]} {at.day} {MONTHS[at.month - 1][:3]}".title()
+    weekday = WEEKDAYS[at.isoweekday() % 7]
+    month = MONTHS[at.month - 1]
+    text = f"{weekday[:3]} {at.day} {month[:3]}".title()
     return f"{text} {at.year}" if year else text

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+from itertools import product
 from math import prod
 
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.schedule import fields
-from everbell.domain.schedule.fields import Field
+from everbell.domain.schedule.fields import CronFields, Field
 from everbell.domain.schedule.words import clock_words, join_words, ordinal
 
+_ONLY_ZERO = 1
+"""The mask of a field whose only value is 0."""
 _MAX_TIMES = 6
 _MAX_STEPS = 4
 """With more hours than this, even steps are said as a rhythm."""
 
 
-def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str:
+def describe_cron(parsed: CronFields, times: tuple[int, ...] = ()) -> str:
     """Return parsed cron fields in English, without the time zone; ``phrases`` reads most of it.
 
     ``times``: seconds of the day, in place of those that the fields give.
     """
-    second, minute, hour = parsed[:3]
-    days = _days(*parsed[3:6])
-    if len(parsed) > 6 and not parsed[6].every:
-        days += " of " + _numbers(parsed[6])
+    second = parsed.second
+    minute = parsed.minute
+    hour = parsed.hour
+    days = _days(parsed.day, parsed.month, parsed.weekday)
+    if parsed.year is not None and not parsed.year.every:
+        days += " of " + _numbers(parsed.year)
     if times:
         return f"{days} at {join_words([clock_words(time) for time in times])}"
-    if _are_few(second, minute, hour) and not (_is_rhythm(hour) and second.mask == 1):
+    has_seconds = second.mask != _ONLY_ZERO
+    if _are_few(second, minute, hour) and (has_seconds or not _is_rhythm(hour)):
         return f"{days} {_times(second, minute, hour)}"
-    words = (second.mask == 1 and _rhythm(minute, hour)) or _times(second, minute, hour)
+    rhythm = "" if has_seconds else _rhythm(minute, hour)
+    words = rhythm or _times(second, minute, hour)
     if days == "every day":
         return words
     return f"{words}, on {days}" if days.startswith("the ") else f"{words}, {days}"
@@ -35,7 +42,7 @@ def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str
 
 def _rhythm(minute: Field, hour: Field) -> str:
     """Return ``every hour at :15`` and the like; empty = the fields are too irregular."""
-    hours = _values(hour)
+    hours = hour.values()
     step = _even_step(hour)
     if hour.every or step:
         window = ""
@@ -48,8 +55,8 @@ def _rhythm(minute: Field, hour: Field) -> str:
     if not _are_few(minute):
         return ""
     every = f"every {step} hours" if step else "every hour"
-    marks = join_words([f":{value:02}" for value in _values(minute)])
-    at = ", on the hour" if minute.mask == 1 else f" at {marks}"
+    marks = join_words([f":{value:02}" for value in minute.values()])
+    at = ", on the hour" if minute.mask == _ONLY_ZERO else f" at {marks}"
     return every + at + _offset(hour) + window
 
 
@@ -58,29 +65,28 @@ def _is_rhythm(hour: Field) -> bool:
     return _even_step(hour) is not None and hour.mask.bit_count() > _MAX_STEPS
 
 
-def _values(field: Field) -> list[int]:
-    return field.values()
-
-
 def _are_few(*clock: Field) -> bool:
     """Return whether the times of a day can be listed."""
     return prod(field.mask.bit_count() for field in clock) <= _MAX_TIMES
 
 
+def _listed_times(seconds: Field, minutes: Field, hours: Field) -> str:
+    texts = []
+    for hour, minute, second in product(hours.values(), minutes.values(), seconds.values()):
+        text = f"{hour:02}:{minute:02}"
+        if seconds.mask != _ONLY_ZERO:
+            text += f":{second:02}"
+        texts.append(text)
+    return join_words(texts)
+
+
 def _times(second: Field, minute: Field, hour: Field) -> str:
     if _are_few(second, minute, hour):
-        return "at " + join_words(
-            [
-                f"{h:02}:{m:02}" + (f":{s:02}" if second.mask != 1 else "")
-                for h in _values(hour)
-                for m in _values(minute)
-                for s in _values(second)
-            ]
-        )
+        return "at " + _listed_times(second, minute, hour)
     parts = []
-    if second.mask != 1:
+    if second.mask != _ONLY_ZERO:
         parts.append(_clock(second))
-    if second.mask == 1 or not minute.every:
+    if second.mask == _ONLY_ZERO or not minute.every:
         parts.append(_clock(minute))
     if not hour.every:
         parts.append("of " + _clock(hour) if _is_rhythm(hour) else f"of the hours {_numbers(hour)}")
@@ -107,7 +113,7 @@ def _even_step(field: Field) -> int | None:
 
     Only the values count, so a step, a list and ``H`` get the same words. None for ``*``.
     """
-    values = _values(field)
+    values = field.values()
     if field.every or len(values) < 2:
         return None
     span = field.kind.high + 1
@@ -118,27 +124,35 @@ def _even_step(field: Field) -> int | None:
 
 def _offset(field: Field) -> str:
     """Return ``, from second 4`` for even steps that don't begin at 0."""
-    first = _values(field)[0]
+    first = field.values()[0]
     return f", from {field.kind.name} {first}" if first and _even_step(field) else ""
 
 
 def _numbers(field: Field) -> str:
     """Return values, with ranges of three or more: ``1, 9 to 17 and 20``."""
-    return join_words([f"{a}" if a == b else f"{a} to {b}" for a, b in _runs(_values(field))])
+    ranges = _ranges(field.values())
+    return join_words([f"{low}" if low == high else f"{low} to {high}" for low, high in ranges])
 
 
-def _runs(values: list[int]) -> list[tuple[int, int]]:
-    runs: list[tuple[int, int]] = []
+def _ranges(values: list[int]) -> list[tuple[int, int]]:
+    """Return the ends of three or more consecutive values; any other value is its own range."""
+    groups: list[list[int]] = []
     for value in values:
-        if runs and runs[-1][1] == value - 1:
-            runs[-1] = (runs[-1][0], value)
+        if groups and groups[-1][-1] == value - 1:
+            groups[-1].append(value)
         else:
-            runs.append((value, value))
-    return [one for a, b in runs for one in ([(a, b)] if b - a != 1 else [(a, a), (b, b)])]
+            groups.append([value])
+    ranges = []
+    for group in groups:
+        if len(group) >= 3:
+            ranges.append((group[0], group[-1]))
+        else:
+            ranges += [(value, value) for value in group]
+    return ranges
 
 
 def _days(day: Field, month: Field, weekday: Field) -> str:
-    months = join_words([fields.MONTHS[one - 1].capitalize() for one in _values(month)])
+    months = join_words([fields.MONTHS[number - 1].capitalize() for number in month.values()])
     in_months = "" if month.every else f" in {months}"
     is_either = not (day.star or weekday.star)
     if (day.every and weekday.every) or (is_either and (day.every or weekday.every)):
@@ -146,7 +160,8 @@ def _days(day: Field, month: Field, weekday: Field) -> str:
     by_weekday = _weekdays(weekday)
     by_date = _dates(day)
     if day.every and not weekday.nth:
-        return ("" if " to " in by_weekday else "every ") + by_weekday + in_months
+        every = "" if " to " in by_weekday else "every "
+        return f"{every}{by_weekday}{in_months}"
     if day.every:
         if weekday.mask:
             return f"{by_weekday} of the month{in_months}"
@@ -154,33 +169,33 @@ def _days(day: Field, month: Field, weekday: Field) -> str:
     if weekday.every:
         any_month = "the month" if day.from_end or day.nearest else "every month"
         return f"{by_date} of {any_month if month.every else months}"
-    both = "and also on" if is_either else "if it is also"
-    return f"{by_date} of the month {both} {by_weekday}{in_months}"
+    conjunction = "and also on" if is_either else "if it is also"
+    return f"{by_date} of the month {conjunction} {by_weekday}{in_months}"
 
 
 def _weekdays(field: Field) -> str:
     names = [name.capitalize() for name in WEEKDAYS]
     # Monday first, as people list them.
-    values = sorted((value + 6) % 7 for value in _values(field))
+    values = sorted((value + 6) % 7 for value in field.values())
     parts = []
-    for a, b in _runs(values):
-        first = names[(a + 1) % 7]
-        last = names[(b + 1) % 7]
-        parts.append(first if a == b else f"{first} to {last}")
-    for value, k in field.nth:
-        which = ordinal(k) if k else "last"
-        parts.append(f"the {which} {names[value]}")
+    for low, high in _ranges(values):
+        first = names[(low + 1) % 7]
+        last = names[(high + 1) % 7]
+        parts.append(first if low == high else f"{first} to {last}")
+    for value, rank in field.nth:
+        rank_word = ordinal(rank) if rank else "last"
+        parts.append(f"the {rank_word} {names[value]}")
     return join_words(parts)
 
 
 def _dates(field: Field) -> str:
     parts = []
-    for a, b in _runs(_values(field)):
-        parts.append(ordinal(a) if a == b else f"{ordinal(a)} to {ordinal(b)}")
+    for low, high in _ranges(field.values()):
+        parts.append(ordinal(low) if low == high else f"{ordinal(low)} to {ordinal(high)}")
     for distance in field.from_end:
         last = "last day"
         parts.append(last if distance == 0 else f"{distance} days before the {last}")
-    for value in field.nearest:
-        where = ordinal(value) if value else "last day"
-        parts.append(f"weekday nearest the {where}" if value else "last weekday")
+    for day in field.nearest:
+        words = f"weekday nearest the {ordinal(day)}" if day else "last weekday"
+        parts.append(words)
     return "the " + join_words(parts)

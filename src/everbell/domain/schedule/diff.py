@@ -75,15 +75,14 @@ def moves(
     ``since_us`` is when the old schedule took effect; it didn't run earlier slots. None = no run is
     known, and the gap at the edit isn't reported. ``most`` limits the slots of each schedule.
     """
-    old, new = (
-        [] if one is None else one.slots_us(now_us, most + 1, until_us) for one in (before, after)
-    )
-    ends = [found[most - 1] for found in (old, new) if len(found) > most]
+    old = [] if before is None else before.slots_us(now_us, most + 1, until_us)
+    new = [] if after is None else after.slots_us(now_us, most + 1, until_us)
+    ends = [slots[most - 1] for slots in (old, new) if len(slots) > most]
     end_us = min(ends, default=until_us)
-    olds = {at for at in old if at <= end_us}
-    news = {at for at in new if at <= end_us}
-    gone = sorted(olds - news)
-    come = sorted(news - olds)
+    old_slots = {at for at in old if at <= end_us}
+    new_slots = {at for at in new if at <= end_us}
+    gone = sorted(old_slots - new_slots)
+    added = sorted(new_slots - old_slots)
     return Moves(
         from_us=now_us,
         until_us=end_us,
@@ -91,10 +90,10 @@ def moves(
         before_us=tuple(old[:SHOWN_MAX]),
         after_us=tuple(new[:SHOWN_MAX]),
         gone_us=tuple(gone[:SHOWN_MAX]),
-        new_us=tuple(come[:SHOWN_MAX]),
+        new_us=tuple(added[:SHOWN_MAX]),
         gone=len(gone),
-        new=len(come),
-        kept=len(olds & news),
+        new=len(added),
+        kept=len(old_slots & new_slots),
         edit_gap=None if since_us is None else _edit_gap(before, after, now_us, since_us),
     )
 
@@ -116,8 +115,11 @@ def _edit_gap(
             return None
         return _missed(after, last_us, now_us, None)
     gap_us = next_us - last_us
-    gaps = [] if dropped_us is None else [dropped_us - last_us]
-    gaps += [] if passed_us is None else [next_us - passed_us]
+    gaps = []
+    if dropped_us is not None:
+        gaps.append(dropped_us - last_us)
+    if passed_us is not None:
+        gaps.append(next_us - passed_us)
     if not gaps:
         return None
     if gap_us >= LONG * max(gaps) and passed_us is not None and passed_us > last_us:
@@ -155,27 +157,28 @@ def loads(
     at the last slot of that share.
     """
     share = max(TOTAL_MAX // max(len(before), len(after), 1), 10)
-    known: dict[Schedule, list[int]] = {}
+    slots_by_schedule: dict[Schedule, list[int]] = {}
     for schedule in (*before, *after):
-        if schedule not in known:
-            known[schedule] = schedule.slots_us(now_us, share + 1, until_us)
-    ends = [found[share - 1] for found in known.values() if len(found) > share]
+        if schedule not in slots_by_schedule:
+            slots_by_schedule[schedule] = schedule.slots_us(now_us, share + 1, until_us)
+    ends = [slots[share - 1] for slots in slots_by_schedule.values() if len(slots) > share]
     end_us = min(ends, default=until_us)
-    first = _load([known[one] for one in before], now_us, end_us)
-    return first, _load([known[one] for one in after], now_us, end_us)
+    load_before = _load([slots_by_schedule[schedule] for schedule in before], now_us, end_us)
+    load_after = _load([slots_by_schedule[schedule] for schedule in after], now_us, end_us)
+    return load_before, load_after
 
 
-def _load(slots: Sequence[Sequence[int]], now_us: int, end_us: int) -> Load:
+def _load(slot_lists: Sequence[Sequence[int]], now_us: int, end_us: int) -> Load:
     minutes: Counter[int] = Counter()
-    for found in slots:
-        minutes.update(at // MINUTE_US for at in found if at <= end_us)
+    for slots in slot_lists:
+        minutes.update(at // MINUTE_US for at in slots if at <= end_us)
     peak = max(minutes.values(), default=0)
-    at = min((minute for minute, count in minutes.items() if count == peak), default=None)
+    peak_minute = min((minute for minute, count in minutes.items() if count == peak), default=None)
     hours = (end_us - now_us) / HOUR_US
     return Load(
         from_us=now_us,
         until_us=end_us,
         per_hour=minutes.total() / hours if hours > 0 else 0.0,
         peak=peak,
-        peak_us=None if at is None else at * MINUTE_US,
+        peak_us=None if peak_minute is None else peak_minute * MINUTE_US,
     )

@@ -46,21 +46,22 @@ def parse_go_duration(options: Options, text: str, at: int) -> int:
 
 def _term(options: Options, match: re.Match[str], at: int) -> Fraction:
     whole = match[1]
-    part = match[2] or ""
+    decimals = match[2] or ""
     unit = match[3]
     position = at + match.start()
-    if not whole and not part:
+    if not whole and not decimals:
         rest = match.string[match.start() :][:20]
         options.fail(position, f"expected a number, not {rest!r}", _HINT)
-    if len(whole) > 19 or len(part) > 30:
+    if len(whole) > 19 or len(decimals) > 30:
         options.fail(position, "the number is too large", _HINT)
     if not unit:
-        options.fail(at + match.end(2 if match[2] is not None else 1), "a unit is missing", _HINT)
+        options.fail(at + match.start(3), "a unit is missing", _HINT)
     size = _UNITS.get(unit)
     if size is None:
         hint = "there is no unit for days: write 24h" if unit in {"d", "day", "days"} else _HINT
         options.fail(at + match.start(3), f"unknown unit {unit[:20]!r}", hint)
-    return (int(whole or "0") + Fraction(int(part or "0"), 10 ** len(part))) * size
+    fraction = Fraction(int(decimals or "0"), 10 ** len(decimals))
+    return (int(whole or "0") + fraction) * size
 
 
 def parse_clock(options: Options, text: str, at: int, *, halves: bool = True) -> int:
@@ -77,9 +78,12 @@ def parse_clock(options: Options, text: str, at: int, *, halves: bool = True) ->
     hour = int(match[1])
     minute = int(match[2] or 0)
     second = int(match[3] or 0)
-    if minute > 59 or second > 59 or not (1 <= hour <= 12 if half else hour <= 23):
+    is_valid_hour = 1 <= hour <= 12 if half else hour <= 23
+    if minute > 59 or second > 59 or not is_valid_hour:
         hint = "12-hour times run from 12:00AM to 11:59PM" if half else "use 00:00 to 23:59:59"
         options.fail(at, f"there is no time {text[:20]!r}", hint)
     if half:
-        hour = hour % 12 + (12 if half == "pm" else 0)
+        hour %= 12
+    if half == "pm":
+        hour += 12
     return hour * 3600 + minute * 60 + second

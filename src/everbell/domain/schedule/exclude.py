@@ -17,6 +17,7 @@ from typing import NoReturn
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, SECOND_US, to_us
+from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.zones import Zone
 
@@ -37,6 +38,7 @@ _DAY = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _YEARLY = re.compile(r"--([0-9]{2})-([0-9]{2})")
 
 Stretch = tuple[int, int]
+"""A start and an end, which isn't included."""
 
 
 class ExclusionError(ScheduleError):
@@ -73,46 +75,50 @@ class Calendar:
         self._zone = zone
         readers = [_Entry(text, index, zone) for index, text in enumerate(entries)]
         self.warnings = tuple(reader.warning for reader in readers if reader.warning)
-        self._week = _merged(one for reader in readers for one in reader.week)
-        self._year = _merged(one for reader in readers for one in reader.year)
-        self._days = _merged(one for reader in readers for one in reader.days)
-        self._instants = _merged(one for reader in readers for one in reader.instants)
+        self._week = _merged(stretch for reader in readers for stretch in reader.week)
+        self._year = _merged(stretch for reader in readers for stretch in reader.year)
+        self._days = _merged(stretch for reader in readers for stretch in reader.days)
+        self._instants = _merged(stretch for reader in readers for stretch in reader.instants)
         if self._week == [(0, WEEK_S)] or self._year == [(0, _LEAP_DAYS)]:
             readers[-1].fail(0, "nothing is left: these exclusions cover all time", _HINT)
         self._segment = zone.segment(0)
         self._local_instants = _merged(
             (self._local_s(start), self._local_s(end)) for start, end in self._instants
         )
-        whole = [
-            day
-            for day in range(7)
-            if (found := _find(self._week, day * DAY_S)) and found[1] >= (day + 1) * DAY_S
-        ]
-        self._weekend = whole or _WEEKEND
+        whole_weekdays = [weekday for weekday in range(7) if self._covers_weekday(weekday)]
+        self._weekend = whole_weekdays or _WEEKEND
+
+    def _covers_weekday(self, weekday: int) -> bool:
+        stretch = _find(self._week, weekday * DAY_S)
+        if stretch is None:
+            return False
+        _, end = stretch
+        return end >= (weekday + 1) * DAY_S
 
     def is_day_off(self, day: int) -> bool:
         """Return whether a day since the epoch is on a weekend, or excluded completely.
 
         Whole weekdays among the entries replace Saturday and Sunday.
         """
-        return (day + 3) % 7 in self._weekend or self.covers_day(day)
+        weekday = (day + 3) % 7  # counted from Monday; the epoch was a Thursday
+        return weekday in self._weekend or self.covers_day(day)
 
     def covers_day(self, day: int) -> bool:
         """Return whether the entries together exclude all of a local day since the epoch."""
         local = day * DAY_S
         while local < min((day + 1) * DAY_S, MAX_S - 366 * DAY_S):
-            found = self._local(local) or _find(self._local_instants, local)
-            if found is None:
+            stretch = self._local(local) or _find(self._local_instants, local)
+            if stretch is None:
                 return False
-            local = found[1]
+            _, local = stretch
         return local > day * DAY_S
 
     def entry_at(self, at_us: int) -> str:
         """Return the first entry that excludes a point in time; "" = none does."""
         if self.around(at_us) is None:
             return ""
-        alone = (it for it in self.entries if Calendar([it], self._zone).around(at_us))
-        return next(alone, "").strip()
+        excluding = (entry for entry in self.entries if Calendar([entry], self._zone).around(at_us))
+        return next(excluding, "").strip()
 
     def _local_s(self, at_us: int) -> int:
         return at_us // SECOND_US + self._zone.offset(at_us // SECOND_US)
@@ -131,36 +137,42 @@ class Calendar:
             segment = self._segment = self._zone.segment(at_s)
             if segment is None:
                 return None
-        found = self._local(at_s + segment.offset)
-        if found is None:
+        stretch = self._local(at_s + segment.offset)
+        if stretch is None:
             return None
-        start = max(found[0] - segment.offset, segment.start)
-        return start * SECOND_US, min(found[1] - segment.offset, segment.end) * SECOND_US
+        local_start, local_end = stretch
+        start_s = max(local_start - segment.offset, segment.start)
+        end_s = min(local_end - segment.offset, segment.end)
+        return start_s * SECOND_US, end_s * SECOND_US
 
     def _local(self, local: int) -> Stretch | None:
         """Return the excluded time around a local second (as if UTC)."""
         day = local // DAY_S
-        if (days := _find(self._days, day)) is not None:
-            return days[0] * DAY_S, days[1] * DAY_S
-        if self._year and (dates := self._in_year(day)) is not None:
+        days = _find(self._days, day)
+        if days is not None:
+            first_day, end_day = days
+            return first_day * DAY_S, end_day * DAY_S
+        dates = self._in_year(day) if self._year else None
+        if dates is not None:
             return dates
         if not self._week:
             return None
         # The epoch was a Thursday; weeks are counted from Monday here.
         since_monday = (local + 3 * DAY_S) % WEEK_S
-        week = _find(self._week, since_monday)
-        return (
-            None
-            if week is None
-            else (local - since_monday + week[0], local - since_monday + week[1])
-        )
+        in_week = _find(self._week, since_monday)
+        if in_week is None:
+            return None
+        monday = local - since_monday
+        start, end = in_week
+        return monday + start, monday + end
 
     def _in_year(self, day: int) -> Stretch | None:
         at = date.fromordinal(day + EPOCH_ORDINAL)
-        found = _find(self._year, _leap_day(at.month, at.day))
-        if found is None:
+        stretch = _find(self._year, _leap_day(at.month, at.day))
+        if stretch is None:
             return None
-        return _day_of_year(at.year, found[0]) * DAY_S, _day_of_year(at.year, found[1]) * DAY_S
+        first_day, end_day = stretch
+        return _day_of_year(at.year, first_day) * DAY_S, _day_of_year(at.year, end_day) * DAY_S
 
 
 class _Entry:
@@ -190,8 +202,8 @@ class _Entry:
             day = self._yearly(body, at)
             self.year.append((day, day + 1))
         elif body[:1].isdigit() and "-" in body and ":" not in body.partition("-")[0]:
-            one = self._day(body, at)
-            self.days.append((one, one + 1))
+            day = self._day(body, at)
+            self.days.append((day, day + 1))
         else:
             self._window(body, at)
 
@@ -205,8 +217,10 @@ class _Entry:
         if _YEARLY.fullmatch(first) and _YEARLY.fullmatch(last):
             start = self._yearly(first, at)
             end = self._yearly(last, last_at) + 1
-            # Past New Year: two parts.
-            self.year += [(start, end)] if start < end else [(0, end), (start, _LEAP_DAYS)]
+            if start < end:
+                self.year.append((start, end))
+            else:  # past New Year
+                self.year += [(0, end), (start, _LEAP_DAYS)]
         elif _DAY.fullmatch(first) and _DAY.fullmatch(last):
             start = self._day(first, at)
             end = self._day(last, last_at) + 1
@@ -240,27 +254,28 @@ class _Entry:
         try:
             if not _DAY.fullmatch(text):
                 raise ValueError(text)
-            found = date.fromisoformat(text)
+            day = date.fromisoformat(text)
         except ValueError:
             self.fail(at, f"can't read {text[:40]!r} as a date", _HINT)
-        if not 1900 < found.year < 9999:
-            self.fail(at, f"the year {found.year} is out of range", "use 1901 to 9998")
-        return found.toordinal() - EPOCH_ORDINAL
+        if not 1900 < day.year < 9999:
+            self.fail(at, f"the year {day.year} is out of range", "use 1901 to 9998")
+        return day.toordinal() - EPOCH_ORDINAL
 
-    def _instant(self, text: str, at: int, which: int) -> int:
+    def _instant(self, text: str, at: int, occurrence: int) -> int:
         """Return epoch us; for a repeated local time, the first (0) or the last (-1) one."""
         self._day(text[:10], at)
         try:
-            found = datetime.fromisoformat(text)
+            moment = datetime.fromisoformat(text)
         except ValueError:
             self.fail(at, f"can't read {text[:40]!r} as a time", _HINT)
-        if found.tzinfo is not None:
-            return to_us(found)
-        local_us = to_us(found.replace(tzinfo=UTC))
-        found_s, gap_end = self._zone.instants(local_us // SECOND_US)
-        if found_s:
-            return found_s[which] * SECOND_US + local_us % SECOND_US
-        return (local_us // SECOND_US if gap_end is None else gap_end) * SECOND_US
+        if moment.tzinfo is not None:
+            return to_us(moment)
+        local_s, fraction_us = divmod(to_us(moment.replace(tzinfo=UTC)), SECOND_US)
+        instants_s, gap_end = self._zone.instants(local_s)
+        if instants_s:
+            return instants_s[occurrence] * SECOND_US + fraction_us
+        at_s = local_s if gap_end is None else gap_end
+        return at_s * SECOND_US
 
     def _window(self, body: str, at: int) -> None:
         match = _WINDOW.fullmatch(body)
@@ -276,7 +291,8 @@ class _Entry:
                 hint = "for a whole day leave the times out, or write 00:00-24:00"
                 self.fail(at + match.start(3), "the window is empty", hint)
         # After midnight: the window belongs to the day on which it starts.
-        end += DAY_S if end < start else 0
+        if end < start:
+            end += DAY_S
         for day in days:
             first = day * DAY_S + start
             last = day * DAY_S + end
@@ -290,24 +306,24 @@ class _Entry:
             self.fail(at, f"can't read {text[:20]!r} as a time of day", "write HH:MM or HH:MM:SS")
         minute = int(match[2])
         second = int(match[3] or 0)
-        found = int(match[1]) * 3600 + minute * 60 + second
-        if minute > 59 or second > 59 or found > last:
+        second_of_day = int(match[1]) * 3600 + minute * 60 + second
+        if minute > 59 or second > 59 or second_of_day > last:
             self.fail(at, f"there is no time {text[:20]!r}", "use 00:00 to 23:59:59, or end 24:00")
-        return found
+        return second_of_day
 
     def _weekdays(self, text: str, at: int) -> list[int]:
         """Return days, counted from Monday = 0."""
-        found: list[int] = []
+        days: list[int] = []
         for part in re.finditer(r"[^,\s](?:[^,]*[^,\s])?|(?<![^,])\s*(?=,|$)", text):
             position = at + part.start()
-            ends = [self._weekday(one.strip(), position) for one in part[0].split("-")]
+            ends = [self._weekday(name.strip(), position) for name in part[0].split("-")]
             if len(ends) > 2:
                 self.fail(position, f"can't read {part[0][:40]!r} as weekdays", _HINT)
             if ends[0] > ends[-1]:
                 hint = "ranges do not wrap around Sunday: list the days, such as sat,sun,mon"
                 self.fail(position, f"{part[0]!r} runs backwards", hint)
-            found += range(ends[0], ends[-1] + 1)
-        return found
+            days += range(ends[0], ends[-1] + 1)
+        return days
 
     def _weekday(self, word: str, at: int) -> int:
         value = WEEKDAY.names.get(word.lower())
@@ -319,20 +335,26 @@ class _Entry:
 
 
 def _merged(stretches: Iterable[Stretch]) -> list[Stretch]:
-    found: list[Stretch] = []
+    merged: list[Stretch] = []
     for start, end in sorted(stretches):
-        if found and start <= found[-1][1]:
-            found[-1] = (found[-1][0], max(found[-1][1], end))
-        else:
-            found.append((start, end))
-    return found
+        if merged:
+            last_start, last_end = merged[-1]
+            if start <= last_end:
+                merged[-1] = (last_start, max(last_end, end))
+                continue
+        merged.append((start, end))
+    return merged
 
 
 def _find(stretches: list[Stretch], at: int) -> Stretch | None:
     if not stretches:
         return None
     index = bisect_right(stretches, at, key=_start) - 1
-    return stretches[index] if index >= 0 and at < stretches[index][1] else None
+    if index < 0:
+        return None
+    stretch = stretches[index]
+    _, end = stretch
+    return stretch if at < end else None
 
 
 def _start(stretch: Stretch) -> int:
@@ -348,6 +370,6 @@ def _day_of_year(year: int, leap_day: int) -> int:
     at = date(_LEAP, 1, 1) + timedelta(days=leap_day)
     if at.year > _LEAP:
         return date(year + 1, 1, 1).toordinal() - EPOCH_ORDINAL
-    if at.month == 2 and at.day == 29 and not (year % 4 == 0 and (year % 100 or year % 400 == 0)):
+    if at.month == 2 and at.day > month_length(year, 2):
         return date(year, 3, 1).toordinal() - EPOCH_ORDINAL
     return date(year, at.month, at.day).toordinal() - EPOCH_ORDINAL

@@ -51,9 +51,12 @@ class ExcludingSchedule(Schedule):
             stretch = around(at)
             if stretch is None:
                 return at
-            at = step(stretch[1] - 1)
-            if at is None or at > limit:
-                return at if at is not None and around(at) is None else None
+            _, end_us = stretch
+            at = step(end_us - 1)
+            if at is None:
+                return None
+            if at > limit:
+                return at if around(at) is None else None
         return None
 
     def previous_us(self, before_us: int) -> int | None:
@@ -69,26 +72,29 @@ class ExcludingSchedule(Schedule):
             stretch = around(at)
             if stretch is None:
                 return at
-            at = step(stretch[0])
-            if at is None or at < limit:
-                return at if at is not None and around(at) is None else None
+            start_us, _ = stretch
+            at = step(start_us)
+            if at is None:
+                return None
+            if at < limit:
+                return at if around(at) is None else None
         return None
 
     def excluded_us(self, after_us: int, until_us: int, limit: int) -> list[int]:
         """Return up to ``limit`` excluded slots after ``after_us``, up to ``until_us``."""
-        found: list[int] = []
+        excluded: list[int] = []
         at = self.inner.next_us(after_us)
         for _ in range(ROUNDS):
-            if at is None or at > until_us or len(found) >= limit:
+            if at is None or at > until_us or len(excluded) >= limit:
                 break
             if self.calendar.around(at) is not None:
-                found.append(at)
+                excluded.append(at)
             at = self.inner.next_us(at)
-        return found
+        return excluded
 
     def describe(self) -> str:
         """Return the schedule in words."""
-        entries = [_in_words(one.strip()) for one in self.calendar.entries]
+        entries = [_in_words(entry.strip()) for entry in self.calendar.entries]
         more = len(entries) - _SHOWN
         shown = entries if more <= 1 else [*entries[:_SHOWN], f"{more} more"]
         return f"{self.inner.describe()}, except {join_words(shown)}"
@@ -96,20 +102,23 @@ class ExcludingSchedule(Schedule):
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return the warnings of the inner schedule, and those about the exclusions."""
         warnings = [*self.inner.lint(after_us), *self.calendar.warnings[:_SHOWN]]
-        if self.inner.next_us(MIN_S * SECOND_US) is not None and not self._any():
+        if self.inner.next_us(MIN_S * SECOND_US) is not None and not self._has_slots():
             warnings.append("the exclusions leave no slot: this never runs")
         return warnings
 
-    def _any(self) -> bool:
+    def _has_slots(self) -> bool:
         first = self.inner.next_us(MIN_S * SECOND_US)
         last = self.inner.previous_us(MAX_US)
-        return (first is not None and self.next_us(first - 1) is not None) or (
-            last is not None and self.previous_us(last + 1) is not None
-        )
+        if first is not None and self.next_us(first - 1) is not None:
+            return True
+        return last is not None and self.previous_us(last + 1) is not None
 
 
 def _in_words(entry: str) -> str:
     """Return an entry with its yearly dates as people write them: ``--12-25`` is ``25 Dec``."""
-    return re.sub(
-        r"--(0[1-9]|1[0-2])-(\d\d)", lambda it: f"{int(it[2])} {_MONTHS[int(it[1]) - 1]}", entry
-    )
+    return re.sub(r"--(0[1-9]|1[0-2])-(\d\d)", _day_and_month, entry)
+
+
+def _day_and_month(match: re.Match[str]) -> str:
+    month, day = map(int, match.groups())
+    return f"{day} {_MONTHS[month - 1]}"

@@ -12,7 +12,7 @@ from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.wall import WallSchedule
-from everbell.domain.schedule.words import duration_words
+from everbell.domain.schedule.words import clock_words, duration_words
 from everbell.domain.schedule.zones import Segment, Zone, get_zone
 
 Mark = Literal["", "after_gap", "first_pass", "second_pass"]
@@ -57,22 +57,22 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 def explain(schedule: Schedule, after_us: int, count: int) -> Explanation:
     """Explain a schedule from a time on: its next slots, and the next two clock changes."""
     zone = get_zone(schedule.tz, schedule.text, 0)
-    found = schedule.slots_us(after_us, count)
+    slots = schedule.slots_us(after_us, count)
     return Explanation(
         words=schedule.describe(),
         warnings=tuple(
             filter(None, (*schedule.lint(after_us), too_far_warning(schedule, after_us)))
         ),
-        slots=mark_slots(schedule, found),
-        excluded=_excluded(schedule, after_us, found, count),
+        slots=mark_slots(schedule, slots),
+        excluded=_excluded(schedule, after_us, slots, count),
         changes=tuple(
             ClockChange(
-                at_us=one.start * SECOND_US,
-                before_s=one.before,
-                after_s=one.offset,
-                note=_at_change(schedule, one),
+                at_us=segment.start * SECOND_US,
+                before_s=segment.before,
+                after_s=segment.offset,
+                note=_at_change(schedule, segment),
             )
-            for one in _changes(zone, after_us // SECOND_US)
+            for segment in _changes(zone, after_us // SECOND_US)
         ),
     )
 
@@ -86,7 +86,7 @@ def mark_slots(schedule: Schedule, slots: list[int]) -> tuple[Slot, ...]:
     for at in slots:
         check_budget()
         mark, note = _mark(core, zone, (at - shift) // SECOND_US)
-        notes = [it for it in (moved_note(schedule, at), note) if it]
+        notes = [text for text in (moved_note(schedule, at), note) if text]
         if before is not None:
             notes += _elapsed(core, zone, before - shift, at - shift)
         marked.append(Slot(at_us=at, mark=mark, note="; ".join(notes)))
@@ -116,10 +116,10 @@ def _elapsed(core: Schedule, zone: Zone, before_us: int, at_us: int) -> list[str
     if first is None or second is None or first.offset == second.offset:
         return []
     moved = second.offset - first.offset
-    way = f"clocks went {_direction(moved)} {_duration(abs(moved))}"
+    change = f"clocks went {_direction(moved)} {_duration(abs(moved))}"
     if isinstance(core, EverySchedule):
-        return [f"local time moves: {way}"]
-    return [f"{_duration((at_us - before_us) // SECOND_US)} after the one before: {way}"]
+        return [f"local time moves: {change}"]
+    return [f"{_duration((at_us - before_us) // SECOND_US)} after the one before: {change}"]
 
 
 def _excluded(schedule: Schedule, after_us: int, slots: list[int], count: int) -> tuple[Slot, ...]:
@@ -127,20 +127,20 @@ def _excluded(schedule: Schedule, after_us: int, slots: list[int], count: int) -
     if not isinstance(schedule, ExcludingSchedule) or count < 1:
         return ()
     until = slots[-1] if slots else after_us + _EXCLUDED_DAYS * DAY_S * SECOND_US
-    found = schedule.excluded_us(after_us, until, count)
-    return tuple(Slot(at_us=at, note="excluded", excluded=True) for at in found)
+    excluded = schedule.excluded_us(after_us, until, count)
+    return tuple(Slot(at_us=at, note="excluded", excluded=True) for at in excluded)
 
 
 def _changes(zone: Zone, after_s: int) -> list[Segment]:
     """Return the segments that start with the next clock changes."""
-    found: list[Segment] = []
+    changes: list[Segment] = []
     segment = zone.segment(after_s)
-    while segment is not None and len(found) < CHANGES and segment.end < after_s + _SEARCH_S:
-        changes = segment.behind != segment.offset
+    while segment is not None and len(changes) < CHANGES and segment.end < after_s + _SEARCH_S:
+        ends_with_change = segment.behind != segment.offset
         segment = zone.segment(segment.end)
-        if changes and segment is not None:
-            found.append(segment)
-    return found
+        if ends_with_change and segment is not None:
+            changes.append(segment)
+    return changes
 
 
 def _at_change(schedule: Schedule, change: Segment) -> str:
@@ -159,15 +159,15 @@ def _at_change(schedule: Schedule, change: Segment) -> str:
         return f"nothing: no times of this schedule from {span}"
     if moved > 0 and not core.after_gap:
         return f"{span} doesn't exist, so nothing runs"
-    around = abs(moved) if moved < 0 else 0
-    low = (change.start - around) * SECOND_US + shift
-    high = (change.start + around) * SECOND_US
-    if not schedule.slots_us(low - 1, 1, until_us=high + shift):
+    repeated_s = abs(moved) if moved < 0 else 0
+    first_us = (change.start - repeated_s) * SECOND_US + shift
+    last_us = (change.start + repeated_s) * SECOND_US + shift
+    if not schedule.slots_us(first_us - 1, 1, until_us=last_us):
         return "nothing: excluded, or outside start and end"
     if moved > 0:
         return f"{_clock(local)} doesn't exist: runs once, at {_clock(new)}"
-    which = {"both": "in both passes", "first": "once, the first time"}
-    return f"{span} occurs twice: runs {which.get(core.passes, 'once, the second time')}"
+    pass_words = {"both": "in both passes", "first": "once, the first time"}
+    return f"{span} occurs twice: runs {pass_words.get(core.passes, 'once, the second time')}"
 
 
 def _direction(moved_s: int) -> str:
@@ -181,6 +181,4 @@ def _duration(seconds: int) -> str:
 
 
 def _clock(local_s: int) -> str:
-    second = local_s % DAY_S
-    text = f"{second // 3600:02}:{second // 60 % 60:02}"
-    return f"{text}:{second % 60:02}" if second % 60 else text
+    return clock_words(local_s % DAY_S)

@@ -19,8 +19,8 @@ MONTHS = (
 
 
 def _names(words: tuple[str, ...], first: int) -> dict[str, int]:
-    known = {word: index for index, word in enumerate(words, first)}
-    return known | {word[:3]: index for word, index in known.items()}
+    full_names = {word: index for index, word in enumerate(words, first)}
+    return full_names | {word[:3]: index for word, index in full_names.items()}
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -84,6 +84,18 @@ class Field(msgspec.Struct, frozen=True, kw_only=True):
         return [value for value in range(self.mask.bit_length()) if self.mask >> value & 1]
 
 
+class CronFields(msgspec.Struct, frozen=True):
+    """The parsed fields of a cron expression. ``year`` None = the text has no such field."""
+
+    second: Field
+    minute: Field
+    hour: Field
+    day: Field
+    month: Field
+    weekday: Field
+    year: Field | None = None
+
+
 class FieldParser:
     """Parses one field of a text."""
 
@@ -106,18 +118,20 @@ class FieldParser:
         Raises:
             ScheduleError: the first character that can't be parsed.
         """
-        question = self.text == "?" and self.kind in (DAY, WEEKDAY)
-        for part in ("*" if question else self.text).split(","):
+        is_question_mark = self.text == "?" and self.kind in (DAY, WEEKDAY)
+        text = "*" if is_question_mark else self.text
+        for part in text.split(","):
             self._part(part)
             self._at += len(part) + 1
         if self.kind is WEEKDAY:
+            # Sunday is both 0 and 7, so bit 7 moves to bit 0.
             self._mask = (self._mask | self._mask >> 7) & 0x7F
         return Field(
             kind=self.kind,
             text=self.text,
             position=self._position,
             mask=self._mask,
-            star=question or self.text.startswith("*"),
+            star=is_question_mark or self.text.startswith("*"),
             steps=tuple(self._steps),
             from_end=tuple(sorted(set(self._from_end))),
             nearest=tuple(sorted(set(self._nearest))),
@@ -172,7 +186,8 @@ class FieldParser:
             last = self._value(match["last"], match.start("last"))
             self._ordered(first, last, match.start("last"))
             return first, last
-        return first, first if step is None else kind.high
+        last = first if step is None else kind.high
+        return first, last
 
     def _spread(self, low: int, high: int, step: int | None, index: int) -> tuple[int, int]:
         """Return one value, or the start of a step, chosen by the hash of the job's key."""
@@ -229,11 +244,12 @@ class FieldParser:
         match = _LAST_DAY.fullmatch(part)
         if match is None:
             return False
-        if match[2]:
-            if match[2] == "l":
+        nearest_to = match[2]
+        if nearest_to:
+            if nearest_to == "l":
                 self._nearest.append(0)
             else:
-                self._nearest.append(self._value(match[2], 0))
+                self._nearest.append(self._value(nearest_to, 0))
             return True
         distance = match[1] or "0"
         if len(distance) > 2 or int(distance) > 30:
@@ -249,13 +265,14 @@ class FieldParser:
         match = _NTH.fullmatch(part)
         if match is None:
             return False
-        weekday = self._value(match[1] or match[3], 0) % 7
-        if match[3]:
+        ranked_weekday, rank, last_weekday = match.groups()
+        weekday = self._value(ranked_weekday or last_weekday, 0) % 7
+        if last_weekday:
             self._nth.append((weekday, 0))
             return True
-        if len(match[2]) > 1 or not 1 <= int(match[2]) <= 5:
-            self._fail(match.start(2), f"has #{match[2][:9]}", "use #1 to #5, or L for the last")
-        self._nth.append((weekday, int(match[2])))
+        if len(rank) > 1 or not 1 <= int(rank) <= 5:
+            self._fail(match.start(2), f"has #{rank[:9]}", "use #1 to #5, or L for the last")
+        self._nth.append((weekday, int(rank)))
         return True
 
     def _junk(self, part: str, end: int, index: int = 0) -> NoReturn:
@@ -264,13 +281,13 @@ class FieldParser:
 
     def _junk_hint(self, rest: str) -> str:
         kind = self.kind
-        if any(not one.isascii() for one in rest):
+        if not rest.isascii():
             return "use the digits 0 to 9 and plain letters only"
         if rest[0] == "?":
             return "? is only allowed alone in a day field"
         if rest[0] in "lw#LW":
             return "L, LW and 15W belong in the day of month; 5L and MON#2 in the day of week"
-        if "/" in rest and rest.count("/") > 1:
+        if rest.count("/") > 1:
             return "give the schedule only, without a command after it"
         return f"write *, a value from {kind.low} to {kind.high}, a range 1-5, a list 1,3 or */5"
 

@@ -75,7 +75,7 @@ def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
         options.fail(at, f"{number[:20]!r} is not a whole number", _EVERY_HINT)
     size = UNITS.get(unit) or UNITS.get(unit.removesuffix("s"))
     if size is None:
-        close = difflib.get_close_matches(unit[:20], [f"{one}s" for one in UNITS], 1)
+        close = difflib.get_close_matches(unit[:20], [f"{name}s" for name in UNITS], 1)
         hint = f"did you mean {close[0]}?" if close else _EVERY_HINT
         options.fail(at + rest.lower().rindex(unit), f"unknown unit {unit[:20]!r}", hint)
     return interval(options, int(number) * size * SECOND_US, at)
@@ -84,16 +84,16 @@ def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
 def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule:
     """``interval 05:30`` is MM:SS, ``interval 01:05:30`` is HH:MM:SS."""
     match = _INTERVAL.fullmatch(rest)
-    if match is None or int(match[3] or match[2]) > 59 or (match[3] and int(match[2]) > 59):
+    parts = [int(part) for part in match.groups() if part] if match else []
+    if not parts or any(part > 59 for part in parts[1:]):
         options.fail(
             at,
             f"can't read the interval {rest[:20]!r}",
             "write MM:SS such as 05:30, or HH:MM:SS such as 01:00:00",
         )
-    first = int(match[1])
-    second = int(match[2])
-    third = match[3]
-    seconds = first * 60 + second if third is None else first * 3600 + second * 60 + int(third)
+    seconds = 0
+    for part in parts:
+        seconds = seconds * 60 + part
     return interval(options, seconds * SECOND_US, at)
 
 
@@ -114,16 +114,16 @@ def _clock_schedule(
 
 def _times(options: Options, _word: str, rest: str, at: int) -> Schedule:
     """``times 02:00,14:30:15``: every day at each of these times."""
-    found = set()
+    seconds = set()
     position = at
     for part in rest.split(","):
         shift = len(part) - len(part.lstrip())
         if not part.strip():
             hint = "write times 02:00,14:30:15, without empty items"
             options.fail(position, "a time is missing", hint)
-        found.add(parse_clock(options, part.strip(), position + shift, halves=False))
+        seconds.add(parse_clock(options, part.strip(), position + shift, halves=False))
         position += len(part) + 1
-    times = tuple(sorted(found))
+    times = tuple(sorted(seconds))
     shown = [clock_words(time) for time in times]
     return _clock_schedule(options, DayRule(), times, f"every day at {join_words(shown)}")
 
@@ -136,15 +136,15 @@ def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
     time = parse_clock(options, match[1], at + match.start(1)) if match else 0
     days = ALL_DAYS
     weekdays = ALL_WEEKDAYS
-    which = "every day"
+    day_words = "every day"
     if word == "weekly":
         weekdays = 1 << options.week_start
-        which = f"every {WEEKDAYS[options.week_start].capitalize()}"
+        day_words = f"every {WEEKDAYS[options.week_start].capitalize()}"
     if word == "monthly":
         days = 1 << 1
-        which = "the 1st of every month"
+        day_words = "the 1st of every month"
     rule = DayRule(days=days, weekdays=weekdays)
-    return _clock_schedule(options, rule, (time,), f"{which} at {clock_words(time)}")
+    return _clock_schedule(options, rule, (time,), f"{day_words} at {clock_words(time)}")
 
 
 def _weekday(options: Options, _word: str, rest: str, at: int) -> Schedule:
@@ -165,7 +165,8 @@ def _weekday(options: Options, _word: str, rest: str, at: int) -> Schedule:
     if match[2] is None:
         options.fail(at + len(rest), "the time is missing", f"write {match[1]} at 10:00PM")
     time = parse_clock(options, match[2].strip(), at + match.start(2))
-    names = [WEEKDAYS[day % 7].capitalize() for day in range(1, 8) if mask >> (day % 7) & 1]
+    from_monday = (1, 2, 3, 4, 5, 6, 0)
+    names = [WEEKDAYS[day].capitalize() for day in from_monday if mask >> day & 1]
     words = f"every {join_words(names)} at {clock_words(time)}"
     return _clock_schedule(options, DayRule(weekdays=mask), (time,), words)
 
@@ -182,21 +183,21 @@ def parse_at(options: Options, rest: str, at: int) -> Schedule:
     except ValueError:
         options.fail(at, f"can't read {rest[:40]!r} as an ISO 8601 time", hint)
     if instant.tzinfo is not None:
-        found: tuple[int, ...] = (to_us(instant),)
+        instants_us: tuple[int, ...] = (to_us(instant),)
     else:
-        found = _local_instants(options, to_us(instant.replace(tzinfo=UTC)), at)
-    if not found or not all(MIN_S * SECOND_US <= one < MAX_US for one in found):
+        instants_us = _local_instants(options, to_us(instant.replace(tzinfo=UTC)), at)
+    if not instants_us or not all(MIN_S * SECOND_US <= at_us < MAX_US for at_us in instants_us):
         options.fail(at, "the time is outside the years 1900 to 9999", hint)
-    return AtSchedule(options.identity, found)
+    return AtSchedule(options.identity, instants_us)
 
 
 def _local_instants(options: Options, local_us: int, at: int) -> tuple[int, ...]:
     """Return the points in time with this local time: one or two, or none if it is skipped."""
     seconds, gap_end = options.zone.instants(local_us // SECOND_US)
-    found = [one * SECOND_US + local_us % SECOND_US for one in seconds]
-    if len(found) > 1 and options.overlap != "both":
-        return (found[0] if options.overlap == "first" else found[-1],)
-    if not found and gap_end is not None:
+    instants_us = [at_s * SECOND_US + local_us % SECOND_US for at_s in seconds]
+    if len(instants_us) > 1 and options.overlap != "both":
+        return (instants_us[0] if options.overlap == "first" else instants_us[-1],)
+    if not instants_us and gap_end is not None:
         if options.gap:
             return (gap_end * SECOND_US,)
         options.fail(
@@ -204,7 +205,7 @@ def _local_instants(options: Options, local_us: int, at: int) -> tuple[int, ...]
             f"this local time does not exist in {options.zone.name}: clocks go forward",
             "give an offset such as 2026-03-29T02:30:00+01:00, or dst gap run_after",
         )
-    return tuple(found)
+    return tuple(instants_us)
 
 
 Form = Callable[[Options, str, str, int], Schedule]

@@ -83,7 +83,7 @@ class AtSchedule(Schedule):
         """Return the schedule in words."""
         zone = ZoneInfo(self._tz)
         local = [aware(at, zone) for at in self._instants]
-        shown = " and ".join(f"{one:%Y-%m-%d %H:%M:%S%z}" for one in local)
+        shown = " and ".join(f"{moment:%Y-%m-%d %H:%M:%S%z}" for moment in local)
         return f"once, at {shown} ({self._tz})"
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002

@@ -6,20 +6,25 @@ import re
 
 from everbell.domain.schedule import fields
 from everbell.domain.schedule.days import month_length
-from everbell.domain.schedule.fields import Field
+from everbell.domain.schedule.fields import CronFields, Field
 
 _SPANS = {"second": 60, "minute": 60, "hour": 24}
 _AROUND = {"second": "minute", "minute": "hour", "hour": "day"}
+_NON_LEAP_YEAR = 2025
 
 
-def lint_cron(parsed: tuple[Field, ...], *, six: bool = False) -> tuple[str, ...]:
-    """Return warnings for cron fields, most important first; ``six``: it has six fields."""
-    warnings = [*_and_or(parsed[3], parsed[5]), *_seconds_first(parsed, six=six)]
-    warnings += _quartz(parsed[3], parsed[5])
-    for field in parsed[:3]:
+def lint_cron(parsed: CronFields, *, has_six_fields: bool = False) -> tuple[str, ...]:
+    """Return warnings for cron fields, most important first."""
+    second = parsed.second
+    minute = parsed.minute
+    hour = parsed.hour
+    warnings = _and_or(parsed.day, parsed.weekday)
+    if has_six_fields:
+        warnings += _seconds_first(second, minute, hour)
+    warnings += _quartz(parsed.day, parsed.weekday)
+    for field in (second, minute, hour):
         warnings += _uneven(field)
-    warnings += _days(parsed[3], parsed[4], parsed[5])
-    second, minute, hour = parsed[:3]
+    warnings += _days(parsed.day, parsed.month, parsed.weekday)
     if second.every and minute.every and hour.every:
         warnings.append("runs every second: is the first field meant to be a minute?")
     elif minute.text == "*" and not hour.every and second.mask.bit_count() == 1:
@@ -47,41 +52,40 @@ def _and_or(day: Field, weekday: Field) -> list[str]:
 
 def _uneven(field: Field) -> list[str]:
     span = _SPANS[field.kind.name]
-    found = []
+    warnings = []
     for first, last, step in field.steps:
         if step > last - first and step > 1:
-            found.append(f"the step {step} is larger than its range: only {first} is left")
+            warnings.append(f"the step {step} is larger than its range: only {first} is left")
         elif last == field.kind.high and first < step and span % step:
-            found.append(
+            warnings.append(
                 f"{field.text} is uneven: the step {step} starts again at every "
                 f"{_AROUND[field.kind.name]}; for even spacing use every {step} "
                 f"{field.kind.name}s"
             )
-    return found
+    return warnings
 
 
-def _seconds_first(parsed: tuple[Field, ...], *, six: bool) -> list[str]:
+def _seconds_first(second: Field, minute: Field, hour: Field) -> list[str]:
     """Warn that six fields start with seconds here; elsewhere, the sixth is often a year."""
-    second, minute, hour = parsed[:3]
-    if not six or second.mask.bit_count() == 1 or (second.every and minute.every and hour.every):
+    if second.mask.bit_count() == 1 or (second.every and minute.every and hour.every):
         return []
     first = f"six fields begin with seconds: this runs at {second.mask.bit_count()} seconds"
     return [f"{first} of each matching minute; for minutes give five fields"]
 
 
 def _days(day: Field, month: Field, weekday: Field) -> list[str]:
-    found = []
+    warnings = []
     if any(step > 1 for _, _, step in day.steps):
-        found.append(f"{day.text} as day of month starts again on the 1st of each month")
-    found += _short_months(day, month)
+        warnings.append(f"{day.text} as day of month starts again on the 1st of each month")
+    warnings += _short_months(day, month)
     if re.search(r"(?<![0-9#/])7", weekday.text):
-        found.append(
+        warnings.append(
             "7 is Sunday here, as is 0; some schedulers count 1 as Sunday and 7 as Saturday"
         )
     for first, last, step in weekday.steps:
         if last == fields.WEEKDAY.high and first > 0 and (7 - first) % step == 0:
-            found.append(f"{weekday.text} as day of week includes Sunday, as 7")
-    return found
+            warnings.append(f"{weekday.text} as day of week includes Sunday, as 7")
+    return warnings
 
 
 def _short_months(day: Field, month: Field) -> list[str]:
@@ -89,12 +93,16 @@ def _short_months(day: Field, month: Field) -> list[str]:
     if day.star or day.every:
         return []
     # 15-31 or 28,29,30,31 means "to the end", so only warn about a day without the one before it.
-    named = [one for one in day.values() if one >= 29 and not day.mask >> (one - 1) & 1]
-    for one in named:
-        short = [each for each in month.values() if month_length(2025, each) < one]
-        if one == 29 and short == month.values():
+    numbers = day.values()
+    for number in numbers:
+        if number < 29 or number - 1 in numbers:
+            continue
+        short_months = [
+            value for value in month.values() if month_length(_NON_LEAP_YEAR, value) < number
+        ]
+        if number == 29 and short_months == month.values():
             return ["29 February exists in leap years only: L is the last day"]
-        if short:
-            some = "every month" if month.every else f"all of month {month.text}"
-            return [f"day of month {one} does not exist in {some}: L is the last day"]
+        if short_months:
+            months = "every month" if month.every else f"all of month {month.text}"
+            return [f"day of month {number} does not exist in {months}: L is the last day"]
     return []

@@ -28,7 +28,7 @@ Month = tuple[int, int]
 
 def can_name(schedule: Schedule) -> bool:
     """Return whether a schedule has dates or ranks, and a few times of day."""
-    core = schedule.core()[0]
+    core, _ = schedule.core()
     if not isinstance(core, WallSchedule) or len(core.times_of_day(TIMES_MAX + 1)) > TIMES_MAX:
         return False
     return not isinstance(core.days, WorkingDays) or bool(core.days.ranks)
@@ -36,19 +36,22 @@ def can_name(schedule: Schedule) -> bool:
 
 def can_move(schedule: Schedule) -> bool:
     """Return whether a change of the exclusions can move an occurrence to another day."""
-    core = schedule.core()[0]
+    core, _ = schedule.core()
     return isinstance(core, WallSchedule) and isinstance(core.days, MovedDays | WorkingDays)
 
 
 def months_around(spans: Iterable[tuple[int, int]]) -> list[Month]:
     """Return the months whose occurrences can move into one of these spans of time (us)."""
-    days = {
-        day
-        for first_us, last_us in spans
-        for day in range((first_us - REACH_US) // _DAY_US, (last_us + REACH_US) // _DAY_US + 14, 14)
-        if 0 <= day * _DAY_US < MAX_US
-    }
-    return sorted({((at := EPOCH + timedelta(day)).year, at.month) for day in days})
+    step_days = 14  # shorter than any month, so none is stepped over
+    months = set()
+    for first_us, last_us in spans:
+        first_day = (first_us - REACH_US) // _DAY_US
+        last_day = (last_us + REACH_US) // _DAY_US
+        for day in range(first_day, last_day + step_days, step_days):
+            if 0 <= day * _DAY_US < MAX_US:
+                at = EPOCH + timedelta(day)
+                months.add((at.year, at.month))
+    return sorted(months)
 
 
 def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | None]:
@@ -60,31 +63,34 @@ def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | 
     assert isinstance(core, WallSchedule)
     seconds = core.times_of_day(TIMES_MAX)
     zone = ZoneInfo(schedule.tz)
-    found: dict[str, int | None] = {}
+    slots: dict[str, int | None] = {}
     for month in months:
         check_budget()
-        for name, day in _days(core, *month):
+        for day_name, day in _days(core, *month):
             for second in seconds:
+                name = f"{day_name} {second}" if len(seconds) > 1 else day_name
                 at_us = None if day is None else _slot(core, zone, day, second)
-                at_us = None if at_us is None else at_us + shift_us
+                if at_us is not None:
+                    at_us += shift_us
                 is_slot = at_us is not None and schedule.next_us(at_us - 1) == at_us
-                found[f"{name} {second}" if len(seconds) > 1 else name] = at_us if is_slot else None
-    return found
+                slots[name] = at_us if is_slot else None
+    return slots
 
 
 def _days(core: WallSchedule, year: int, month: int) -> Iterator[tuple[str, int | None]]:
     """Yield the name of each day that a month has in the schedule, and the day on which it runs."""
     days = core.days
     first = date(year, month, 1).toordinal() - EPOCH_ORDINAL
-    every = range(first, first + month_length(year, month))
+    month_days = range(first, first + month_length(year, month))
     if isinstance(days, WorkingDays):
-        yield from ((f"{year}-{month} #{rank}", day) for rank, day in days.ranked(every, month))
+        for rank, ranked_day in days.ranked(month_days, month):
+            yield f"{year}-{month} #{rank}", ranked_day
     elif isinstance(days, MovedDays):
-        for day in days.planned(every.start, every.stop):
+        for day in days.planned(month_days.start, month_days.stop):
             yield f"{year}-{month}-{day - first + 1}", days.target(day)
     else:
         window = days.window(first)
-        for day in every:
+        for day in month_days:
             if window.mask >> (day - window.first) & 1:
                 yield f"{year}-{month}-{day - first + 1}", day
 
@@ -92,7 +98,8 @@ def _days(core: WallSchedule, year: int, month: int) -> Iterator[tuple[str, int 
 def _slot(core: WallSchedule, zone: ZoneInfo, day: int, second: int) -> int | None:
     """Return the slot of a local time; a clock change may skip it, or offer two."""
     local = datetime(1970, 1, 1, tzinfo=zone) + timedelta(days=day, seconds=second)
-    first_us, second_us = (int(local.replace(fold=it).timestamp()) * SECOND_US for it in (0, 1))
+    first_us = int(local.replace(fold=0).timestamp()) * SECOND_US
+    second_us = int(local.replace(fold=1).timestamp()) * SECOND_US
     if first_us > second_us:  # in a gap: it runs when the gap ends, or not at all
         at_us = core.next_us(second_us)
         while at_us is not None and at_us <= first_us:
@@ -100,4 +107,7 @@ def _slot(core: WallSchedule, zone: ZoneInfo, day: int, second: int) -> int | No
                 return at_us if core.after_gap else None
             at_us = core.next_us(at_us)
         return None
-    return next((it for it in (first_us, second_us) if core.next_us(it - 1) == it), None)
+    for at_us in (first_us, second_us):
+        if core.next_us(at_us - 1) == at_us:
+            return at_us
+    return None

@@ -90,8 +90,8 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
 @lru_cache(maxsize=8192)
 def _parse(*key: Any) -> Schedule:
     # fmt: off
-    (text, tz, anchor_us, start_us, end_us, gap, overlap, hash_key, week_start, sub, jitter,
-     exclude, on_day_off, first_day) = key
+    (text, tz, anchor_us, start_us, end_us, gap, overlap, hash_key, week_start, sub_second,
+     jitter_s, exclude, on_day_off, first_day) = key
     # fmt: on
     _check_text(text)
     _choice(gap, "dst_gap", ("run_after", "skip"))
@@ -107,7 +107,7 @@ def _parse(*key: Any) -> Schedule:
         overlap=overlap,
         hash_key=hash_key or text,
         week_start=WEEKDAYS.index(week_start),
-        sub_second=sub,
+        sub_second=sub_second,
         start_us=start_us,
         exclude=exclude,
         on_day_off=on_day_off,
@@ -116,24 +116,24 @@ def _parse(*key: Any) -> Schedule:
     schedule = _body(options, body, at)
     if on_day_off is not None:
         schedule = _moved(options, schedule, on_day_off, at)
-    shift_us = _shift(jitter, hash_key or text)
+    shift_us = _shift(jitter_s, hash_key or text)
     if start_us is not None or end_us is not None or shift_us:
         _check_bounds(start_us, end_us)
         schedule = BoundedSchedule(schedule, start_us=start_us, end_us=end_us, shift_us=shift_us)
     return ExcludingSchedule(schedule, options.calendar()) if exclude else schedule
 
 
-def _moved(options: Options, schedule: Schedule, way: str, at: int) -> Schedule:
+def _moved(options: Options, schedule: Schedule, direction: str, at: int) -> Schedule:
     """Return a schedule whose slots move off days off."""
-    _choice(way, "on_day_off", ("next", "previous"))
+    _choice(direction, "on_day_off", ("next", "previous"))
     if not isinstance(schedule, WallSchedule):
         hint = "write days and times such as 0 9 25 * *, or leave on_day_off out"
         options.fail(at, "on_day_off can't move an interval or a single time", hint)
     if isinstance(schedule.days, WorkingDays):
         message = "on_day_off has nothing to move: this schedule has only working days"
         options.fail(at, message, "leave on_day_off out, or write a date such as 0 9 25 * *")
-    days = MovedDays(schedule.days, 1 if way == "next" else -1, options.calendar())
-    return schedule.on_days(days, lambda words: f"{words}, or on the {way} working day")
+    days = MovedDays(schedule.days, 1 if direction == "next" else -1, options.calendar())
+    return schedule.on_days(days, lambda words: f"{words}, or on the {direction} working day")
 
 
 def check_new_text(text: str) -> None:
@@ -141,7 +141,10 @@ def check_new_text(text: str) -> None:
 
     ``parse_schedule`` reads it as a schedule without slots, because stored jobs may have it.
     """
-    if len(text) <= MAX_TEXT and (no_weekday := _NO_WEEKDAY.match(text)):
+    if len(text) > MAX_TEXT:
+        return
+    no_weekday = _NO_WEEKDAY.match(text)
+    if no_weekday:
         position = no_weekday.start(1)
         hint = "write monday at 10:00PM"
         raise ScheduleError("the weekday is missing", text=text, position=position, hint=hint)
@@ -202,10 +205,10 @@ def _check_text(text: str) -> None:
             position=80,
             hint=f"at most {MAX_TEXT} characters",
         )
-    for index, one in enumerate(text):
-        if not one.isprintable() and one not in "\t\n\r":
+    for index, character in enumerate(text):
+        if not character.isprintable() and character not in "\t\n\r":
             raise ScheduleError(
-                f"the schedule has the control character U+{ord(one):04X}",
+                f"the schedule has the control character U+{ord(character):04X}",
                 text="".join(c if c.isprintable() else " " for c in text),
                 position=index,
                 hint="use plain characters only",
@@ -221,14 +224,15 @@ def _prefix(text: str, tz: str) -> tuple[str, int, str, int]:
     rest = text[match.end() :]
     body = rest.strip()
     name = match[1].strip("\"'")
-    if not name or not body:
-        raise ScheduleError(
-            "the zone prefix has no zone" if not name else "no schedule follows the zone prefix",
-            text=text,
-            position=match.start(1) if not name else len(text.rstrip()),
-            hint="write CRON_TZ=Europe/Stockholm 0 9 * * 1-5",
-        )
-    return body, match.end() + len(rest) - len(rest.lstrip()), name, match.start(1)
+    hint = "write CRON_TZ=Europe/Stockholm 0 9 * * 1-5"
+    if not name:
+        message = "the zone prefix has no zone"
+        raise ScheduleError(message, text=text, position=match.start(1), hint=hint)
+    if not body:
+        message = "no schedule follows the zone prefix"
+        raise ScheduleError(message, text=text, position=len(text.rstrip()), hint=hint)
+    body_at = len(text) - len(rest.lstrip())
+    return body, body_at, name, match.start(1)
 
 
 def _choice(value: str, name: str, allowed: tuple[str, ...]) -> None:

@@ -32,9 +32,8 @@ _RHYTHM_HINT = "write every hour at :15, every 4 hours at :30, or every 10 minut
 _WHOLE = {"hourly": "every hour at :00", "yearly": "1st of january at 00:00"}
 _WHOLE["annually"] = _WHOLE["yearly"]
 _NAMED_DAYS = {"day": "*", "daily": "*", "weekday": "1-5", "weekend": "6,0"}
-_RANKS = {
-    word: rank for rank, word in enumerate(("first", "second", "third", "fourth", "fifth"), 1)
-} | {word: day for day in range(1, 32) for word in (ordinal(day), str(day))}
+_RANKS = {"first": 1, "second": 2, "third": 3, "fourth": 4, "fifth": 5}
+_RANKS |= {word: day for day in range(1, 32) for word in (ordinal(day), str(day))}
 _AND = re.compile(r" ?, ?(?:and )?| and ")
 _CLOCK = r"(?:[0-9][0-9:]*(?: ?[ap]m)?|noon|midnight)"
 _RHYTHM = re.compile(
@@ -79,8 +78,8 @@ def parse_phrase(options: Options, body: str, at: int) -> Schedule | None:
         return phrase.rhythm(match)
     if match := _TIME_FIRST.fullmatch(text):
         return phrase.at_times(match[2], match[1])
-    days, found, times = text.rpartition(" at ")
-    if found:
+    days, separator, times = text.rpartition(" at ")
+    if separator:
         return phrase.at_times(days.removesuffix(","), times)
     if _NO_TIME.fullmatch(text):
         options.fail(at + len(body), "the time is missing", f"write {body[:60]} at 09:00")
@@ -101,8 +100,9 @@ class _Phrase:
         """``every Monday`` at ``09:00 and 17:30``."""
         if match := _WEEKS.fullmatch(days):
             return self._every_weeks(match[1], match[2], times)
-        if days.startswith("every other ") and days[12:] in WEEKDAY.names:
-            hint = f"write every 2 weeks on {days[12:].title()} at {times[:30]}, with a start"
+        weekday = days.removeprefix("every other ")
+        if days.startswith("every other ") and weekday in WEEKDAY.names:
+            hint = f"write every 2 weeks on {weekday.title()} at {times[:30]}, with a start"
             self._fail("other", "it is unclear which weeks are meant", hint)
         if _WORKING_DAY.search(days):
             return self._working_days(days, times)
@@ -120,33 +120,43 @@ class _Phrase:
         if options.start_us is None:
             hint = "give a day in or before the first week, such as --start-at 2027-01-04"
             self._fail(number, "this schedule needs start_at, to know which weeks are meant", hint)
-        start_s = min(max(options.start_us // SECOND_US, MIN_S), MAX_S - DAY_S)
-        start = (start_s + options.zone.offset(start_s)) // DAY_S
-        start = start if options.first_day is None else options.first_day
-        days = EveryWeeks(weekly.days.rule, weeks, start, options.week_start)
+        first_day = options.first_day
+        if first_day is None:
+            start_s = min(max(options.start_us // SECOND_US, MIN_S), MAX_S - DAY_S)
+            first_day = (start_s + options.zone.offset(start_s)) // DAY_S
+        days = EveryWeeks(weekly.days.rule, weeks, first_day, options.week_start)
         return weekly.on_days(
-            days, lambda it: f"every {weeks} weeks on {it.removeprefix('every ')}"
+            days, lambda words: f"every {weeks} weeks on {words.removeprefix('every ')}"
         )
 
     def _working_days(self, text: str, times: str) -> Schedule:
         """``the 1st and last working day of the month``, or ``every working day``, at ``09:00``."""
         text = re.sub(r"^(?:(?:every|each) month|monthly) on (.+)", r"\1 of every month", text)
-        text = re.sub(r"^(?:on\b ?)?(?:(?:every|each)\b ?)?", "", _WORKING_DAY.sub("", text))
-        which, _, months = text.partition(" of ")
-        if which and not months:
+        text = _WORKING_DAY.sub("", text)
+        text = re.sub(r"^(?:on\b ?)?(?:(?:every|each)\b ?)?", "", text)
+        ranks_text, _, months = text.partition(" of ")
+        if ranks_text and not months:
             hint = "write the 3rd working day of the month at 09:00"
-            self._fail(which, "the month is missing", hint)
-        found = {self._working_rank(it) for it in _AND.split(which)} if text else set()
-        ranks = tuple(sorted(found, key=lambda rank: (rank == LAST, rank)))
+            self._fail(ranks_text, "the month is missing", hint)
+        parts = _AND.split(ranks_text) if text else []
+        distinct_ranks = {self._working_rank(part) for part in parts}
+        ranks = tuple(sorted(distinct_ranks - {LAST}))
+        if LAST in distinct_ranks:
+            ranks += (LAST,)
         field = "*" if months in {"", "month", *_ANY_MONTH} else self._months(months)
         daily = self._at_times(("*", field, "*"), times)
         words = "every working day"
         if ranks:
             named = join_words(["last" if rank == LAST else ordinal(rank) for rank in ranks])
-            chosen = [it.title() for n, it in enumerate(MONTHS, 1) if str(n) in field.split(",")]
+            numbers = field.split(",")
+            chosen = [
+                name.title() for number, name in enumerate(MONTHS, 1) if str(number) in numbers
+            ]
             words = f"the {named} working day of {join_words(chosen) or 'the month'}"
         days = WorkingDays(daily.days.rule, ranks, self._options.calendar())
-        return daily.on_days(days, lambda it: f"{words} at {it.partition(' at ')[2]}")
+        return daily.on_days(
+            days, lambda daily_words: f"{words} at {daily_words.partition(' at ')[2]}"
+        )
 
     def _working_rank(self, text: str) -> int:
         word = text.removeprefix("the ")
@@ -163,7 +173,8 @@ class _Phrase:
         unclear = [part for part in parts if re.fullmatch(r"([1-9]|1[0-2]):[0-9:]+", part)]
         if unclear and any(part.endswith(("am", "pm")) for part in parts):
             self._fail(unclear[0], "only some times have am or pm", "write 9:30am and 5pm")
-        return self._cron("0", "0", fields, tuple(sorted({self._clock(it) for it in parts})))
+        seconds = {self._clock(part) for part in parts}
+        return self._cron("0", "0", fields, tuple(sorted(seconds)))
 
     def rhythm(self, match: re.Match[str]) -> Schedule:
         """``every 4 hours at :30``, ``every 10 minutes, 06:00 to 20:59, Monday to Friday``."""
@@ -172,7 +183,8 @@ class _Phrase:
         minute = "0" if match["sharp"] else ",".join(re.findall("[0-9]+", match["minutes"] or ""))
         if (match["days"] or "").startswith("at ") or (minute and unit == "minute"):
             self._fail(" at ", f"can't read what follows {unit!r}", _RHYTHM_HINT)
-        if not step or (60 if unit == "minute" else 24) % step or step == 60:
+        span = 60 if unit == "minute" else 24
+        if not step or span % step or step == 60:
             whole = "an hour" if unit == "minute" else "a day"
             self._fail(match["step"], f"{step} {unit}s don't divide {whole}", _RHYTHM_HINT)
         every = "*" if step == 1 else f"*/{step}"
@@ -202,30 +214,36 @@ class _Phrase:
         text = re.sub(r"^(?:(?:every|each) month|monthly) on (.+)", r"\1 of every month", text)
         text = re.sub(r"^(?:(?:every|each) (?:week|year)|weekly|yearly) on ", "", text)
         text = re.sub(r"^(?:on )?(?:every |each |the )?", "", text)
-        if match := re.fullmatch(r"([a-z]+) ([0-9]{1,2}(?:[a-z]{2})?)", text):
-            text = f"{match[2]} of {match[1]}" if match[1] in MONTH.names else text
-        dates, found, months = text.partition(" of ")
-        if found:
+        month_first = re.fullmatch(r"([a-z]+) ([0-9]{1,2}(?:[a-z]{2})?)", text)
+        if month_first and month_first[1] in MONTH.names:
+            text = f"{month_first[2]} of {month_first[1]}"
+        dates, separator, months = text.partition(" of ")
+        if separator:
             day, weekday = self._in_month(dates)
-            is_any = months in _ANY_MONTH
-            return day, "*" if is_any else self._months(months), weekday
-        names, found, months = text.partition(" in ")
-        return "*", self._months(months) if found else "*", self._weekdays(names)
+            month = "*" if months in _ANY_MONTH else self._months(months)
+            return day, month, weekday
+        names, separator, months = text.partition(" in ")
+        month = self._months(months) if separator else "*"
+        return "*", month, self._weekdays(names)
 
     def _months(self, text: str) -> str:
-        return ",".join(str(self._known(MONTH.names, it, "a month")) for it in _AND.split(text))
+        numbers = [self._look_up(MONTH.names, name, "a month") for name in _AND.split(text)]
+        return ",".join(map(str, numbers))
 
     def _weekdays(self, text: str) -> str:
         if named := _NAMED_DAYS.get(text.removesuffix("s")):
             return named
         days: list[int] = []
         for part in _AND.split(text):
-            ends = [self._weekday(it) for it in re.split(r" to | through |-", part, maxsplit=1)]
-            days += [(ends[0] + more) % 7 for more in range((ends[-1] - ends[0]) % 7 + 1)]
+            names = re.split(r" to | through |-", part, maxsplit=1)
+            first = self._weekday(names[0])
+            last = self._weekday(names[-1])
+            count = (last - first) % 7 + 1  # a range may wrap around, as Friday to Monday does
+            days += [(first + distance) % 7 for distance in range(count)]
         return ",".join(map(str, sorted(set(days))))
 
     def _weekday(self, word: str) -> int:
-        return self._known(WEEKDAY.names, re.sub("days$", "day", word), "days of the week")
+        return self._look_up(WEEKDAY.names, re.sub("days$", "day", word), "days of the week")
 
     def _in_month(self, text: str) -> tuple[str, str]:
         """Return the fields of ``1st and 15th``, ``last day`` or ``2nd Monday``."""
@@ -233,27 +251,28 @@ class _Phrase:
         dates = []
         weekdays = []
         for part in _AND.split(as_meant(text)):
-            rank, _, what = part.removeprefix("the ").partition(" ")
-            if what.startswith("to "):
-                dates.append(f"{self._rank(rank)}-{self._rank(what[3:].removeprefix('the '))}")
-            elif what in {"", "day"}:
+            rank, _, noun = part.removeprefix("the ").partition(" ")
+            if noun.startswith("to "):
+                last_rank = noun.removeprefix("to ").removeprefix("the ")
+                dates.append(f"{self._rank(rank)}-{self._rank(last_rank)}")
+            elif noun in {"", "day"}:
                 dates.append("L" if rank == "last" else str(self._rank(rank)))
-            elif what == "weekday" and rank in {"first", "1st", "last"}:
+            elif noun == "weekday" and rank in {"first", "1st", "last"}:
                 dates.append("LW" if rank == "last" else "1W")
             else:
-                which = "L" if rank == "last" else f"#{self._rank(rank)}"
-                weekdays.append(f"{self._weekday(what)}{which}")
+                suffix = "L" if rank == "last" else f"#{self._rank(rank)}"
+                weekdays.append(f"{self._weekday(noun)}{suffix}")
         if dates and weekdays:
             hint = "write the 1st and 15th of every month, or the 1st Monday and the 3rd Monday of"
             self._fail(text, "dates and weekdays can't be mixed", f"{hint} the month")
         return ",".join(dates) or "*", ",".join(weekdays) or "*"
 
     def _rank(self, word: str) -> int:
-        return self._known(_RANKS, word, "a day of the month")
+        return self._look_up(_RANKS, word, "a day of the month")
 
-    def _known(self, values: dict[str, int], word: str, what: str) -> int:
+    def _look_up(self, values: dict[str, int], word: str, expected: str) -> int:
         if word not in values:
-            self._fail(word, f"can't read {word[:30]!r} as {what}", _DAYS_HINT)
+            self._fail(word, f"can't read {word[:30]!r} as {expected}", _DAYS_HINT)
         return values[word]
 
     def _cron(

@@ -27,8 +27,8 @@ class PinnedSchedule(Schedule):
         super().__init__(calendar.text, calendar.tz, (*calendar.key, pins))
         self.calendar = calendar
         self._pins = pins
-        self._added = sorted({it.at_us for it in pins if it.at_us is not None})
-        self._gone = {it.calendar_us for it in pins if not it.is_shared} - {None}
+        self._added = sorted({pin.at_us for pin in pins if pin.at_us is not None})
+        self._gone = {pin.calendar_us for pin in pins if not pin.is_shared} - {None}
 
     def core(self) -> tuple[Schedule, int]:
         """Return the schedule without pins, bounds and exclusions, and its shift (us)."""
@@ -40,7 +40,10 @@ class PinnedSchedule(Schedule):
         while at is not None and at in self._gone:
             at = self.calendar.next_us(at)
         index = bisect_right(self._added, after_us)
-        return min(self._added[index : index + 1] + ([] if at is None else [at]), default=None)
+        if index == len(self._added):
+            return at
+        pinned_us = self._added[index]
+        return pinned_us if at is None else min(pinned_us, at)
 
     def previous_us(self, before_us: int) -> int | None:
         """Return the last slot before a point in time, or None if there was none."""
@@ -48,7 +51,10 @@ class PinnedSchedule(Schedule):
         while at is not None and at in self._gone:
             at = self.calendar.previous_us(at)
         index = bisect_left(self._added, before_us)
-        return max(self._added[:index][-1:] + ([] if at is None else [at]), default=None)
+        if index == 0:
+            return at
+        pinned_us = self._added[index - 1]
+        return pinned_us if at is None else max(pinned_us, at)
 
     def describe(self) -> str:
         """Return the schedule in words."""
@@ -60,22 +66,22 @@ class PinnedSchedule(Schedule):
 
     def note_at(self, slot_us: int) -> str:
         """Return why a slot differs from the calendar; "" = it doesn't."""
-        for it in self._pins:
-            if it.at_us == slot_us:
-                other = "no run" if it.calendar_us is None else self._text_of(it.calendar_us)
+        for pin in self._pins:
+            if pin.at_us == slot_us:
+                other = "no run" if pin.calendar_us is None else self._text_of(pin.calendar_us)
                 return f"kept this time when the job was changed; its calendar now says {other}"
         return ""
 
     def note_between(self, first_us: int, end_us: int) -> str:
         """Return how ``[first, end)`` differs from the calendar; "" = it doesn't."""
-        for it in self._pins:
-            if it.calendar_us and any(
-                first_us <= at < end_us for at in (it.calendar_us, it.at_us or 0)
-            ):
-                run = f"the run of {self._text_of(it.calendar_us)}"
-                if it.at_us is None:
+        for pin in self._pins:
+            if not pin.calendar_us:
+                continue
+            if any(first_us <= at < end_us for at in (pin.calendar_us, pin.at_us or 0)):
+                run = f"the run of {self._text_of(pin.calendar_us)}"
+                if pin.at_us is None:
                     return f"the time of {run} had passed when the job got this schedule"
-                return f"{run} stayed on {self._text_of(it.at_us)} when the job was changed"
+                return f"{run} stayed on {self._text_of(pin.at_us)} when the job was changed"
         return ""
 
     def _text_of(self, at_us: int) -> str:

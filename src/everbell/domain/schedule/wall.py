@@ -101,14 +101,14 @@ class WallSchedule(Schedule):
         """The days on which it has slots."""
         return self._days
 
-    def times_of_day(self, most: int) -> list[int]:
+    def times_of_day(self, limit: int) -> list[int]:
         """Return the first of its times, in seconds after midnight."""
-        found = list[int]()
+        seconds = list[int]()
         second = self._times.first
-        while second >= 0 and len(found) < most:
-            found.append(second)
+        while second >= 0 and len(seconds) < limit:
+            seconds.append(second)
             second = self._times.at_or_after(second + 1) if second + 1 < DAY_S else -1
-        return found
+        return seconds
 
     @property
     def after_gap(self) -> bool:
@@ -118,7 +118,9 @@ class WallSchedule(Schedule):
     @property
     def passes(self) -> str:
         """Return when it runs in a repeated hour: ``first``, ``second`` or ``both`` times."""
-        return "both" if self._both else "second" if self._second else "first"
+        if self._both:
+            return "both"
+        return "second" if self._second else "first"
 
     def match_in(self, low: int, high: int) -> int | None:
         """Return the first matching local second (as if UTC) in ``[low, high)``."""
@@ -164,8 +166,8 @@ class WallSchedule(Schedule):
 
     def _remember(self, first: int, end: int, segment: Segment) -> None:
         # The first instant after a gap depends on the gap, so it isn't cached.
-        gap = segment.before < segment.offset
-        self._window = (first + 1 if gap else first, end, segment.offset)
+        follows_gap = segment.before < segment.offset
+        self._window = (first + 1 if follows_gap else first, end, segment.offset)
 
     def _search_next(self, low: int) -> int | None:
         low = max(low, MIN_S)
@@ -181,11 +183,14 @@ class WallSchedule(Schedule):
             if local is not None and local - offset < end:
                 self._remember(first, end, segment)
                 return (local - offset) * SECOND_US
-            near = segment.end - low <= _SAFE
-            if local is None and not near:
+            is_near_change = segment.end - low <= _SAFE
+            if local is None and not is_near_change:
                 return None
             # Nothing matches before `local`. Local times only repeat near a clock change.
-            low = segment.end if near or local is None else max(segment.end, local - offset - _SAFE)
+            if is_near_change or local is None:
+                low = segment.end
+            else:
+                low = max(segment.end, local - offset - _SAFE)
         return None
 
     def _search_previous(self, high: int) -> int | None:
@@ -201,11 +206,13 @@ class WallSchedule(Schedule):
                 return (local - offset) * SECOND_US
             if self._runs_after_gap(segment):
                 return segment.start * SECOND_US
-            near = high - segment.start <= _SAFE
-            if local is None and not near:
+            is_near_change = high - segment.start <= _SAFE
+            if local is None and not is_near_change:
                 return None
-            last = segment.start - 1
-            high = last if near or local is None else min(last, local - offset + _SAFE)
+            if is_near_change or local is None:
+                high = segment.start - 1
+            else:
+                high = min(segment.start - 1, local - offset + _SAFE)
         return None
 
     def _local_next(self, local: int) -> int | None:
@@ -223,11 +230,11 @@ class WallSchedule(Schedule):
         if rest:
             day += (rest & -rest).bit_length() - 1
             return day * DAY_S + self._times.first
-        found = self._days.after(day, _LAST_YEAR)
-        if found is None:
+        next_month = self._days.after(day, _LAST_YEAR)
+        if next_month is None:
             return None
-        self._month = found
-        day = found.first + (found.mask & -found.mask).bit_length() - 1
+        self._month = next_month
+        day = next_month.first + (next_month.mask & -next_month.mask).bit_length() - 1
         return day * DAY_S + self._times.first
 
     def _local_previous(self, local: int) -> int | None:
@@ -253,50 +260,51 @@ class WallSchedule(Schedule):
 
     def _upcoming_changes(self, after_s: int) -> list[Segment]:
         """Return the clock changes of the time zone within ten years."""
-        year = datetime.fromtimestamp(min(max(after_s, MIN_S), MAX_US // SECOND_US), UTC).year
+        valid_s = min(max(after_s, MIN_S), MAX_US // SECOND_US)
+        year = datetime.fromtimestamp(valid_s, UTC).year
         changes = self._zone.transitions(year, min(year + _LINT_YEARS, _LAST_YEAR))
-        return [one for one in changes if after_s < one.start <= after_s + _LINT_YEARS * _YEAR_S]
+        until_s = after_s + _LINT_YEARS * _YEAR_S
+        return [change for change in changes if after_s < change.start <= until_s]
 
     def _gap_warning(self, changes: list[Segment]) -> list[str]:
         """Return a warning if a clock change skips a slot."""
         for segment in changes:
-            gap = (segment.start + segment.before, segment.start + segment.offset)
-            if gap[0] >= gap[1]:
+            start = segment.start + segment.before
+            end = segment.start + segment.offset
+            local = self.match_in(start, end)
+            if local is None:
                 continue
-            local = self._local_next(gap[0])
-            if (
-                local is not None
-                and local < gap[1]
-                and (self._gap or self._whole_day_affected(local, gap))
-            ):
+            if self._gap or self._whole_day_affected(local, start, end):
                 return [self._gap_text(local)]
         return []
 
     def _overlap_warning(self, changes: list[Segment]) -> list[str]:
         """Return a warning if a clock change repeats the time of a slot."""
         for segment in changes:
-            overlap = (segment.start + segment.offset, segment.start + segment.before)
-            local = self.match_in(*overlap)
+            start = segment.start + segment.offset
+            end = segment.start + segment.before
+            local = self.match_in(start, end)
+            if local is None:
+                continue
             # If it runs all day long, don't warn about a day with 25 hours.
-            if local is None or (self._both and not self._whole_day_affected(local, overlap)):
+            if self._both and not self._whole_day_affected(local, start, end):
                 continue
             at = datetime.fromtimestamp(local, UTC)
-            what = {"both": "twice", "first": "once, the first time"}.get(self.passes)
+            how_often = {"both": "twice", "first": "once, the first time"}.get(self.passes)
             where = f"{at:%H:%M} occurs twice on {at:%Y-%m-%d} in {self._tz}"
-            return [f"{where} (clocks go back): it runs {what or 'once, the second time'}"]
+            return [f"{where} (clocks go back): it runs {how_often or 'once, the second time'}"]
         return []
 
-    def _whole_day_affected(self, local: int, gap: tuple[int, int]) -> bool:
-        """Return whether a clock change affects all matches of a local day."""
+    def _whole_day_affected(self, local: int, start: int, end: int) -> bool:
+        """Return whether all matches of a local day are in ``[start, end)``."""
         day = local // DAY_S
-        before = self._local_previous(gap[0] - 1)
-        after = self._local_next(gap[1])
-        return all(one is None or one // DAY_S != day for one in (before, after))
+        neighbors = (self._local_previous(start - 1), self._local_next(end))
+        return all(neighbor is None or neighbor // DAY_S != day for neighbor in neighbors)
 
     def _gap_text(self, local: int) -> str:
         at = datetime.fromtimestamp(local, UTC)
-        what = "runs once, right after the gap" if self._gap else "does not run that day"
+        effect = "runs once, right after the gap" if self._gap else "does not run that day"
         return (
             f"{at:%H:%M} does not exist on {at:%Y-%m-%d} in {self._tz} (clocks go forward): "
-            f"it {what}"
+            f"it {effect}"
         )

@@ -21,10 +21,11 @@ def duration_words(us: int) -> str:
     for name, size in _UNITS:
         count, us = divmod(us, size)
         if count:
-            parts.append((count, name))
-    if len(parts) == 1 and parts[0][0] == 1:
-        return parts[0][1]
-    return " ".join(f"{count} {name}{'s' if count > 1 else ''}" for count, name in parts)
+            plural = "s" if count > 1 else ""
+            parts.append(f"{count} {name}{plural}")
+    if len(parts) == 1:
+        return parts[0].removeprefix("1 ")
+    return " ".join(parts)
 
 
 def join_words(words: Sequence[str]) -> str:

@@ -74,7 +74,9 @@ class WorkingDays(_Derived):
 
     def _ranked(self, days: range) -> list[tuple[int, int | None]]:
         working = self._working(days)
-        by_rank = dict(enumerate(working, 1)) | ({LAST: working[-1]} if working else {})
+        by_rank = dict(enumerate(working, 1))
+        if working:
+            by_rank[LAST] = working[-1]
         return [(rank, by_rank.get(rank)) for rank in self.ranks]
 
     def _working(self, days: range) -> list[int]:
@@ -124,7 +126,7 @@ class MovedDays(_Derived):
     def target(self, day: int) -> int | None:
         """Return the day itself, or the working day to which it moves; None = that is too far."""
         days = range(day, day + self._step * (MOVE_MAX + 1), self._step)
-        return next((it for it in days if not self.calendar.is_day_off(it)), None)
+        return next((other for other in days if not self.calendar.is_day_off(other)), None)
 
     def planned(self, first: int, end: int) -> Iterator[int]:
         """Yield the days in ``[first, end)`` that match before they move."""
@@ -132,14 +134,16 @@ class MovedDays(_Derived):
         end = min(end, MAX_S // DAY_S)
         while day < end:
             month = self._source.window(day)
-            days = range(day, min(end, month.end) if month.mask else day)
-            yield from (it for it in days if month.mask >> (it - month.first) & 1)
+            if month.mask:
+                for candidate in range(day, min(end, month.end)):
+                    if month.mask >> (candidate - month.first) & 1:
+                        yield candidate
             day = month.end
 
     def origins(self, day: int) -> list[int]:
         """Return the days that end up on a working day, which may include that day itself."""
         near = self.planned(day - MOVE_MAX, day + MOVE_MAX + 1)
-        return [it for it in near if self.target(it) == day]
+        return [origin for origin in near if self.target(origin) == day]
 
     def _pick(self, days: range) -> list[int]:
         # One pass against the direction of the move, which carries the nearest working day along.
@@ -147,16 +151,18 @@ class MovedDays(_Derived):
         if self._step < 0:
             reach = range(days.start, days.stop + MOVE_MAX)
         planned = set(self.planned(reach.start, reach.stop))
-        found: list[int] = []
+        if not planned:
+            return []
+        targets: list[int] = []
         working = None
-        for day in reach[:: -self._step] if planned else ():
+        for day in reach[:: -self._step]:
             if not self.calendar.is_day_off(day):
                 working = day
             elif working is None and day not in days:
                 break
             if day in planned and working is not None and abs(working - day) <= MOVE_MAX:
-                found.append(working)
-        return [day for day in found if day in days]
+                targets.append(working)
+        return [day for day in targets if day in days]
 
 
 def _weekday(day: int) -> int:

@@ -11,7 +11,10 @@ _SHIFT_MINUTES = (60, -60, 30, -30, 120, -120, 180, -180, 15, -15, 45, -45, 90, 
 
 def zone_shift_us(schedule: Schedule, stored_us: int) -> int:
     """Return how much later (us) the schedule now has a stored slot; 0 = no update explains it."""
-    if schedule.tz == "UTC" or isinstance(schedule.core()[0], EverySchedule):
+    if schedule.tz == "UTC":
+        return 0
+    core, _ = schedule.core()
+    if isinstance(core, EverySchedule):
         return 0
     next_us = schedule.next_us(stored_us - 1)
     if next_us == stored_us:

@@ -66,50 +66,55 @@ class Zone:
         If a clock change skips it, there is none, and the second value is the first instant
         afterwards.
         """
-        found: list[int] = []
+        instants: list[int] = []
         gap_end = None
         segment = self.segment(local_s - 2 * DAY_S)
         while segment is not None and segment.start <= local_s + 2 * DAY_S:
             at = local_s - segment.offset
             if segment.start <= at < segment.end:
-                found.append(at)
+                instants.append(at)
             if segment.start + segment.before <= local_s < segment.start + segment.offset:
                 gap_end = segment.start
             segment = self.segment(segment.end)
-        return found, gap_end
+        return instants, gap_end
 
     def transitions(self, first_year: int, last_year: int) -> list[Segment]:
         """Return the segments that start with a clock change, for warnings and explanations."""
-        found: list[Segment] = []
+        changes: list[Segment] = []
         for year in range(first_year, last_year + 1):
-            at: int | None = (date(year, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
+            at = (date(year, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
             end = (date(year, 12, 31).toordinal() + 1 - EPOCH_ORDINAL) * DAY_S
-            while at is not None and at < end:
+            while at < end:
                 segment = self.segment(at)
-                if segment is not None and segment.before != segment.offset:
-                    found.append(segment)
-                at = None if segment is None else segment.end
-        return found
+                if segment is None:
+                    break
+                if segment.before != segment.offset:
+                    changes.append(segment)
+                at = segment.end
+        return changes
 
     def _build(self, year: int) -> tuple[Segment, ...]:
         if self.name in {"UTC", "Etc/UTC"}:
             return (Segment(MIN_S, MAX_S, 0, 0, 0),)
         start = (date(year, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
         end = MAX_S if year == 9999 else (date(year + 1, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
-        marks = [(start, self.offset(start))]
+        at = start
+        offset = self.offset(start)
+        marks = [(at, offset)]
         # Offsets are checked once a day: no zone has ever changed twice within one day.
         for day in range(start + DAY_S, end + 1, DAY_S):
             probe = min(day, end)
             behind = self.offset(probe)
-            while marks[-1][1] != behind:
-                marks.append(self._change(max(marks[-1][0], probe - DAY_S), probe, marks[-1][1]))
+            while offset != behind:
+                at, offset = self._change(max(at, probe - DAY_S), probe, offset)
+                marks.append((at, offset))
         segments = []
         before = self.offset(start - 1)
         for index, (at, offset) in enumerate(marks):
             if at == end:
                 break
-            last = index + 1 == len(marks)
-            stop, behind = (end, offset) if last else marks[index + 1]
+            is_last = index + 1 == len(marks)
+            stop, behind = (end, offset) if is_last else marks[index + 1]
             segments.append(Segment(at, stop, offset, before, behind))
             before = offset
         return tuple(segments)
@@ -173,10 +178,11 @@ def _zone_hint(name: str) -> str:
         sign = "-" if offset[1] == "+" else "+"
         return f"use a place such as Europe/Stockholm, or Etc/GMT{sign}{offset[2]} (sign reversed)"
     lowered = name[:64].lower().replace(" ", "_")
-    folded = {known.lower(): known for known in zone_names()}
-    places = {known.rpartition("/")[2]: known for known in folded}
+    folded = {zone.lower(): zone for zone in zone_names()}
+    places = {zone.rpartition("/")[2]: zone for zone in folded}
     close = difflib.get_close_matches(lowered, folded, 3, 0.7)
     close += [places[place] for place in difflib.get_close_matches(lowered, places, 2, 0.8)]
     if close:
-        return "did you mean " + " or ".join(dict.fromkeys(folded[one] for one in close)) + "?"
+        suggestions = dict.fromkeys(folded[zone] for zone in close)
+        return "did you mean " + " or ".join(suggestions) + "?"
     return "give an IANA name such as UTC, Europe/Stockholm or America/New_York"

@@ -141,8 +141,8 @@ def _slots_of(job: Job, search: _Search, cutoff_us: int) -> list[NextRun]:
     if schedule is None or not schedule.slots_us(search.from_us - 1, 1, cutoff_us):
         return []
     is_alone = search.job is not None
-    most = search.wanted if is_alone else FOLDED_ABOVE + 1
-    slots_us = schedule.slots_us(search.from_us - 1, most, search.to_us)
+    limit = search.wanted if is_alone else FOLDED_ABOVE + 1
+    slots_us = schedule.slots_us(search.from_us - 1, limit, search.to_us)
     # Otherwise, a job that runs every second would push all others off the list.
     if not is_alone and len(slots_us) > FOLDED_ABOVE:
         last_us = schedule.previous_us(search.to_us + 1)

@@ -37,31 +37,38 @@ class Outlook:
 
     def peak(self, after_us: int) -> tuple[int, int] | None:
         """Return the first minute (us) in which the most jobs start, and their number."""
-        coming = ((jobs, -at) for at, jobs in self.starts.items() if at * MINUTE_US > after_us)
-        jobs, minute = max(coming, default=(0, 0))
-        return (-minute * MINUTE_US, jobs) if jobs else None
+        coming = [minute for minute in sorted(self.starts) if minute * MINUTE_US > after_us]
+        if not coming:
+            return None
+        busiest = max(coming, key=self.starts.__getitem__)
+        jobs = self.starts[busiest]
+        return (busiest * MINUTE_US, jobs) if jobs else None
 
     def add(
         self, jobs: Sequence[Job], after_us: int, until_us: int, holds: Sequence[Hold] = ()
     ) -> None:
         """Count the slots of jobs in a time range, except those that the holds cover."""
         ids = {key for job in jobs for key in (job.id, job.copy_of)}
-        holds = [it for it in holds if it.scope != "job" or it.target_id in ids]
+        holds = [hold for hold in holds if hold.scope != "job" or hold.target_id in ids]
         for job in jobs:
             schedule = None if job.quarantined else schedule_of(job)
-            ends = (it.until_us or until_us + 1 for it in holds if it.covers(job))
-            free_us = max(after_us + 1, max(ends, default=0))
-            at_us = None if schedule is None else schedule.next_us(free_us - 1)
-            while schedule is not None and at_us is not None and at_us <= until_us:
+            if schedule is None:
+                continue
+            hold_ends = (hold.until_us or until_us + 1 for hold in holds if hold.covers(job))
+            free_us = max(after_us + 1, max(hold_ends, default=0))
+            at_us = schedule.next_us(free_us - 1)
+            while at_us is not None and at_us <= until_us:
                 step = at_us // self.step_us
                 end_us = min(until_us, (step + 1) * self.step_us - 1)
-                found = schedule.slots_us(at_us - 1, COUNTED, end_us)
-                slots = len(found)
-                if slots == COUNTED:
-                    slots = count_slots(schedule, at_us - 1, end_us, COUNTED)
-                elif len(minutes := {slot // MINUTE_US for slot in found}) == slots:
-                    self.starts.update(minutes)
-                self.slots[job.project_id][step] += slots
+                slots = schedule.slots_us(at_us - 1, COUNTED, end_us)
+                count = len(slots)
+                if count == COUNTED:
+                    count = count_slots(schedule, at_us - 1, end_us, COUNTED)
+                else:
+                    minutes = {slot // MINUTE_US for slot in slots}
+                    if len(minutes) == count:
+                        self.starts.update(minutes)
+                self.slots[job.project_id][step] += count
                 at_us = schedule.next_us(end_us)
 
 
@@ -118,7 +125,9 @@ class Herd:
     @property
     def quietest_us(self) -> int:
         """The nearest minute with the fewest starts; a later one is preferred."""
-        best = min(range(len(self.starts)), key=lambda i: (self.starts[i], abs(i - AROUND), -i))
+        fewest = min(self.starts)
+        quietest = [minute for minute, jobs in enumerate(self.starts) if jobs == fewest]
+        best = min(reversed(quietest), key=lambda minute: abs(minute - AROUND))
         return self.first_us + best * MINUTE_US
 
 

@@ -96,7 +96,7 @@ async def job_slots(services: Services, job: Job, count: int) -> tuple[str, tupl
         to_us=slots[-1].at_us,
     )
     skipped = {run.key.slot_us: run for run in await services.store.list_runs(where, count)}
-    return timezone, tuple(_with_note(one, skipped.get(one.at_us)) for one in slots)
+    return timezone, tuple(_with_note(slot, skipped.get(slot.at_us)) for slot in slots)
 
 
 def _next_slots(job: Job, now_us: int, count: int) -> tuple[str, tuple[Slot, ...]]:
