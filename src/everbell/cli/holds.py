@@ -59,28 +59,28 @@ def hold() -> None:
 
 @hold.command("all")
 @_options
-def all_(**given: str | bool | None) -> None:
+def all_(**options: str | bool | None) -> None:
     """Pause all jobs of all projects."""
-    _create(connect(state(), changes=True), {"scope": "all", **given})
+    _create(connect(state(), changes=True), {"scope": "all", **options})
 
 
 @hold.command("project")
 @click.argument("key", metavar="PROJECT")
 @_options
-def project(key: str, **given: str | bool | None) -> None:
+def project(key: str, **options: str | bool | None) -> None:
     """Pause the jobs of a project."""
     api = connect(state(), changes=True)
-    _create(api, {"scope": "project", "target": get_project(api, key)["id"], **given})
+    _create(api, {"scope": "project", "target": get_project(api, key)["id"], **options})
 
 
 @hold.command("job")
 @job_argument
 @project_option
 @_options
-def job(key: str, project: str | None, **given: str | bool | None) -> None:
+def job(key: str, project: str | None, **options: str | bool | None) -> None:
     """Pause a job."""
     api = connect(state(), changes=True)
-    _create(api, {"scope": "job", "target": get_job(api, key, project)["id"], **given})
+    _create(api, {"scope": "job", "target": get_job(api, key, project)["id"], **options})
 
 
 def _create(api: Api, body: dict[str, Any]) -> None:
@@ -104,7 +104,7 @@ def _shown(answer: dict[str, Any]) -> dict[str, Any]:
         return answer
     data = answer["data"]
     holds = data if isinstance(data, list) else [data]
-    shown = [{**one, "target_id": one["target_id"] or "all jobs"} for one in holds]
+    shown = [{**row, "target_id": row["target_id"] or "all jobs"} for row in holds]
     return {**answer, "data": shown if isinstance(data, list) else shown[0]}
 
 
@@ -123,7 +123,7 @@ def release(hold_id: str | None, missed: str) -> None:
     """
     api = connect(state(), changes=True)
     if hold_id is None:
-        ids = [str(it["id"]) for it in api.call("holds_list")["data"]]
+        ids = [str(row["id"]) for row in api.call("holds_list")["data"]]
         if len(ids) != 1:
             message = f"there are {len(ids)} holds" if ids else "nothing is on hold"
             raise UsageError(
@@ -136,8 +136,14 @@ def release(hold_id: str | None, missed: str) -> None:
     # The credential may not read, the job may be gone, or the server may be of an older release.
     with contextlib.suppress(ApiError):
         if scope != "all":
-            for other in api.call("holds_list", query={scope: released["target_id"]})["data"][:1]:
-                what = {"all": "everything", "project": "the project"}.get(
-                    other["scope"], "the job"
-                )
-                say(f"hold {other['id']} still pauses {what}; releasing it settles the missed runs")
+            _show_remaining_hold(api, scope, released["target_id"])
+
+
+def _show_remaining_hold(api: Api, scope: str, target_id: int) -> None:
+    """Name the first hold that still pauses a job or project, if there is one."""
+    remaining = api.call("holds_list", query={scope: target_id})["data"]
+    if not remaining:
+        return
+    first = remaining[0]
+    paused = {"all": "everything", "project": "the project"}.get(first["scope"], "the job")
+    say(f"hold {first['id']} still pauses {paused}; releasing it settles the missed runs")

@@ -93,8 +93,8 @@ async def retry_notes(store: Store, hold: Hold, *, with_hint: bool = True) -> li
     for state in ("claimed", "queued"):
         where = RunFilter(project_ids=owners, states=(state,), future=False, now_us=hold.created_us)
         waiting += filter(retries, await store.list_runs(where, CLAIMS_MAX))
-    found = await store.get_jobs(sorted({run.key.job_id for run in waiting}))
-    held = {job.id for job in found if hold.covers(job)}
+    retrying_jobs = await store.get_jobs(sorted({run.key.job_id for run in waiting}))
+    held = {job.id for job in retrying_jobs if hold.covers(job)}
     due = [run.due_us for run in waiting if run.key.job_id in held]
     if not due:
         return []
@@ -121,14 +121,14 @@ async def pausing(
 
     Raises ForbiddenError, NotFoundError.
     """
-    found = await list_all(services, actor)
+    holds = await list_all(services, actor)
     if job is not None:
         paused = await jobs.find(services, actor, job, project)
-        return [hold for hold in found if hold.covers(paused)]
+        return [hold for hold in holds if hold.covers(paused)]
     if project is not None:
         targets = hold_targets((await projects.find(services, actor, project)).id)
-        return [hold for hold in found if (hold.scope, hold.target_id) in targets]
-    return found
+        return [hold for hold in holds if (hold.scope, hold.target_id) in targets]
+    return holds
 
 
 def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
@@ -152,30 +152,30 @@ def _require_release(actor: Actor, hold: Hold) -> None:
 
 
 async def _visible(services: Services, actor: Actor) -> list[Hold]:
-    return [one for one in await services.store.list_holds() if await _sees(services, actor, one)]
+    holds = await services.store.list_holds()
+    return [hold for hold in holds if await _sees(services, actor, hold)]
 
 
 async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
     """Release a hold; ``choice`` decides on the runs missed during it. Raises NotFoundError."""
     actor.require("write")
-    holds = {one.id: one for one in await _visible(services, actor)}
+    holds = {hold.id: hold for hold in await _visible(services, actor)}
     if hold_id not in holds:
         raise missing("hold", hold_id)
-    it = holds[hold_id]
-    _require_release(actor, it)
-    store = audited_store(
-        services, actor, f"hold.release.{choice}", it, project_id=await _project_of(services, it)
-    )
+    hold = holds[hold_id]
+    _require_release(actor, hold)
+    project_id = await _project_of(services, hold)
+    store = audited_store(services, actor, f"hold.release.{choice}", hold, project_id=project_id)
     now_us = services.clock.now_us()
     lists_slots = await may_list_slots(services.store, now_us)
-    hold = await store.release(hold_id, choice, now_us, lists_slots=lists_slots)
-    services.hints.changed(Change(jobs=(hold.target_id,) if hold.scope == "job" else ()))
-    await _keep_name(services, hold)  # an older release may have created it
-    return hold
+    released = await store.release(hold_id, choice, now_us, lists_slots=lists_slots)
+    services.hints.changed(Change(jobs=(released.target_id,) if released.scope == "job" else ()))
+    await _keep_name(services, released)  # an older release may have created it
+    return released
 
 
-def _require_all(actor: Actor, what: str) -> None:
-    actor.require_all_projects(what)
+def _require_all(actor: Actor, operation: str) -> None:
+    actor.require_all_projects(operation)
     actor.require("admin")
 
 
@@ -214,8 +214,8 @@ async def _keep_name(services: Services, hold: Hold) -> None:
 
 async def _project_of(services: Services, hold: Hold) -> int | None:
     if hold.scope == "job":
-        found = await services.store.get_jobs([hold.target_id])
-        return found[0].project_id if found else None
+        held_jobs = await services.store.get_jobs([hold.target_id])
+        return held_jobs[0].project_id if held_jobs else None
     return hold.target_id if hold.scope == "project" else None
 
 

@@ -48,8 +48,8 @@ async def list_all(
     """
     actor.require("read")
     ids = await projects.visible_project_ids(services, actor, project)
-    found = await services.store.list_secrets(ids)
-    return found[page.offset : page.offset + page.limit], len(found)
+    secrets = await services.store.list_secrets(ids)
+    return secrets[page.offset : page.offset + page.limit], len(secrets)
 
 
 async def get(
@@ -57,7 +57,8 @@ async def get(
 ) -> Secret:
     """Return a secret without its value. Raises NotFoundError."""
     actor.require("read")
-    return (await _find(services, actor, name, project))[1]
+    _, secret = await _find(services, actor, name, project)
+    return secret
 
 
 async def put(
@@ -78,10 +79,11 @@ async def put(
     owner = await projects.named_or_default(services, actor, project)
     hosts = None if hosts is None else tuple(dict.fromkeys(host.lower() for host in hosts))
     _check(name, value, hosts or ())
-    known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
-    found = (owner, known.get(name))
-    given = (name, value, hosts)
-    return await _store(services, actor, found, given, "secret.set")
+    secrets = await _by_name(services, owner.id)
+    before = secrets.get(name)
+    return await _store(
+        services, actor, "secret.set", owner, before, name=name, value=value, hosts=hosts
+    )
 
 
 async def rotate(
@@ -89,9 +91,9 @@ async def rotate(
 ) -> Secret:
     """Replace the value of a secret that exists. Raises NotFoundError, ValidationError."""
     actor.require("write")
-    found = await _find(services, actor, name, project)
+    owner, before = await _find(services, actor, name, project)
     _check(name, value, ())
-    return await _store(services, actor, found, (name, value, None), "secret.rotate")
+    return await _store(services, actor, "secret.rotate", owner, before, name=name, value=value)
 
 
 async def delete(
@@ -109,9 +111,9 @@ async def delete(
     if using:
         named = ", ".join(f"`{job.name}`" for job in using[:NAMED])
         more = f" and {len(using) - NAMED} more" if len(using) > NAMED else ""
-        what = "1 job uses" if len(using) == 1 else f"{len(using)} jobs use"
+        jobs_use = "1 job uses" if len(using) == 1 else f"{len(using)} jobs use"
         raise ConflictError(
-            f"{what} secret {name!r} and would fail: {named}{more}",
+            f"{jobs_use} secret {name!r} and would fail: {named}{more}",
             hint="change the jobs first, or delete it anyway (?force=true)",
         )
     store = audited_store(
@@ -128,41 +130,47 @@ async def refuse_unknown(
     Each draft comes with the stored definition, if there is one. References that it already has are
     not checked here, only when the job runs.
     """
-    wanted = await services.offload.run(_wanted, drafts)
-    if not wanted:
+    references = await services.offload.run(_new_references, drafts)
+    if not references:
         return
-    known = {one.name: one for one in await services.store.list_secrets((project_id,))}
-    refused = [
-        (name, draft.at(problem))
-        for draft, names in wanted
-        for pointer, action, given in recipients(draft.definition)
-        for name in sorted(given & names)
-        if (problem := _problem(pointer, name, known, action)) is not None
-    ]
-    if refused:
-        raise SecretRefused(refused[0][0], tuple(problem for _, problem in refused[:100]))
+    secrets = await _by_name(services, project_id)
+    refused_names = []
+    problems = []
+    for draft, new_names in references:
+        for pointer, action, action_names in recipients(draft.definition):
+            for name in sorted(action_names & new_names):
+                problem = _problem(pointer, name, secrets, action)
+                if problem is not None:
+                    refused_names.append(name)
+                    problems.append(draft.at(problem))
+    if problems:
+        raise SecretRefused(refused_names[0], tuple(problems[:100]))
 
 
-def _wanted(
+async def _by_name(services: Services, project_id: int) -> dict[str, Secret]:
+    return {secret.name: secret for secret in await services.store.list_secrets((project_id,))}
+
+
+def _new_references(
     drafts: Sequence[tuple[Draft, Definition | None]],
 ) -> list[tuple[Draft, frozenset[str]]]:
-    found = []
+    references = []
     for draft, old in drafts:
         names = names_in(draft.definition)
         if names and old is not None:
             names -= names_in(old)
         if names:
-            found.append((draft, names))
-    return found
+            references.append((draft, names))
+    return references
 
 
 def _problem(
-    pointer: str, name: str, known: dict[str, Secret], action: Action
+    pointer: str, name: str, secrets: dict[str, Secret], action: Action
 ) -> FieldProblem | None:
-    if name in known:
-        refused = refusal(known[name], action)
+    if name in secrets:
+        refused = refusal(secrets[name], action)
         return FieldProblem(pointer, refused, hint=_OTHER_HOST) if refused else None
-    close = difflib.get_close_matches(name, known, n=1)
+    close = difflib.get_close_matches(name, secrets, n=1)
     hint = f"did you mean {close[0]!r}? Otherwise set it" if close else "set it first"
     message = f"there is no secret {name!r} in this project"
     return FieldProblem(pointer, message, hint=f"{hint}: everbell secret set {name}")
@@ -178,10 +186,10 @@ async def _find(
     if key is None:
         key = projects.DEFAULT_PROJECT if actor.project_id is None else actor.project_id
     owner = await projects.find(services, actor, key)
-    known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
-    if name in known:
-        return owner, known[name]
-    close = tuple(difflib.get_close_matches(name, known, n=3))
+    secrets = await _by_name(services, owner.id)
+    if name in secrets:
+        return owner, secrets[name]
+    close = tuple(difflib.get_close_matches(name, secrets, n=3))
     hint = f"did you mean {close[0]!r}?" if close else "`everbell secret list` shows them"
     message = f"no secret {name[:80]!r} in project {owner.name!r}"
     raise NotFoundError(message, hint=hint, suggestions=close)
@@ -190,12 +198,15 @@ async def _find(
 async def _store(
     services: Services,
     actor: Actor,
-    found: tuple[Project, Secret | None],
-    given: tuple[str, str, tuple[str, ...] | None],
-    what: str,
+    operation: str,
+    owner: Project,
+    before: Secret | None,
+    *,
+    name: str,
+    value: str,
+    hosts: tuple[str, ...] | None = None,
 ) -> Secret:
-    """Encrypt and store a value. ``given``: name, value, and hosts or None to keep them."""
-    (owner, before), (name, value, hosts) = found, given
+    """Encrypt and store a value. ``hosts`` None keeps those of the secret ``before``."""
     quotas.check_bytes(services, actor)
     if actor.rights < Rights.ANY_USER:
         # The value may be part of a command's text or input, so changing it changes the command.
@@ -208,7 +219,7 @@ async def _store(
     # In a thread: the first call imports the cipher.
     key = services.keys_of_values[0]
     sealed = await services.offload.run(seal, key, new, (owner.uuid, value), nonce)
-    store = audited_store(services, actor, what, before, target=name, project_id=owner.id)
+    store = audited_store(services, actor, operation, before, target=name, project_id=owner.id)
     stored = await store.set_secret(sealed, MAX_SECRETS)
     if actor.project_id is not None:
         await quotas.count_size(services, actor.project_id, len(sealed.sealed))
@@ -242,8 +253,9 @@ MISSING_KEY_HINT = "copy .everbell from where `everbell secret rekey` ran, or se
 
 async def missing_key(store: Store, keys: Sequence[bytes]) -> str:
     """Return which stored secrets none of the keys decrypts; "" = there are none."""
-    known = {key_id(key) for key in keys}
-    names = [one.name for one in await store.list_secrets(None) if one.key_id not in known]
+    key_ids = {key_id(key) for key in keys}
+    secrets = await store.list_secrets(None)
+    names = [secret.name for secret in secrets if secret.key_id not in key_ids]
     if not names:
         return ""
     more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
@@ -259,20 +271,22 @@ async def users(
     This reads all jobs of the project, and awaits ``pause`` between their pages.
     """
     actor.require("read")
-    found: dict[str, dict[int, str]] = {}
+    jobs_by_secret: dict[str, dict[int, str]] = {}
     await projects.find(services, actor, project_id)
     async for page in _references(services, project_id):
         for name, job in page:
-            found.setdefault(name, {})[job.id] = job.name
+            jobs_by_secret.setdefault(name, {})[job.id] = job.name
         if pause is not None:
             await pause()
-    return found
+    return jobs_by_secret
 
 
 async def _users(services: Services, owner: Project, name: str) -> list[Job]:
     """Return the jobs that refer to a secret."""
-    pages = _references(services, owner.id)
-    return [job async for page in pages for used, job in page if used == name]
+    jobs = []
+    async for page in _references(services, owner.id):
+        jobs += [job for used_name, job in page if used_name == name]
+    return jobs
 
 
 async def _references(services: Services, project_id: int) -> AsyncIterator[list[tuple[str, Job]]]:
