@@ -70,8 +70,8 @@ def why(key: str, project: str | None, at: str | None) -> None:
     opening = _OPENINGS.get(data["state"], "at {at}: ")
     if data["state"] == "claimed" and data["slot"]["run"]["attempt"] > 1:
         opening = _OPENINGS["queued"]  # a retry waits on a node as it does in the queue
-    failed = data["slot"]["run"] if data["state"] == "failed" else None
-    if failed and failed["reason"] == NEEDS and not failed["started_at"]:
+    failed_run = data["slot"]["run"] if data["state"] == "failed" else None
+    if failed_run and failed_run["reason"] == NEEDS and not failed_run["started_at"]:
         opening = "failed at {at}"  # without having run
     opening = opening.format(at=short_time(data["at"], zone))
     # What a failed run has printed stays as it is, so that people can search for it.
@@ -172,7 +172,7 @@ def verify(
     total: Counter[str] = Counter()
     states: Counter[str] = Counter()
     findings: list[dict[str, Any]] = []
-    first = None
+    period_start = None
     cursor = None
     with progress("verifying") as report:
         while True:
@@ -182,7 +182,7 @@ def verify(
                 {name: part[name] for name in ("jobs", "slots", "unexplained", "explained")}
             )
             findings += part["findings"][: FINDINGS_MAX - len(findings)]
-            first = first or part["from"]
+            period_start = period_start or part["from"]
             cursor = part["next"]
             report(f"{total['slots']:,} slots of {total['jobs']:,} jobs")
             if cursor is None:
@@ -190,23 +190,29 @@ def verify(
     # The jobs of a backup don't run, so they would all seem stalled.
     stalled = part.get("stalled", []) if database is None else []
     if state().form == "json":
-        data = {"from": first, "to": part["to"], **total, "states": dict(sorted(states.items()))}
+        data = {
+            "from": period_start,
+            "to": part["to"],
+            **total,
+            "states": dict(sorted(states.items())),
+        }
         print_json({"data": {**data, "findings": findings, "stalled": stalled}, "success": True})
         return EXIT_FAILED if total["unexplained"] else EXIT_OK
-    shown = [one for one in findings if explained or not one["why"]]
+    shown = [finding for finding in findings if explained or not finding["why"]]
     if shown or state().form != "table":
         print_answer({"data": shown}, FINDINGS)
-    period = f"{local_time(first, None)} to {local_time(part['to'], None)}"
+    period = f"{local_time(period_start, None)} to {local_time(part['to'], None)}"
     say(f"{count(total['slots'], 'slot')} of {count(total['jobs'], 'job')}, {period}")
     # These slots were due some seconds ago, so a claimed run waits as a queued one does.
     states["waiting"] = states.pop("queued", 0) + states.pop("claimed", 0)
-    if counted := sorted((+states).items()):
-        say("  " + ", ".join(f"{number} {name}" for name, number in counted))
+    state_counts = [f"{number} {name}" for name, number in sorted(states.items()) if number > 0]
+    if state_counts:
+        say("  " + ", ".join(state_counts))
     if total["explained"]:
         hint = "" if explained else " (--explained lists them)"
         say(f"  {count(total['explained'], 'finding')} with an explanation{hint}")
-    for one in stalled:
-        say(f"warning: {plain(stall_text(one))}")
+    for stall in stalled:
+        say(f"warning: {plain(stall_text(stall))}")
     if total["unexplained"]:
         say(f"error: {count(total['unexplained'], 'unexplained finding')}")
         say("hint: `everbell why JOB --at TIME` shows what is known about a time")
@@ -220,10 +226,10 @@ def _open_file(file: Path) -> Api:
     from everbell.bootstrap.standalone import open_backup_api
     from everbell.cli.api import Api, in_process
 
-    at = state()
-    if at.server:
+    cli_state = state()
+    if cli_state.server:
         raise UsageError("--database and --server can't be combined", hint="use one of them")
-    settings = at.load(notes=False).settings
+    settings = cli_state.load(notes=False).settings
     api = Api(in_process(open_backup_api(file, settings)))
     click.get_current_context().call_on_close(api.close)
     return api
@@ -257,26 +263,27 @@ _OUTCOMES = {"late": "runs late", "catch_up": "caught up", "again": "runs again"
 @project_option
 @click.option("--takes", type=DURATION, default="0s", help="How long each run lasts (default: 0s).")
 def simulate(
-    down: tuple[str, ...], job_key: str | None, project: str | None, takes: float, **given: Any
+    down: tuple[str, ...], job_key: str | None, project: str | None, takes: float, **options: Any
 ) -> None:
     """Show which runs an outage would delay, skip or lose.
 
     Nothing is started, and no node is needed.
     """
     api = connect(state())
-    query = {**given, "down": down, "project": project, "takes": round(takes)}
+    query = {**options, "down": down, "project": project, "takes": round(takes)}
     if job_key:
         query["job"] = get_job(api, job_key, project)["id"]
     answer = api.call("simulate", query=query)
     data = answer["data"]
     while data["next"] is not None:
-        more = api.call("simulate", query={**query, "cursor": data["next"]})["data"]
-        data = {**more, "jobs": [*data["jobs"], *more["jobs"]]}
+        page = api.call("simulate", query={**query, "cursor": data["next"]})["data"]
+        data = {**page, "jobs": [*data["jobs"], *page["jobs"]]}
     if state().form == "json":
         print_json({**answer, "data": data})
         return
-    for one in data["outages"]:
-        start, end = (local_time(one[name], data["timezone"]) for name in ("from", "to"))
+    for outage in data["outages"]:
+        start = local_time(outage["from"], data["timezone"])
+        end = local_time(outage["to"], data["timezone"])
         say(f"no node from {start} to {end}")
     rows = [
         {**fate, "job": job["job"], "timezone": job["timezone"], "becomes": _outcome(fate)}
@@ -286,17 +293,27 @@ def simulate(
     columns = [("JOB", "job"), ("SLOT", "local"), ("BECOMES", "becomes"), ("AT", "local_at")]
     print_answer({"data": rows}, [*columns, ("NOTE", "note")])
     for job in data["jobs"]:
-        counts = ", ".join(f"{n} {_OUTCOMES.get(what, what)}" for what, n in job["counts"].items())
-        notes = [job["note"]] if job["note"] else []
-        notes += [f"{count(job['more'], 'more line')} not shown"] if job["more"] else []
-        tail = f" ({'; '.join(notes)})" if notes else ""
-        policies = f"misfire {job['misfire']}, overlap {job['overlap']}"
-        say(f"{job['job']}: {counts or 'nothing'}; {policies}{tail}")
+        say(_job_summary(job))
+
+
+def _job_summary(job: dict[str, Any]) -> str:
+    counts = ", ".join(
+        f"{number} {_OUTCOMES.get(outcome, outcome)}" for outcome, number in job["counts"].items()
+    )
+    notes = []
+    if job["note"]:
+        notes.append(job["note"])
+    if job["more"]:
+        notes.append(f"{count(job['more'], 'more line')} not shown")
+    tail = f" ({'; '.join(notes)})" if notes else ""
+    policies = f"misfire {job['misfire']}, overlap {job['overlap']}"
+    return f"{job['job']}: {counts or 'nothing'}; {policies}{tail}"
 
 
 def _outcome(fate: dict[str, Any]) -> str:
     text = _OUTCOMES.get(fate["what"], fate["what"])
-    text += f" ({fate['reason']})" if fate["reason"] else ""
+    if fate["reason"]:
+        text += f" ({fate['reason']})"
     return f"{fate['count']} runs {text}" if fate["count"] > 1 else text
 
 
@@ -362,7 +379,7 @@ def _show_backfill(answer: dict[str, Any], zone: str) -> None:
         return
     data = answer["data"]
     if data["slots"]:
-        print_answer({"data": [{**one, "timezone": zone} for one in data["slots"]]}, BACKFILL)
+        print_answer({"data": [{**slot, "timezone": zone} for slot in data["slots"]]}, BACKFILL)
     verb = "queued" if data["started"] else "to run"
     say(f"{len(data['slots'])} {verb}, {data['done']} done before, {data['waiting']} active")
     if data["more"]:

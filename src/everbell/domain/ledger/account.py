@@ -69,26 +69,31 @@ def periods_of(
     Slots within the last look-ahead may lack a row. ``highest``: the latest time that the clock
     showed, for versions during which it was set back.
     """
-    found: list[Period] = []
+    periods: list[Period] = []
     for index, version in enumerate(versions):
         if not version.enabled:
             continue
-        last = index + 1 == len(versions)
-        until = end_us if last else versions[index + 1].since_us
-        reach = max(until, (highest or {}).get(version.version, until)) + look_ahead_us
-        found.append(Period(version, until - (look_ahead_us if last else 0), reach))
-    return found
+        if index + 1 == len(versions):
+            version_end_us = end_us
+            until_us = end_us - look_ahead_us
+        else:
+            version_end_us = versions[index + 1].since_us
+            until_us = version_end_us
+        highest_us = (highest or {}).get(version.version, version_end_us)
+        reach_us = max(version_end_us, highest_us) + look_ahead_us
+        periods.append(Period(version, until_us, reach_us))
+    return periods
 
 
 def set_back(versions: Sequence[JobVersion]) -> list[tuple[int, int]]:
     """Return the times that the clock passed twice, as far as the versions' times show it."""
-    found: list[tuple[int, int]] = []
-    highest = 0
+    repeated_times: list[tuple[int, int]] = []
+    highest_us = 0
     for version in versions:
-        if version.since_us < highest:
-            found.append((version.since_us, highest))
-        highest = max(highest, version.since_us)
-    return found
+        if version.since_us < highest_us:
+            repeated_times.append((version.since_us, highest_us))
+        highest_us = max(highest_us, version.since_us)
+    return repeated_times
 
 
 class _Range:
@@ -100,7 +105,9 @@ class _Range:
         self.row = row
         self.until_us = row.key.slot_us if row.until_us is None else row.until_us
         self.whole = whole
-        self.must = self.inside = 0
+        # The slots so far that need a row, and all of them. The row's count must be in between.
+        self.must = 0
+        self.inside = 0
 
 
 class Account:
@@ -121,7 +128,7 @@ class Account:
         open_us: int | None = None,
     ) -> None:
         self._job = job
-        self._versions = {one.version: one for one in versions}
+        self._versions = {version.version: version for version in versions}
         self._periods = periods
         self._twice = twice
         self._open_us = open_us
@@ -132,22 +139,22 @@ class Account:
         self.states: Counter[str] = Counter()
         self.resumed: Counter[str] = Counter()
 
-    def slots(self, after_us: int, until_us: int, most: int) -> Slots:
-        """Return the next slots, about ``most`` of them; the next page starts after these."""
-        lists: list[tuple[Period, list[int]]] = []
+    def slots(self, after_us: int, until_us: int, limit: int) -> Slots:
+        """Return the next slots, about ``limit`` of them; the next page starts after these."""
+        slots_by_period: list[tuple[Period, list[int]]] = []
         for period in self._periods:
             first = max(period.version.since_us - SLACK_US, after_us)
             last = min(period.reach_us + SLACK_US, until_us)
             schedule = self._schedule(period.version) if first < last else None
             if schedule is not None:
-                found = schedule.slots_us(first, most, last)
-                if len(found) == most:
-                    until_us = min(until_us, found[-1])
-                lists.append((period, found))
+                period_slots = schedule.slots_us(first, limit, last)
+                if len(period_slots) == limit:
+                    until_us = min(until_us, period_slots[-1])
+                slots_by_period.append((period, period_slots))
         must: dict[int, bool] = {}
-        for period, found in lists:
+        for period, period_slots in slots_by_period:
             since = period.version.since_us
-            for slot in found:
+            for slot in period_slots:
                 if slot <= until_us:
                     needed = since < slot <= period.until_us
                     must[slot] = must.get(slot, False) or needed
@@ -166,37 +173,37 @@ class Account:
 
     def page(self, slots: Slots, rows: Iterable[Run]) -> Iterator[Finding]:
         """Compare a page of slots with the rows of the same time, both in order."""
-        order = sorted(slots.must)
+        sorted_slots = sorted(slots.must)
         covered: set[int] = set()
-        going = self._ranges
+        ranges = self._ranges
         self._ranges = []
         for row in rows:
-            going.append(_Range(row, whole=True))
+            ranges.append(_Range(row, whole=True))
             if row.key.slot_us not in slots.must and not self._by_hand(row):
                 yield _of_row("no_slot", row, self._no_slot_text(row), why=self._why_no_slot(row))
-        for item in going:
-            inside = self._inside(item, order, slots)
-            again = [slot for slot in inside if slot in covered and not self._passed_twice(slot)]
-            if again:
+        for span in ranges:
+            inside = self._inside(span, sorted_slots, slots)
+            doubled = [slot for slot in inside if slot in covered and not self._passed_twice(slot)]
+            if doubled:
                 yield Finding(
                     kind="double",
-                    first_us=again[0],
-                    last_us=again[-1],
-                    count=len(again),
-                    run=item.row.id,
+                    first_us=doubled[0],
+                    last_us=doubled[-1],
+                    count=len(doubled),
+                    run=span.row.id,
                     detail="another row accounts for it too",
                 )
             covered.update(inside)
-            self.states[item.row.state] += len(inside) if item.row.count > 1 else 1
-            if not item.whole:
-                self.resumed[item.row.state] += len(inside)
-            item.inside += len(inside)
-            item.must += sum(slots.must[slot] for slot in inside)
-            if item.until_us > slots.until_us:
-                self._ranges.append(item)
-            elif item.whole and not item.must <= item.row.count <= item.inside:
-                yield from self._miscounted(item, slots)
-        yield from self._gaps(order, slots, covered)
+            self.states[span.row.state] += len(inside) if span.row.count > 1 else 1
+            if not span.whole:
+                self.resumed[span.row.state] += len(inside)
+            span.inside += len(inside)
+            span.must += sum(slots.must[slot] for slot in inside)
+            if span.until_us > slots.until_us:
+                self._ranges.append(span)
+            elif span.whole and not span.must <= span.row.count <= span.inside:
+                yield from self._miscounted(span, slots)
+        yield from self._gaps(sorted_slots, slots, covered)
 
     def end(self) -> Iterator[Finding]:
         """Return the findings that the last page left open."""
@@ -207,28 +214,30 @@ class Account:
     def _passed_twice(self, slot_us: int) -> bool:
         return any(low < slot_us <= high for low, high in self._twice)
 
-    def _inside(self, item: _Range, order: list[int], slots: Slots) -> list[int]:
-        first = max(item.row.key.slot_us, slots.after_us + 1)
-        last = min(item.until_us, slots.until_us)
-        inside = order[bisect_left(order, first) : bisect_right(order, last)]
-        if item.row.count > 1:
+    def _inside(self, span: _Range, sorted_slots: list[int], slots: Slots) -> list[int]:
+        first = max(span.row.key.slot_us, slots.after_us + 1)
+        last = min(span.until_us, slots.until_us)
+        inside = sorted_slots[bisect_left(sorted_slots, first) : bisect_right(sorted_slots, last)]
+        if span.row.count > 1:
             # A range counts the slots of the version with which it was decided.
-            own = set(self._own(item.row.version, first - 1, last, item.row.count + 1))
-            inside = [slot for slot in inside if slot in own]
+            row = span.row
+            version_slots = set(self._version_slots(row.version, first - 1, last, row.count + 1))
+            inside = [slot for slot in inside if slot in version_slots]
         return inside
 
-    def _miscounted(self, item: _Range, slots: Slots) -> Iterator[Finding]:
-        row = item.row
-        single = row.count == 1 and row.until_us is None
-        if single and (row.key.slot_us not in slots.must or self._by_hand(row)):
+    def _miscounted(self, span: _Range, slots: Slots) -> Iterator[Finding]:
+        row = span.row
+        is_single = row.count == 1 and row.until_us is None
+        if is_single and (row.key.slot_us not in slots.must or self._by_hand(row)):
             return
-        yield _of_row("wrong_count", row, f"it counts {row.count}, the schedule has {item.inside}")
+        yield _of_row("wrong_count", row, f"it counts {row.count}, the schedule has {span.inside}")
 
-    def _gaps(self, order: list[int], slots: Slots, covered: set[int]) -> Iterator[Finding]:
-        for slot in order:
-            if slot in covered or not slots.must[slot]:
-                if slot in covered:
-                    yield from self.end()
+    def _gaps(self, sorted_slots: list[int], slots: Slots, covered: set[int]) -> Iterator[Finding]:
+        for slot in sorted_slots:
+            if slot in covered:
+                yield from self.end()
+                continue
+            if not slots.must[slot]:
                 continue
             kind: Kind = "gap"
             if self._open_us is not None and slot >= self._open_us:
@@ -248,7 +257,7 @@ class Account:
         """Return whether a user decided the slot, perhaps before the schedule changed."""
         if row.skip_note is None:
             return False
-        return self._own(row.version, row.key.slot_us - 1, row.key.slot_us, 1) != []
+        return self._is_slot_of_its_version(row)
 
     def _no_slot_text(self, row: Run) -> str:
         text = "the schedule has no such slot"
@@ -269,39 +278,48 @@ class Account:
             return "its schedule can't be read here, so it wasn't checked"
         if row.started_us is not None and row.started_us < row.key.slot_us - AHEAD_US:
             return "it ran before the clock was set back"
-        since = [one.since_us for one in self._versions.values() if one.version > row.version]
-        if (
-            row.claimed_us is None
-            or row.claimed_us <= min(since, default=row.claimed_us) + SLACK_US
-        ):
+        if row.claimed_us is None:
             return ""
-        own = self._own(row.version, row.key.slot_us - 1, row.key.slot_us, 1)
-        return f"it ran under version {row.version}, while the clock was ahead" if own else ""
+        later_starts = [
+            version.since_us for version in self._versions.values() if version.version > row.version
+        ]
+        if not later_starts or row.claimed_us <= min(later_starts) + SLACK_US:
+            return ""
+        if not self._is_slot_of_its_version(row):
+            return ""
+        return f"it ran under version {row.version}, while the clock was ahead"
 
-    def _own(self, version: int, after_us: int, until_us: int, most: int) -> list[int]:
-        found = self._versions.get(version)
-        schedule = None if found is None else self._schedule(found)
-        return [] if schedule is None else schedule.slots_us(after_us, most, until_us)
+    def _is_slot_of_its_version(self, row: Run) -> bool:
+        slot_us = row.key.slot_us
+        return bool(self._version_slots(row.version, slot_us - 1, slot_us, 1))
+
+    def _version_slots(self, version: int, after_us: int, until_us: int, limit: int) -> list[int]:
+        job_version = self._versions.get(version)
+        schedule = None if job_version is None else self._schedule(job_version)
+        return [] if schedule is None else schedule.slots_us(after_us, limit, until_us)
 
     def _schedule(self, version: JobVersion) -> Schedule | None:
         if version.version not in self._schedules:
             try:
-                made = compile_schedule(version.definition, self._job.uuid, self._job.created_us)
+                schedule = compile_schedule(
+                    version.definition, self._job.uuid, self._job.created_us
+                )
             except ScheduleError:
                 self.unreadable.add(version.version)
-                made = None
-            self._schedules[version.version] = made
+                schedule = None
+            self._schedules[version.version] = schedule
         return self._schedules[version.version]
 
 
 def _of_row(kind: Kind, row: Run, detail: str, why: str = "") -> Finding:
     last = row.key.slot_us if row.until_us is None else row.until_us
+    reason = f" ({row.reason})" if row.reason else ""
     return Finding(
         kind=kind,
         first_us=row.key.slot_us,
         last_us=last,
         count=row.count,
         run=row.id,
-        detail=f"{row.state}{f' ({row.reason})' if row.reason else ''}: {detail}",
+        detail=f"{row.state}{reason}: {detail}",
         why=why,
     )

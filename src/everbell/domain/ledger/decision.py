@@ -63,10 +63,10 @@ class DueJob(Record, frozen=True, gc=False):
     stranded: int = 0
 
 
-def with_releases(jobs: Iterable[DueJob], found: Iterable[tuple[Any, ...]]) -> list[DueJob]:
+def with_releases(jobs: Iterable[DueJob], release_rows: Iterable[tuple[Any, ...]]) -> list[DueJob]:
     """Add releases to the jobs; they are given as (job id, and the fields of Release)."""
     releases: dict[int, list[Release]] = {}
-    for job_id, *fields in found:
+    for job_id, *fields in release_rows:
         releases.setdefault(job_id, []).append(Release(*fields))
     return [
         replace(job, releases=tuple(releases[job.id])) if job.id in releases else job

@@ -153,12 +153,12 @@ class OutageSimulation:
             self._start(queued.slot_us, queued.trigger, now_us)
 
     def _start(self, slot_us: int, trigger: Trigger, at_us: int) -> None:
-        late = at_us - slot_us > self._limits.grace_us
-        what: Literal["runs", "late", "catch_up"] = "late" if late else "runs"
+        is_late = at_us - slot_us > self._limits.grace_us
+        outcome: Literal["runs", "late", "catch_up"] = "late" if is_late else "runs"
         if trigger == "catch_up":
-            what = "catch_up"
+            outcome = "catch_up"
         self._active.append(_Active(slot_us, at_us + self._takes_us))
-        self.outcomes.append(SimulatedSlot(slot_us=slot_us, what=what, at_us=at_us))
+        self.outcomes.append(SimulatedSlot(slot_us=slot_us, what=outcome, at_us=at_us))
 
     def _decide(self, now_us: int, outages: Sequence[Outage]) -> None:
         """Call the planner if the next slot is near enough, and apply its decision."""

@@ -85,6 +85,13 @@ class _Fire(Struct, frozen=True):
     is_latest_missed: bool = False
 
 
+class _HeldSlots(Struct, frozen=True):
+    """The slots that one release decides."""
+
+    release: Release
+    slots: list[int]
+
+
 def plan(
     due: DueJob,
     definition: Definition,
@@ -100,20 +107,25 @@ def plan(
         return Plan(_decision(due, None, [], []))
     # If new rules of the time zone have moved the slot later, it must not run at both times. A slot
     # that has moved earlier runs at its stored time, because the new one has passed.
-    if (shift_us := zone_shift_us(schedule, due.next_slot_us)) > 0:
+    shift_us = zone_shift_us(schedule, due.next_slot_us)
+    if shift_us > 0:
         return Plan(_decision(due, due.next_slot_us + shift_us, [], []))
     if due.releases:
-        seen = sorted((it.seen_at(now_us) for it in due.releases), key=lambda it: it.until_us)
-        due = replace(due, releases=tuple(seen))
-    horizon = now_us + limits.look_ahead_us
-    slots = _slots(due.next_slot_us, schedule, horizon)
+        releases = [release.seen_at(now_us) for release in due.releases]
+        releases.sort(key=lambda release: release.until_us)
+        due = replace(due, releases=tuple(releases))
+    horizon_us = now_us + limits.look_ahead_us
+    slots = _slots(due.next_slot_us, schedule, horizon_us)
     if len(slots) > SLOTS_MAX:
         held, rest = _by_release(slots, due.releases)
-        slots = held[0][1] if held else rest
+        slots = held[0].slots if held else rest
         if len(slots) > SLOTS_MAX:
-            return _drop_backlog(due, definition.misfire, slots, (now_us, limits.ranges), schedule)
+            return _drop_backlog(
+                due, definition.misfire, slots, schedule, now_us, ranges=limits.ranges
+            )
     if definition.misfire.policy == "skip" and slots[0] < now_us - limits.grace_us:
-        limits = _after_stall(slots[bisect_left(slots, now_us + 1) - 1], schedule, now_us, limits)
+        passed_count = bisect_left(slots, now_us + 1)
+        limits = _after_stall(slots[passed_count - 1], schedule, now_us, limits)
     fires, marks = _choose(due, definition.misfire, slots, now_us, limits)
     return _Overlap(due, definition, now_us, limits).settle(slots, fires, marks, schedule)
 
@@ -140,49 +152,54 @@ def effective_releases(releases: Iterable[Release]) -> list[Release]:
     A release during another hold doesn't count, because the job is still held. ``releases`` are in
     the order of their ends.
     """
-    found: list[Release] = []
+    effective: list[Release] = []
     held_from_us: float = math.inf
     for release in reversed(list(releases)):
         if release.until_us <= held_from_us:
-            found.append(release)
+            effective.append(release)
         held_from_us = min(held_from_us, release.from_us)
-    return found[::-1]
+    return effective[::-1]
 
 
 def _by_release(
     slots: list[int], releases: Iterable[Release]
-) -> tuple[list[tuple[Release, list[int]]], list[int]]:
+) -> tuple[list[_HeldSlots], list[int]]:
     """Split slots by the release that decides them; the misfire policy decides the rest.
 
     Each release decides the slots that were undecided at its time, even if nodes only process it
     later, after another hold or release.
     """
-    held: list[tuple[Release, list[int]]] = []
+    held: list[_HeldSlots] = []
     begin = 0
     for release in effective_releases(releases):
         end = bisect_left(slots, release.until_us, begin)
         if end > begin:
-            held.append((release, slots[begin:end]))
+            held.append(_HeldSlots(release, slots[begin:end]))
             begin = end
     return held, slots[begin:]
 
 
 def _drop_backlog(
-    due: DueJob, misfire: Misfire, slots: list[int], at: tuple[int, bool], schedule: Schedule
+    due: DueJob,
+    misfire: Misfire,
+    slots: list[int],
+    schedule: Schedule,
+    now_us: int,
+    *,
+    ranges: bool,
 ) -> Plan:
     """Mark the oldest part of a backlog that is too long for one pass as missed.
 
     The newest slots, which the policy may still run, are decided in the next pass. A release
     decides either all of its slots or none.
     """
-    now_us, ranges = at
-    released = bool(due.releases) and slots[0] < due.releases[-1].until_us
-    wanted = QUEUE_MAX if released else max(misfire.max_catch_up, 1)
+    is_released = bool(due.releases) and slots[0] < due.releases[-1].until_us
+    wanted = QUEUE_MAX if is_released else max(misfire.max_catch_up, 1)
     keep = min(wanted, SLOTS_MAX // 2)
     dropped = [slot for slot in slots[: len(slots) - keep] if slot <= now_us]
     if not dropped:
         return Plan(None, slots[0])
-    if released:
+    if is_released:
         marks = _marks(dropped, "skipped", "held", ranges=ranges)
     else:
         marks = _marks(dropped, "missed", "misfire", ranges=ranges)
@@ -198,17 +215,18 @@ def _choose(
     fires: list[_Fire] = []
     marks: list[SlotDecision] = []
     held, rest = _by_release(slots, due.releases)
-    for release, kept_back in held:
-        run = _released(release.choice, kept_back)
-        fires += [_Fire(slot, "catch_up") for slot in run]
-        marks += _marks(_without(kept_back, run), "skipped", "held", ranges=limits.ranges)
+    for group in held:
+        to_run = _released(group.release.choice, group.slots)
+        fires += [_Fire(slot, "catch_up") for slot in to_run]
+        marks += _marks(_without(group.slots, to_run), "skipped", "held", ranges=limits.ranges)
     overdue = rest[: bisect_left(rest, now_us - limits.grace_us)]
     fresh = rest[len(overdue) :]
     has_fresh_past = bool(fresh) and fresh[0] <= now_us
-    run = caught_up_slots(misfire, overdue, now_us, superseded=has_fresh_past)
-    fires += [_Fire(slot, "catch_up", misfire.policy == "latest") for slot in run]
+    to_run = caught_up_slots(misfire, overdue, now_us, superseded=has_fresh_past)
+    is_latest_missed = misfire.policy == "latest"
+    fires += [_Fire(slot, "catch_up", is_latest_missed) for slot in to_run]
     fires += [_Fire(slot, "schedule") for slot in fresh]
-    marks += _marks(_without(overdue, run), "missed", "misfire", ranges=limits.ranges)
+    marks += _marks(_without(overdue, to_run), "missed", "misfire", ranges=limits.ranges)
     return fires, marks
 
 
@@ -226,11 +244,11 @@ def due_slots(
     """
     if schedule is None or cursor_us is None or cursor_us > now_us:
         return []
-    most = UNDECIDED_MAX if ranges else SLOTS_MAX
-    slots = [cursor_us, *schedule.slots_us(cursor_us, most, now_us)]
-    if len(slots) > most:
+    limit = UNDECIDED_MAX if ranges else SLOTS_MAX
+    slots = [cursor_us, *schedule.slots_us(cursor_us, limit, now_us)]
+    if len(slots) > limit:
         raise LimitError(
-            f"more than {most} slots of the job are undecided",
+            f"more than {limit} slots of the job are undecided",
             hint="release or resolve it first, and let a node account for them",
         )
     return slots
@@ -256,11 +274,11 @@ def caught_up_slots(
     misfire: Misfire, overdue: list[int], now_us: int, *, superseded: bool
 ) -> list[int]:
     """Return the overdue slots that still run. ``superseded``: a newer slot runs on time."""
-    inside = [slot for slot in overdue if slot >= now_us - int(misfire.window_s * US)]
+    in_window = [slot for slot in overdue if slot >= now_us - int(misfire.window_s * US)]
     if misfire.policy == "all":
-        return inside[-misfire.max_catch_up :] if misfire.max_catch_up > 0 else []
+        return in_window[-misfire.max_catch_up :] if misfire.max_catch_up > 0 else []
     if misfire.policy == "latest" and not superseded:
-        return inside[-1:]
+        return in_window[-1:]
     return []
 
 
@@ -316,22 +334,24 @@ class _Overlap:
         self, slots: list[int], fires: list[_Fire], marks: list[SlotDecision], schedule: Schedule
     ) -> Plan:
         """Return the decision up to the first slot that can't be decided before its time."""
-        wait: int | None = None
+        wait_until_us: int | None = None
         for fire in fires:
             if not self._take(fire, schedule):
-                wait = fire.slot_us
+                wait_until_us = fire.slot_us
                 break
         all_marks = sorted([*marks, *self.marks], key=lambda mark: mark.slot_us)
-        if wait == self.due.next_slot_us and not all_marks:
-            return Plan(None, wait, self.replace)
-        cursor = wait if wait is not None else schedule.next_us(slots[-1])
-        return Plan(_decision(self.due, cursor, self.claims, all_marks), wait, self.replace)
+        if wait_until_us == self.due.next_slot_us and not all_marks:
+            return Plan(None, wait_until_us, self.replace)
+        cursor = wait_until_us if wait_until_us is not None else schedule.next_us(slots[-1])
+        return Plan(
+            _decision(self.due, cursor, self.claims, all_marks), wait_until_us, self.replace
+        )
 
     def _take(self, fire: _Fire, schedule: Schedule) -> bool:
         """Decide one slot; return False if it can't be decided before its time."""
-        behind_queue = self.queued > 0 and self.policy in {"queue", "replace"}
-        room = self.limit is None or self.active < self.limit
-        if not behind_queue and room and not self.waits:
+        is_behind_queue = self.queued > 0 and self.policy in {"queue", "replace"}
+        has_room = self.limit is None or self.active < self.limit
+        if not is_behind_queue and has_room and not self.waits:
             self.claims.append(
                 Claim(
                     slot_us=fire.slot_us,
@@ -343,7 +363,7 @@ class _Overlap:
             self.active += 1
             return True
         # Like a claim, a slot that waits for other jobs is stored ahead if nothing is in its way.
-        is_free = self.needs is not None and room and not self.queued
+        is_free = self.needs is not None and has_room and not self.queued
         if fire.slot_us > self.now_us and not is_free:
             return False
         if self._is_overlap(fire):
@@ -353,9 +373,10 @@ class _Overlap:
             self._skip(fire, "queue_full")
         else:
             wait = self.waits
-            if wait is None or behind_queue or not room:
-                self.replace = self.replace or self.policy == "replace"
-                wait = Wait.QUEUE if room else Wait.OVERLAP
+            if wait is None or is_behind_queue or not has_room:
+                if self.policy == "replace":
+                    self.replace = True
+                wait = Wait.QUEUE if has_room else Wait.OVERLAP
             due_us = None
             if self.needs is not None:
                 wait = Wait.NEEDED_JOBS
@@ -371,10 +392,12 @@ class _Overlap:
         is_surplus = fire.is_latest_missed and self.due.has_late_run
         if self.policy != "skip" or not (fire.trigger == "schedule" or is_surplus):
             return False
+        unfinished = self.active + self.queued
+        limit = self.limit or 0
         # A run that had no node during an outage wasn't running. The slot waits for it instead.
-        if self.due.stranded and self.active + self.queued - self.due.stranded < (self.limit or 0):
+        if self.due.stranded and unfinished - self.due.stranded < limit:
             return False
-        return not self.waits or self.active + self.queued >= (self.limit or 0)
+        return not self.waits or unfinished >= limit
 
     def _skip(self, fire: _Fire, reason: str) -> None:
         self.marks.append(

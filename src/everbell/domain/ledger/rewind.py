@@ -89,11 +89,11 @@ def rewind(
     ``first_us``: slots of an earlier version can't be planned again, so they keep their row.
     """
     since_us = now_us if first_us is None else min(first_us - 1, now_us)
-    kept: tuple[RangePart, ...] = ()
-    past = [it for it in versions if it.since_us <= now_us + AHEAD_US]
+    kept_parts: tuple[RangePart, ...] = ()
+    past = [version for version in versions if version.since_us <= now_us + AHEAD_US]
     if first_us is not None and past and past[0].since_us < first_us <= past[-1].since_us:
         since_us = past[-1].since_us
-        kept = tuple(_parts(job, past, first_us))
+        kept_parts = tuple(_parts(job, past, first_us))
     created_us = job.created_us
     next_us = job.next_slot_us
     # A job that runs once may have run already.
@@ -114,7 +114,7 @@ def rewind(
         since_us=since_us,
         created_us=created_us,
         next_slot_us=next_us,
-        kept=kept,
+        kept=kept_parts,
     )
 
 
@@ -144,8 +144,12 @@ def _creation(job: Job, now_us: int) -> int:
     schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     if job.created_us <= now_us or schedule is None:
         return min(job.created_us, now_us)
-    kind, *rest = schedule.core()[0].rule()
-    if kind != "every" or rest[1] != job.created_us:
+    core, _ = schedule.core()
+    kind, *arguments = core.rule()
+    if kind != "every":
         return now_us
-    interval_us = int(rest[0])
-    return job.created_us - -(-(job.created_us - now_us) // interval_us) * interval_us
+    interval_us, anchor_us, *_ = arguments
+    if anchor_us != job.created_us:
+        return now_us
+    since_last_slot_us = (now_us - job.created_us) % int(interval_us)
+    return now_us - since_last_slot_us

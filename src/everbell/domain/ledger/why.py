@@ -93,8 +93,10 @@ def reason_text(run: Run) -> str:
             return f"{_REASONS[BY_HAND]}: {run.skip_note}"
         return _REASONS.get(run.reason, run.reason_parts.text)
     # The cause that a retry's row names is about an earlier attempt.
-    if run.state == "queued" and not retries(run) and (wait := stored_wait(run)):
-        return wait.waiting_text
+    if run.state == "queued" and not retries(run):
+        wait = stored_wait(run)
+        if wait:
+            return wait.waiting_text
     if run.attempt > 1 and run.started_us is None:
         return next_attempt_text(run)
     return "" if wait_in_reason(run) else run.reason_parts.text
@@ -175,9 +177,11 @@ def _lateness_text(run: Run) -> str:
     if run.started_us - at_us <= US:
         waited_s = (at_us - run.key.slot_us) // US if has_needs and run.attempt == 1 else 0
         return f", after waiting {duration_text(waited_s)} for other jobs" if waited_s else ""
-    reason = f" ({wait.waited_text})" if (wait := delay_of(run)) else ""
+    wait = delay_of(run)
+    reason = f" ({wait.waited_text})" if wait else ""
     late_s = (run.started_us - at_us) / US
-    return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"
+    delay = f"{late_s:.1f} s" if late_s < 60 else duration_text(int(late_s))
+    return f", {delay} late{reason}"
 
 
 def shows_lateness(run: Run) -> bool:
@@ -224,9 +228,9 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
     """
     if job.quarantined:
         return f"the job waits for a node that can read it: {job.quarantined}"
-    if stopped := planned and job.enabled and job.parked:
+    if planned and job.enabled and job.parked:
         command = f"everbell job resolve {quote(job.name)}"
-        return f"the job is parked until `{command}`: {stopped}"
+        return f"the job is parked until `{command}`: {job.parked}"
     if planned and not job.enabled:
         if is_retired(job):
             return "the job is disabled, and no longer in the code of its program"

@@ -61,6 +61,13 @@ class BackfillRequest(Record, frozen=True):
     reason: str = ""
 
 
+class _OpenSlot(Record, frozen=True):
+    """A slot to run, and the number in the trigger id of its new run."""
+
+    slot: Slot
+    number: int
+
+
 async def backfill(services: Services, actor: Actor, job: Job, request: BackfillRequest) -> Filled:
     """Queue a run for each slot of the job's current schedule that has no successful run.
 
@@ -71,27 +78,27 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     _check_range(services, request)
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)
-    empty, done, waiting = await services.offload.run(_sorted, slots, rows)
-    chosen = empty[: request.most]
-    if not request.dry_run:
+    open_slots, done, waiting = await services.offload.run(_classify, slots, rows)
+    chosen = open_slots[: request.most]
+    if request.dry_run:
+        filled = [open_slot.slot for open_slot in chosen]
+    else:
         filled = [
-            await _queue(services, actor, job, slot, (k, request.reason)) for slot, k in chosen
+            await _queue(services, actor, job, open_slot, request.reason) for open_slot in chosen
         ]
         services.hints.changed(Change())
-    else:
-        filled = [slot for slot, _ in chosen]
     return Filled(
         slots=tuple(filled),
         done=done,
         waiting=waiting,
-        more=len(empty) - len(chosen),
+        more=len(open_slots) - len(chosen),
         started=not request.dry_run,
     )
 
 
 def _slots(job: Job, request: BackfillRequest) -> list[int]:
     """Return the slots of the range. Raises LimitError, ConflictError."""
-    schedule = _checked(job, request)
+    schedule = _checked_schedule(job, request)
     slots = schedule.slots_us(request.from_us - 1, SLOTS_MAX + 1, request.to_us)
     if len(slots) > SLOTS_MAX:
         raise LimitError(
@@ -100,23 +107,25 @@ def _slots(job: Job, request: BackfillRequest) -> list[int]:
     return slots
 
 
-def _sorted(
+def _classify(
     slots: list[int], rows: dict[int, dict[str, Run]]
-) -> tuple[list[tuple[Slot, int]], int, int]:
-    """Return the slots to run with the number of the new run, and the counts of the others."""
-    done = waiting = 0
-    empty: list[tuple[Slot, int]] = []
+) -> tuple[list[_OpenSlot], int, int]:
+    """Return the slots to run, and how many of the others are done and waiting."""
+    done = 0
+    waiting = 0
+    open_slots: list[_OpenSlot] = []
     for slot_us in slots:
-        found = rows.get(slot_us, {})
-        deciding = deciding_run(list(found.values())) if found else None
+        runs = rows.get(slot_us, {})
+        deciding = deciding_run(list(runs.values())) if runs else None
         # A slot whose replacement has left the history must not run a second time.
         if deciding and (deciding.state == "succeeded" or replacement_in_note(deciding)):
             done += 1
         elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
-            empty.append((Slot(slot_us=slot_us, before=_before(found)), _next_try(found)))
-    return empty, done, waiting
+            slot = Slot(slot_us=slot_us, before=_before(runs))
+            open_slots.append(_OpenSlot(slot=slot, number=_next_try(runs)))
+    return open_slots, done, waiting
 
 
 def _check_range(services: Services, request: BackfillRequest) -> None:
@@ -134,11 +143,12 @@ def _check_range(services: Services, request: BackfillRequest) -> None:
     raise ValidationError.of(problem)
 
 
-def _checked(job: Job, request: BackfillRequest) -> Schedule:
+def _checked_schedule(job: Job, request: BackfillRequest) -> Schedule:
     states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
-    if state := next((name for name, on in states.items() if on), ""):
-        hint = f"enable or resolve it first; `everbell why {job.id}` shows the reason"
-        raise ConflictError(f"job {job.id} is {state}", hint=hint)
+    for state, applies in states.items():
+        if applies:
+            hint = f"enable or resolve it first; `everbell why {job.id}` shows the reason"
+            raise ConflictError(f"job {job.id} is {state}", hint=hint)
     is_one_slot = request.from_us == request.to_us
     if job.definition.overlap == "replace" and not request.dry_run and not is_one_slot:
         raise ConflictError(
@@ -161,37 +171,42 @@ async def _rows(
 ) -> dict[int, dict[str, Run]]:
     """Return the runs of each slot by trigger id: planned ones, and all that stand in for them."""
     where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us, future=None)
-    found: dict[int, dict[str, Run]] = {}
+    runs_by_slot: dict[int, dict[str, Run]] = {}
     before: RunKey | None = None
     while True:
         page = await services.store.list_runs(where, PAGE_ROWS, before)
-        for run in (run for run in page if is_of_slot(run.key)):
-            for same in await with_replacements(services.store, [run]):
-                found.setdefault(run.key.slot_us, {})[same.key.trigger_id] = same
+        for run in page:
+            if not is_of_slot(run.key):
+                continue
+            for stand_in in await with_replacements(services.store, [run]):
+                runs_by_slot.setdefault(run.key.slot_us, {})[stand_in.key.trigger_id] = stand_in
         if len(page) < PAGE_ROWS:
-            return found
+            return runs_by_slot
         before = page[-1].key
 
 
-def _before(found: dict[str, Run]) -> str:
-    tried = _next_try(found) - 1
-    last = found.get(backfill_id(tried)) or found.get("")
+def _before(runs: dict[str, Run]) -> str:
+    tried = _next_try(runs) - 1
+    last = runs.get(backfill_id(tried)) or runs.get("")
     if last is None:
         return "no run"
     return f"{last.state} ({last.reason})" if last.reason else last.state
 
 
-def _next_try(found: dict[str, Run]) -> int:
-    return next(k for k in range(1, TRIES_MAX + 1) if backfill_id(k) not in found or k == TRIES_MAX)
+def _next_try(runs: dict[str, Run]) -> int:
+    for number in range(1, TRIES_MAX):
+        if backfill_id(number) not in runs:
+            return number
+    return TRIES_MAX
 
 
 async def _queue(
-    services: Services, actor: Actor, job: Job, slot: Slot, about: tuple[int, str]
+    services: Services, actor: Actor, job: Job, open_slot: _OpenSlot, reason: str
 ) -> Slot:
-    number, reason = about
+    slot = open_slot.slot
     now_us = services.clock.now_us()
     new = NewRun(
-        key=RunKey(slot.slot_us, job.id, backfill_id(number)),
+        key=RunKey(slot.slot_us, job.id, backfill_id(open_slot.number)),
         project_id=job.project_id,
         version=job.version,
         trigger="backfill",

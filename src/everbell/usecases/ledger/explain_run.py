@@ -94,7 +94,7 @@ class Why(Record, frozen=True):
     def events(self) -> list[str]:
         """The facts without the one that lists the job's policies."""
         policies = self.version and _policies(self.version.definition)
-        return [it for it in self.facts if it != policies]
+        return [fact for fact in self.facts if fact != policies]
 
 
 async def why_run(services: Services, run: Run, job: Job) -> str:
@@ -112,9 +112,10 @@ async def why(services: Services, job: Job, at_us: int | None = None, actor: Act
     explainer = _Explainer(services, actor, job, versions, now_us)
     is_latest = at_us is None
     if at_us is None:
-        last = await services.offload.run(explainer.slot_before, now_us + 1)
-        latest = await services.store.list_runs(RunFilter(job_id=job.id, to_us=now_us), 1)
-        at_us = max([last or 0, *(run.key.slot_us for run in latest)]) or now_us
+        last_slot_us = await services.offload.run(explainer.slot_before, now_us + 1)
+        latest_runs = await services.store.list_runs(RunFilter(job_id=job.id, to_us=now_us), 1)
+        last_run_us = latest_runs[0].key.slot_us if latest_runs else 0
+        at_us = max(last_slot_us or 0, last_run_us) or now_us
     return await explainer.explain(at_us, is_latest=is_latest)
 
 
@@ -138,8 +139,7 @@ class _Explainer:
 
     async def explain(self, at_us: int, *, is_latest: bool = False) -> Why:
         """Return all that is known about an instant; with ``is_latest``, about its retry."""
-        # A change at an instant counts from the next slot on.
-        version = next((it for it in reversed(self._versions) if it.since_us < at_us), None)
+        version = self._version_at(at_us)
         slot_us, before_us, after_us = await self._services.offload.run(self._around, at_us)
         blocked = blocked_text(self._job, await self._store.list_holds())
         slot = await self._outcome(slot_us, blocked)
@@ -147,45 +147,33 @@ class _Explainer:
             slot = await self._unscheduled(at_us, at_us + SLACK_US - 1)
         else:
             at_us = slot.at_us
-        first = slot.run if slot is not None and is_latest else None
-        slot, earlier = await self._as_retried(first) or (slot, [])
+        first_run = slot.run if slot is not None and is_latest else None
+        retry_facts: list[str] = []
+        if retried := await self._as_retried(first_run):
+            slot, retry_facts = retried
         before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
         run = None if slot is None else slot.run
-        beside = [it for it in await self._active(at_us) if run is None or it.key != run.key]
+        active = await self._active(at_us)
+        beside = [other for other in active if run is None or other.key != run.key]
         if slot is None:
             verdict = Summary("", await self._services.offload.run(self._no_slot, at_us, version))
         else:
             verdict = slot.summary
-        now, wait, _ = await self._what_waits(slot, blocked)
+        obstacle, wait, _ = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
-            verdict = Summary(run.state, f": it {now}")
-            now = blocked
+            verdict = Summary(run.state, f": it {obstacle}")
+            obstacle = blocked
         elif run is not None and is_unstarted(run):
-            verdict = self._unstarted_verdict(run, now, wait) or verdict
-        facts = [f"now: {now}"] if now not in verdict.detail else []
+            verdict = self._unstarted_verdict(run, obstacle, wait) or verdict
+        facts = [f"now: {obstacle}"] if obstacle not in verdict.detail else []
         hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
-        if waiting := await blocked_by(self._store, self._job):
-            facts += [f"`{waiting[0].job.name}` needs {waiting[0].need.text()}"]
-            facts += [hint] if run is not None and run.started_us and hint else []
-            hint = (await repair_for(self._store, self._job, waiting)).hint or hint
-        for problem in await Examiner(self._store, self._now_us).problems(self._job):
-            is_shown = run is not None and problem.run == run
-            is_said = problem.cause == blocked or (is_shown and problem.failures == 1)
-            if problem.is_stall or not is_said:
-                facts.append(f"the job {problem.text}")
-            hint = f"to end the run that blocks it: {problem.hint}" if problem.blocker else hint
+        problem_facts, hint = await self._problems(run, blocked, hint)
+        facts += problem_facts
         if run is not None:
             facts += await self._run_facts(run)
-        facts += [*earlier, *await stopped_links(self._store, [self._job])]
-        if undone := (await self._store.count_failed(WorkFilter(job_ids=(self._job.id,)))).text:
-            facts.append(f"{undone}; see `everbell failed list --job {self._job.id}`")
-        if refusal := await last_refusal(self._services, self._job):
-            facts.append(refusal)
-        facts += [
-            f"run {it.id} was active at that time"
-            + ("" if it.state in ACTIVE else f" ({it.state} later)")
-            for it in beside[:NAMED_MAX]
-        ]
+        facts += retry_facts
+        facts += await self._job_facts()
+        facts += [_active_fact(other) for other in beside[:NAMED_MAX]]
         if version is not None:
             facts += await self._services.offload.run(
                 self._version_facts, version, at_us, is_slot=slot_us is not None
@@ -194,7 +182,7 @@ class _Explainer:
         return Why(
             at_us=at_us,
             verdict=Summary(verdict.state, with_line(verdict.detail, line)),
-            blocked=now,
+            blocked=obstacle,
             hint=hint,
             facts=tuple(facts),
             version=version,
@@ -251,14 +239,21 @@ class _Explainer:
 
     # --- slots, from the schedules of all versions ---
 
+    def _version_at(self, at_us: int) -> JobVersion | None:
+        for version in reversed(self._versions):
+            # A change at an instant counts from the next slot on.
+            if version.since_us < at_us:
+                return version
+        return None
+
     def _around(self, at_us: int) -> tuple[int | None, int | None, int | None]:
         """Return the slot at an instant, if there is one, the last before and the first after."""
         # Times are shown in whole seconds, so `14s ago` also means a slot earlier in that second.
-        near = (self._slot_after(at_us - 1), self._slot_after(at_us - at_us % US - 1))
-        slot_us = next((it for it in near if it is not None and it < at_us + SLACK_US), None)
-        if slot_us is not None:
-            at_us = slot_us
-        return slot_us, self.slot_before(at_us), self._slot_after(at_us)
+        second_start_us = at_us - at_us % US
+        for slot_us in (self._slot_after(at_us - 1), self._slot_after(second_start_us - 1)):
+            if slot_us is not None and slot_us < at_us + SLACK_US:
+                return slot_us, self.slot_before(slot_us), self._slot_after(slot_us)
+        return None, self.slot_before(at_us), self._slot_after(at_us)
 
     def slot_before(self, before_us: int) -> int | None:
         """Return the last slot before an instant, by the version that was in force."""
@@ -266,23 +261,23 @@ class _Explainer:
             if version.since_us >= before_us:
                 continue
             schedule = self._schedule(version)
-            found = schedule.previous_us(before_us) if schedule is not None else None
-            if found is not None and found > version.since_us:
-                return found
+            slot_us = schedule.previous_us(before_us) if schedule is not None else None
+            if slot_us is not None and slot_us > version.since_us:
+                return slot_us
             before_us = min(before_us, version.since_us + 1)
         return None
 
     def _slot_after(self, after_us: int) -> int | None:
         for index, version in enumerate(self._versions):
-            last = index + 1 == len(self._versions)
-            until = None if last else self._versions[index + 1].since_us
+            is_last = index + 1 == len(self._versions)
+            until = None if is_last else self._versions[index + 1].since_us
             if until is not None and until <= after_us:
                 continue
             schedule = self._schedule(version)
             begin = max(after_us, version.since_us)
-            found = schedule.next_us(begin) if schedule is not None else None
-            if found is not None and (until is None or found <= until):
-                return found
+            slot_us = schedule.next_us(begin) if schedule is not None else None
+            if slot_us is not None and (until is None or slot_us <= until):
+                return slot_us
         return None
 
     def _schedule(self, version: JobVersion) -> Schedule | None:
@@ -304,7 +299,8 @@ class _Explainer:
             return f"each machine runs its own copy of the job, such as `{self._job.name}@HOST`"
         if version.definition.active_schedule is None:
             return "no run was scheduled at that time: the job has no schedule"
-        if (schedule := self._schedule(version)) is None:
+        schedule = self._schedule(version)
+        if schedule is None:
             return "it is unknown whether a run was scheduled: the schedule can't be read here"
         note = no_slot_note(schedule, at_us)
         return "no run was scheduled at that time" + (f": {note}" if note else "")
@@ -350,8 +346,10 @@ class _Explainer:
         return None
 
     def _definition_of(self, run: Run) -> Definition:
-        version = next((it for it in self._versions if it.version == run.version), None)
-        return self._job.definition if version is None else version.definition
+        for version in self._versions:
+            if version.version == run.version:
+                return version.definition
+        return self._job.definition
 
     async def _without_run(self, slot_us: int, blocked: str) -> Summary:
         job = self._job
@@ -373,12 +371,12 @@ class _Explainer:
 
     async def _active(self, at_us: int) -> list[Run]:
         """Return the runs of the job that were active at an instant."""
-        found = await self._store.list_runs(
+        runs = await self._store.list_runs(
             RunFilter(job_id=self._job.id, to_us=at_us, future=None), BESIDE_MAX
         )
         return [
             run
-            for run in found
+            for run in runs
             if run.started_us is not None
             and run.started_us <= at_us + SLACK_US
             and (run.finished_us is None or run.finished_us >= at_us)
@@ -386,37 +384,72 @@ class _Explainer:
 
     # --- facts ---
 
+    async def _problems(self, run: Run | None, blocked: str, hint: str) -> tuple[list[str], str]:
+        """Return the job's unmet needs and problems, and a better hint if they have one."""
+        facts = []
+        if waiting := await blocked_by(self._store, self._job):
+            facts.append(f"`{waiting[0].job.name}` needs {waiting[0].need.text()}")
+            if run is not None and run.started_us and hint:
+                facts.append(hint)
+            repair = await repair_for(self._store, self._job, waiting)
+            hint = repair.hint or hint
+        for problem in await Examiner(self._store, self._now_us).problems(self._job):
+            is_about_run = run is not None and problem.run == run
+            is_repeated = problem.cause == blocked or (is_about_run and problem.failures == 1)
+            if problem.is_stall or not is_repeated:
+                facts.append(f"the job {problem.text}")
+            if problem.blocker:
+                hint = f"to end the run that blocks it: {problem.hint}"
+        return facts, hint
+
+    async def _job_facts(self) -> list[str]:
+        job = self._job
+        facts = list(await stopped_links(self._store, [job]))
+        failed_work = await self._store.count_failed(WorkFilter(job_ids=(job.id,)))
+        if failed_work.text:
+            facts.append(f"{failed_work.text}; see `everbell failed list --job {job.id}`")
+        if refusal := await last_refusal(self._services, job):
+            facts.append(refusal)
+        return facts
+
     async def _run_facts(self, run: Run) -> list[str]:
         facts: list[str] = []
         if has_given_up(run) or is_waiting(run, self._now_us):
             causes = (await repair_of(self._store, self._job, run)).causes
             own_needs = needed_names(self._job.definition)
-            earlier = [it for it in causes if it.job not in own_needs][:NAMED_MAX]
-            facts += [f"it began with {it.text()}" for it in earlier]
+            earlier = [cause for cause in causes if cause.job not in own_needs][:NAMED_MAX]
+            facts += [f"it began with {cause.text()}" for cause in earlier]
         if run.state not in {"skipped", "missed"}:
-            own = next((it for it in await self._store.list_nodes() if it.id == run.node), None)
+            all_nodes = await self._store.list_nodes()
+            agent = next(
+                (node for node in all_nodes if node.id == run.node and node.is_agent), None
+            )
             names = await nodes.names(self._services, self._actor, [run.node])
-            node = f" on node {names.get(run.node, run.node)}" if run.node else ""
+            on_node = f" on node {names.get(run.node, run.node)}" if run.node else ""
             attempt = f", attempt {run.attempt}" if run.attempt > 1 else ""
-            facts.append(f"run {run.id}{node}{attempt}")
-            if run.state in ACTIVE and own and own.is_agent and not is_online(own, self._now_us):
-                since = time_text(own.heartbeat_us)
+            facts.append(f"run {run.id}{on_node}{attempt}")
+            if run.state in ACTIVE and agent and not is_online(agent, self._now_us):
+                since = time_text(agent.heartbeat_us)
                 facts.append(f"it waits for that agent, which has been silent since {since}")
         if retry := await self._retry_of(run):
             how = "replaced by" if is_replacement(retry.key) else "retried as"
             facts.append(f"it was {how} run {retry.id} ({retry.state})")
         if run.reason == Wait.PROJECT_RUNS.reason:
-            most = self._services.settings.engine.max_project_runs
-            facts.append(f"a node runs at most {most} runs of one project at the same time")
+            limit = self._services.settings.engine.max_project_runs
+            facts.append(f"a node runs at most {limit} runs of one project at the same time")
         return facts
 
     async def _as_retried(self, first: Run | None) -> tuple[SlotOutcome, list[str]] | None:
         """Return the outcome of a run's retry, and the fact about the run itself."""
-        if first is None or (retry := await self._retry_of(first)) is None:
+        if first is None:
             return None
-        was, now = (summarize(it, self._definition_of(it)) for it in (first, retry))
-        outcome = SlotOutcome(at_us=first.key.slot_us, summary=now, run=retry)
-        return outcome, [f"before that, run {first.id} {was.text}"]
+        retry = await self._retry_of(first)
+        if retry is None:
+            return None
+        first_summary = summarize(first, self._definition_of(first))
+        retry_summary = summarize(retry, self._definition_of(retry))
+        outcome = SlotOutcome(at_us=first.key.slot_us, summary=retry_summary, run=retry)
+        return outcome, [f"before that, run {first.id} {first_summary.text}"]
 
     async def _retry_of(self, run: Run) -> Run | None:
         """Return the later run that decides whether the work of a run is done, if there is one."""
@@ -424,13 +457,13 @@ class _Explainer:
         return None if work.deciding.key in {run.key, work.key} else work.deciding
 
     def _version_facts(self, version: JobVersion, at_us: int, *, is_slot: bool) -> list[str]:
-        newer = sum(one.since_us >= at_us for one in self._versions)
+        newer = [other for other in self._versions if other.since_us >= at_us]
         schedule = self._schedule(version) if is_slot else None
-        moved = schedule and moved_note(schedule, at_us)
+        moved = "" if schedule is None else moved_note(schedule, at_us)
         facts = [f"this slot {moved}"] if moved else []
         facts.append(_policies(version.definition))
         if newer:
-            times = "once" if newer == 1 else f"{newer} times"
+            times = "once" if len(newer) == 1 else f"{len(newer)} times"
             facts.append(
                 f"the job has been changed {times} since (it was version {version.version})"
             )
@@ -452,8 +485,9 @@ class _Explainer:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:
             return f"see its output: everbell run logs {run.id}"
-        if (other := await self._retry_of(run)) is not None:
-            return f"see the run that stands in for it: everbell run get {other.id}"
+        retry = await self._retry_of(run)
+        if retry is not None:
+            return f"see the run that stands in for it: everbell run get {retry.id}"
         if state == "skipped" and run.reason == "rescheduled":  # it may still come, at another time
             return f"see what is planned: everbell job next {name}"
         if state == "skipped" and run.reason == "overlap":
@@ -462,23 +496,30 @@ class _Explainer:
         return f"to run it now: everbell job run {name}" if can_catch_up else ""
 
 
-def _policies(it: Definition) -> str:
-    text = it.schedule if it.override is None else it.override
-    kind = " (override)" if it.override is not None else ""
-    schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {it.timezone}"
-    late = f"up to {duration_text(it.misfire.window_s)} late"
+def _active_fact(run: Run) -> str:
+    ending = "" if run.state in ACTIVE else f" ({run.state} later)"
+    return f"run {run.id} was active at that time{ending}"
+
+
+def _policies(definition: Definition) -> str:
+    text = definition.schedule if definition.override is None else definition.override
+    kind = " (override)" if definition.override is not None else ""
+    schedule = (
+        "no schedule" if text is None else f"schedule `{text}`{kind} in {definition.timezone}"
+    )
+    late = f"up to {duration_text(definition.misfire.window_s)} late"
     missed = {
         "skip": "missed runs don't start",
         "latest": f"the latest missed run starts {late}",
         "all": f"missed runs start {late}",
-    }[it.misfire.policy]
-    others = f"{it.max_running} others are" if it.max_running > 1 else "another is"
+    }[definition.misfire.policy]
+    others = f"{definition.max_running} others are" if definition.max_running > 1 else "another is"
     overlap = {
         "skip": f"a run is skipped while {others} active",
         "queue": f"a run waits while {others} active",
         "allow": "runs may overlap",
         "replace": f"a new run takes over while {others} active",
-    }[it.overlap]
+    }[definition.overlap]
     return f"{schedule}, {overlap}, {missed}"
 
 

@@ -112,10 +112,13 @@ async def search(
     clock = services.clock
     now_us = clock.now_us()
     until_s = clock.monotonic() + SEARCH_S
-    to_us = min(now_us, where.to_us or now_us, before.slot_us if before else now_us)
-    kept_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
+    to_us = min(now_us, where.to_us or now_us)
+    if before:
+        to_us = min(to_us, before.slot_us)
+    history_start_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
     has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
-    from_us = to_us if has_index else min(to_us, max(where.from_us or 0, kept_us))
+    oldest_us = max(where.from_us or 0, history_start_us)
+    from_us = to_us if has_index else min(to_us, oldest_us)
     runs: list[Run] = []
     last_us = where.to_us
     pace = _Pace()
@@ -128,7 +131,9 @@ async def search(
         runs += await services.store.list_runs(part, limit + 1 - len(runs), before)
         if len(runs) > limit:
             return Found(runs[:limit], runs[limit - 1].key)
-        if is_last or clock.monotonic() > until_s:
-            return Found(runs, None if is_last else RunKey(first_us, 0))
+        if is_last:
+            return Found(runs, None)
+        if clock.monotonic() > until_s:
+            return Found(runs, RunKey(first_us, 0))
         pace.on_query(clock.monotonic() - began_s)
         to_us = last_us = first_us - 1

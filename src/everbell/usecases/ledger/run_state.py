@@ -123,7 +123,9 @@ async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKe
     due_runs = DueRuns(services)
     later_retries = [run for run in runs if awaits_retry(run, now_us) and not run.cancel_requested]
     holds = await services.store.list_holds() if later_retries else []
-    waiting = [run for run in runs if due_runs.includes(run)] + (later_retries if holds else [])
+    waiting = [run for run in runs if due_runs.includes(run)]
+    if holds:
+        waiting += later_retries
     job_ids = list(dict.fromkeys(run.key.job_id for run in waiting))[:JOBS_MAX]
     jobs = {job.id: job for job in await services.store.get_jobs(job_ids)} if job_ids else {}
     causes = {}
@@ -216,15 +218,15 @@ def _may_be_test(run: Run, job: Job) -> bool:
 
 async def _runs_in_the_way(store: Store, run: Run, job: Job, now_us: int) -> list[str]:
     """Return the ids of the runs that have the job's places, if none is left for this run."""
-    most = job.definition.active_limit
-    if most is None:
+    limit = job.definition.active_limit
+    if limit is None:
         return []
     if _may_be_test(run, job) and not await store.read_input(run.key):
         return []  # a test message doesn't wait for the alert's other messages
     where = RunFilter(job_id=job.id, future=None).only_with_place()
-    others = await store.list_runs(where, most + PLACES_READ)
+    others = await store.list_runs(where, limit + PLACES_READ)
     if run.attempt > 1:
         others = [other for other in others if other.state in ACTIVE and other.due_us <= now_us]
     # A slot that is claimed ahead of its time may have ended before anyone has read this.
     ids = [other.id for other in others if other.attempt > 1 or other.due_us <= now_us]
-    return ids if len(ids) >= most else []
+    return ids if len(ids) >= limit else []

@@ -81,17 +81,17 @@ async def simulate(services: Services, actor: Actor, request: SimulateRequest) -
     )
     after = None
     if request.job is not None:
-        found = [request.job]
+        jobs = [request.job]
     else:
         ids = actor.project_ids if request.project_id is None else (request.project_id,)
         where = JobFilter(project_ids=ids, after=request.after, enabled=True)
-        found, total = await services.store.list_jobs(
+        jobs, total = await services.store.list_jobs(
             where, Page(limit=request.limit, max_bytes=PAGE_BYTES)
         )
-        after = found[-1].id if total > len(found) else None
+        after = jobs[-1].id if total > len(jobs) else None
     compute = services.offload.run
     takes_us = int(request.takes_s * US)
-    results = [await compute(_job, job, outages, limits, takes_us) for job in found]
+    results = [await compute(_simulate_job, job, outages, limits, takes_us) for job in jobs]
     return Simulated(outages=tuple(outages), zone=request.zone, jobs=tuple(results), after=after)
 
 
@@ -110,29 +110,30 @@ def _outages_of(request: SimulateRequest, now_us: int) -> list[Outage]:
     day = (_EPOCH + timedelta(microseconds=day_us)).astimezone(zone).date()
     if not 0 < len(request.down) <= DOWN_MAX:
         raise _invalid("/down", f"has {len(request.down)} outages", f"1 to {DOWN_MAX}")
-    found: list[Outage] = []
+    outages: list[Outage] = []
     for text in request.down:
         parts = re.fullmatch(SPAN, text.strip())
         if parts is None:
             raise _invalid("/down", f"is {text[:40]!r}", "a range such as 02:00-05:00")
-        hours = [int(part) for part in parts.groups()]
-        start = _instant(day, hours[0], hours[1], zone, fold=0)
-        later = day if hours[2:] > hours[:2] else day + timedelta(days=1)
-        end = _instant(later, hours[2], hours[3], zone, fold=1)
+        start_hour, start_minute, end_hour, end_minute = map(int, parts.groups())
+        start = _instant(day, start_hour, start_minute, zone, fold=0)
+        ends_same_day = (end_hour, end_minute) > (start_hour, start_minute)
+        end_day = day if ends_same_day else day + timedelta(days=1)
+        end = _instant(end_day, end_hour, end_minute, zone, fold=1)
         if end > start:
-            found.append(Outage(start, end))
-    if not found:
+            outages.append(Outage(start, end))
+    if not outages:
         raise _invalid("/down", "is skipped by a clock change on that day", "choose another time")
-    return _merged(sorted(found))
+    return _merged(sorted(outages))
 
 
 def _merged(outages: Sequence[Outage]) -> list[Outage]:
     merged: list[Outage] = []
-    for one in outages:
-        if merged and one.from_us <= merged[-1].to_us:
-            merged[-1] = Outage(merged[-1].from_us, max(merged[-1].to_us, one.to_us))
+    for outage in outages:
+        if merged and outage.from_us <= merged[-1].to_us:
+            merged[-1] = Outage(merged[-1].from_us, max(merged[-1].to_us, outage.to_us))
         else:
-            merged.append(one)
+            merged.append(outage)
     return merged
 
 
@@ -153,7 +154,9 @@ def _invalid(pointer: str, message: str, hint: str) -> ValidationError:
     return ValidationError.of(FieldProblem(pointer, message, hint=hint))
 
 
-def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: int) -> JobResult:
+def _simulate_job(
+    job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: int
+) -> JobResult:
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
@@ -166,7 +169,7 @@ def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: 
     for outcome in outcomes:
         counts[outcome.what] += outcome.count
     slots = sorted({outcome.slot_us for outcome in outcomes[:SLOTS_MAX]})
-    notes = {one.at_us: one.note for one in mark_slots(schedule, slots)}
+    notes = {slot.at_us: slot.note for slot in mark_slots(schedule, slots)}
     note = "" if simulation.complete else "too many slots; the rest is not simulated"
     if not job.enabled:
         note = "is disabled"
@@ -178,7 +181,8 @@ def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: 
         job=job,
         counts=dict(sorted(counts.items())),
         outcomes=tuple(
-            SlotResult(outcome=one, note=notes[one.slot_us]) for one in outcomes[:SLOTS_MAX]
+            SlotResult(outcome=outcome, note=notes[outcome.slot_us])
+            for outcome in outcomes[:SLOTS_MAX]
         ),
         more=max(len(outcomes) - SLOTS_MAX, 0),
         note=note,

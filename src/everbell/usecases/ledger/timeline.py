@@ -46,10 +46,10 @@ def schedule_of(job: Job) -> Schedule | None:
 
 def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> int:
     """Return the number of slots in a time range; above ``most``, it is an estimate."""
-    found = schedule.slots_us(after_us, most, until_us)
-    if len(found) < most:
-        return len(found)
-    return 1 + (most - 1) * (until_us - found[0]) // (found[-1] - found[0])
+    slots = schedule.slots_us(after_us, most, until_us)
+    if len(slots) < most:
+        return len(slots)
+    return 1 + (most - 1) * (until_us - slots[0]) // (slots[-1] - slots[0])
 
 
 def hold_at(holds: Sequence[Hold], at_us: int) -> Hold | None:
@@ -78,12 +78,12 @@ async def by_slot(
     """
     actor.require("read")
     now_us = services.clock.now_us()
-    (behind, ahead) = places
+    behind, ahead = places
     where = RunFilter(project_ids=actor.project_ids, job_id=job.id, future=False, now_us=now_us)
     runs = (await services.store.list_runs(where, behind + ahead))[::-1]
     past = [Stretch.of(run) for run in runs if run.key.slot_us <= now_us]
     schedule = schedule_of(job) if job.enabled else None
-    own = [it for it in holds if it.covers(job)]
+    job_holds = [hold for hold in holds if hold.covers(job)]
     if schedule is None:
         return past[-behind:], []
     decided = {run.key.slot_us: run for run in runs if not run.key.trigger_id}
@@ -92,16 +92,19 @@ async def by_slot(
         if at_us is None or job.next_slot_us is None or at_us < job.next_slot_us:
             break
         if at_us not in decided:
-            past.append(_undecided(job, at_us, now_us, own))
+            past.append(_undecided(job, at_us, now_us, job_holds))
         at_us = schedule.previous_us(at_us)
     coming = []
     for slot in mark_slots(schedule, schedule.slots_us(now_us, ahead)):
         run = decided.get(slot.at_us)
-        planned = _undecided(job, slot.at_us, now_us, own)
-        is_skipped = run is not None and run.state == "skipped"
-        note = slot.note if slot.mark else planned.why
-        coming.append(Stretch.of(run) if run and is_skipped else planned._replace(why=note))
-    return sorted(past, key=lambda it: it.first_us)[-behind:], coming
+        if run is not None and run.state == "skipped":
+            coming.append(Stretch.of(run))
+            continue
+        planned = _undecided(job, slot.at_us, now_us, job_holds)
+        if slot.mark:
+            planned = planned._replace(why=slot.note)
+        coming.append(planned)
+    return sorted(past, key=lambda stretch: stretch.first_us)[-behind:], coming
 
 
 async def recorded(
@@ -118,28 +121,28 @@ async def recorded(
     from_us, to_us = times
     where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us, future=None)
     counts = await ledger.count(services, actor, where, step_us, pause)
-    found = [_stretch(job, it) for it in counts]
+    stretches = [_stretch(job, count) for count in counts]
     where = RunFilter(
         project_ids=actor.project_ids, job_id=job.id, to_us=from_us - 1, triggers=tuple(PLANNED)
     )
     earlier = await services.store.list_runs(where, 1)
-    found += [Stretch.of(run) for run in earlier if (run.until_us or 0) >= from_us]
-    return sorted(found, key=lambda it: it.first_us)
+    stretches += [Stretch.of(run) for run in earlier if (run.until_us or 0) >= from_us]
+    return sorted(stretches, key=lambda stretch: stretch.first_us)
 
 
-def _stretch(job: Job, it: RunCount) -> Stretch:
+def _stretch(job: Job, count: RunCount) -> Stretch:
     first = Run(
-        key=RunKey(it.first_us, job.id),
+        key=RunKey(count.first_us, job.id),
         project_id=job.project_id,
         version=job.version,
-        state=it.state,
-        trigger=it.trigger,
-        error=it.error,
-        reason=it.reason,
-        waited_for=it.waited_for,
+        state=count.state,
+        trigger=count.trigger,
+        error=count.error,
+        reason=count.reason,
+        waited_for=count.waited_for,
     )
-    why = "waiting for the next attempt" if it.is_between_attempts else reason_text(first)
-    return Stretch(it.mark, it.first_us, it.last_us, it.slots, why, first)
+    why = "waiting for the next attempt" if count.is_between_attempts else reason_text(first)
+    return Stretch(count.mark, count.first_us, count.last_us, count.slots, why, first)
 
 
 def undecided(
@@ -153,11 +156,11 @@ def undecided(
     schedule = schedule_of(job) if job.enabled else None
     if schedule is None or job.next_slot_us is None:
         return []
-    found = []
-    own = [it for it in holds if it.covers(job)]
+    stretches = []
+    job_holds = [hold for hold in holds if hold.covers(job)]
     at_us = schedule.next_us(max(from_us, job.next_slot_us) - 1)
     while at_us is not None and at_us <= to_us:
         slots = count_slots(schedule, at_us - 1, at_us + step_us - 1, 3)
-        found.append(_undecided(job, at_us, now_us, own)._replace(slots=slots))
+        stretches.append(_undecided(job, at_us, now_us, job_holds)._replace(slots=slots))
         at_us = schedule.next_us(at_us + step_us - 1)
-    return found
+    return stretches

@@ -50,24 +50,25 @@ class Check:
         self.to_us = part.to_us
         self.jobs += part.jobs
         self.slots += part.slots
-        for counts, into in ((part.states, self.states), (part.resumed, self.marks)):
-            for state, slots in counts.items():
-                into[mark_of_state(state)] += slots
+        for state, slots in part.states.items():
+            self.states[mark_of_state(state)] += slots
+        for state, slots in part.resumed.items():
+            self.marks[mark_of_state(state)] += slots
         self.others += part.unexplained
-        for one in part.findings:
-            finding = one.finding
+        for job_finding in part.findings:
+            finding = job_finding.finding
             mark: Mark | None = None
             if not finding.why and finding.kind in {"gap", "undecided"}:
                 mark = "unaccounted"
-                self.unaccounted[one.job.id] += finding.count
+                self.unaccounted[job_finding.job.id] += finding.count
                 self.others -= 1
             elif finding.kind == "undecided":
-                mark = "held" if one.is_blocked else "waiting"
+                mark = "held" if job_finding.is_blocked else "waiting"
             if mark is not None:
                 self.marks[mark] += finding.count
                 self.states[mark] += finding.count
             if not finding.why and len(self.findings) < FINDINGS:
-                self.findings.append(one)
+                self.findings.append(job_finding)
 
 
 class Counted(NamedTuple):
@@ -87,13 +88,14 @@ class Steps:
 
     def add(self, it: RunCount | Stretch, step_us: int) -> None:
         """Spread slots evenly over their steps: a range of missed slots can be long."""
-        first = it.first_us // step_us
-        steps = it.last_us // step_us - it.first_us // step_us + 1
+        first_step = it.first_us // step_us
+        last_step = it.last_us // step_us
+        steps = last_step - first_step + 1
         for number in range(min(steps, 2 * STEPS)):
             share = it.slots * (number + 1) // steps - it.slots * number // steps
-            step = first + steps - 1 - number
+            step = last_step - number
             self.slots[step] += share
-            self.wrong[step] += share * (it.mark in WRONG)
+            self.wrong[step] += share if it.mark in WRONG else 0
 
 
 class Totals(NamedTuple):
@@ -114,14 +116,14 @@ class Totals(NamedTuple):
 async def check(services: Services, actor: Actor, request: VerifyRequest, pause: Pause) -> Check:
     """Verify all jobs of a request, part by part. Raises ForbiddenError."""
     actor.require("read")
-    found = Check()
+    total = Check()
     while True:
         # Each part has the CPU time of a request.
-        own = dataclasses.replace(services, offload=services.background())
-        part = await verify(own, actor, request)
-        found.add(part)
+        part_services = dataclasses.replace(services, offload=services.background())
+        part = await verify(part_services, actor, request)
+        total.add(part)
         if part.cursor is None:
-            return found
+            return total
         request = VerifyRequest(from_us=request.from_us, to_us=part.to_us, cursor=part.cursor)
         await pause()
 
@@ -137,11 +139,11 @@ async def latest_check(services: Services, actor: Actor, period: Period) -> Chec
 
 
 def _counted(at_us: int, counts: list[RunCount], step_us: int) -> Counted:
-    found = Counted(at_us, Counter(), defaultdict(Steps))
-    for one in counts:
-        found.marks[one.mark] += one.slots
-        found.projects[one.project_id].add(one, step_us)
-    return found
+    counted = Counted(at_us, Counter(), defaultdict(Steps))
+    for count in counts:
+        counted.marks[count.mark] += count.slots
+        counted.projects[count.project_id].add(count, step_us)
+    return counted
 
 
 async def totals(services: Services, actor: Actor, period: Period) -> Totals:
@@ -163,11 +165,9 @@ async def totals(services: Services, actor: Actor, period: Period) -> Totals:
         holds = await services.store.list_holds()
         return await outlook(services, actor, times, step_us, pause, holds=holds)
 
-    return Totals(
-        step_us,
-        *await asyncio.gather(
-            services.recent.get(clock, ("counts", actor.project_id, period), count),
-            latest_check(services, actor, period),
-            services.recent.get(clock, ("outlook", actor.project_id, period), look_ahead),
-        ),
+    counted, checked, coming = await asyncio.gather(
+        services.recent.get(clock, ("counts", actor.project_id, period), count),
+        latest_check(services, actor, period),
+        services.recent.get(clock, ("outlook", actor.project_id, period), look_ahead),
     )
+    return Totals(step_us, counted, checked, coming)

@@ -52,7 +52,7 @@ class VerifyCursor(Record, frozen=True):
         """Parse a cursor. Raises ValueError."""
         job, _, at = text.partition("-")
         parts = [job, at] if at else [job]
-        if not all(one.isascii() and one.isdigit() and len(one) <= 18 for one in parts):
+        if not all(part.isascii() and part.isdigit() and len(part) <= 18 for part in parts):
             raise ValueError("is not a cursor")
         return cls(job_id=int(job), from_us=int(at) if at else None)
 
@@ -118,15 +118,15 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     findings: list[JobFinding] = []
     cursor = request.cursor
     queue = list[Job]()
-    more = True
-    few: dict[int, list[Run]] = {}
+    has_more = True
+    prefetched: dict[int, list[Run]] = {}
     while work_left > 0 and jobs < REQUEST_JOBS:
         # 1. Take the next job, or the one at which the last request stopped.
         if not queue:
             queue = await _next_jobs(services, actor, request, cursor)
-            few = await _few_runs(services, queue)
+            prefetched = await _few_runs(services, queue)
         if not queue:
-            more = False
+            has_more = False
             break
         job = queue.pop(0)
         oldest_us = services.clock.now_us() - history_us
@@ -136,27 +136,27 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         else:
             jobs += 1
         # 2. Compare its slots with its runs, and repeat that if the job has changed meanwhile.
-        times = (first_us, to_us, history_us)
+        times = _Times(first_us=first_us, to_us=to_us, history_us=history_us)
         check = _JobCheck(services, cluster, job, times, work_left)
-        await check.run(look_ahead_us, few.get(job.id))
-        if not all(one.why for one in check.findings):
+        await check.run(look_ahead_us, prefetched.get(job.id))
+        if not all(finding.why for finding in check.findings):
             current = await services.store.get_jobs([job.id])
             if not current:
                 check.findings.clear()
-            elif few or _position(current[0]) != _position(job):
+            elif prefetched or _position(current[0]) != _position(job):
                 check = _JobCheck(services, cluster, current[0], times, check.work_left)
                 await check.run(look_ahead_us)
         # 3. Add up the results, and remember where to continue.
         work_left = check.work_left
-        slots = slots + check.slots
+        slots += check.slots
         states += check.states
         resumed += check.resumed
-        explained += sum(bool(one.why) for one in check.findings)
-        unexplained += sum(not one.why for one in check.findings)
+        explained += sum(1 for finding in check.findings if finding.why)
+        unexplained += sum(1 for finding in check.findings if not finding.why)
         room = FINDINGS_MAX - len(findings)
         findings += [
-            JobFinding(job=job, finding=one, is_blocked=bool(cluster.blocked(job)))
-            for one in check.findings[:room]
+            JobFinding(job=job, finding=finding, is_blocked=bool(cluster.blocked(job)))
+            for finding in check.findings[:room]
         ]
         unfinished = check.ended_us < to_us
         cursor = VerifyCursor(job_id=job.id, from_us=check.ended_us if unfinished else None)
@@ -171,7 +171,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         findings=tuple(findings),
         unexplained=unexplained,
         explained=explained,
-        cursor=cursor if more else None,
+        cursor=cursor if has_more else None,
         resumed=dict(resumed),
     )
 
@@ -182,13 +182,15 @@ def _position(job: Job) -> tuple[int, int | None]:
 
 async def _few_runs(services: Services, jobs: Sequence[Job]) -> dict[int, list[Run]]:
     """Return all runs of each job, newest first, with one query; nothing if there are many."""
-    found: dict[int, list[Run]] = {job.id: [] for job in jobs}
+    runs_by_job: dict[int, list[Run]] = {job.id: [] for job in jobs}
     if len(jobs) < FEW_FROM:
         return {}
-    runs = await services.store.list_runs(RunFilter(job_ids=tuple(found), future=None), PAGE_ROWS)
+    runs = await services.store.list_runs(
+        RunFilter(job_ids=tuple(runs_by_job), future=None), PAGE_ROWS
+    )
     for run in runs:
-        found[run.key.job_id].append(run)
-    return found if len(runs) < PAGE_ROWS else {}
+        runs_by_job[run.key.job_id].append(run)
+    return runs_by_job if len(runs) < PAGE_ROWS else {}
 
 
 async def _next_jobs(
@@ -200,15 +202,16 @@ async def _next_jobs(
     if cursor is not None:
         after = cursor.job_id if cursor.from_us is None else cursor.job_id - 1
     if request.job_id is not None:
-        found = await services.store.get_jobs([request.job_id]) if after < request.job_id else []
-        if not found:  # then its copies for machines, which have greater ids
+        jobs = await services.store.get_jobs([request.job_id]) if after < request.job_id else []
+        if not jobs:  # then its copies for machines, which have greater ids
             copies = JobFilter(copy_of=request.job_id, after=after)
-            found, _ = await services.store.list_jobs(copies, page)
-        return [job for job in found if actor.sees(job.project_id)]
+            jobs, _ = await services.store.list_jobs(copies, page)
+        return [job for job in jobs if actor.sees(job.project_id)]
     if request.project_id is not None and not actor.sees(request.project_id):
         return []
     ids = actor.project_ids if request.project_id is None else (request.project_id,)
-    return (await services.store.list_jobs(JobFilter(project_ids=ids, after=after), page))[0]
+    jobs, _ = await services.store.list_jobs(JobFilter(project_ids=ids, after=after), page)
+    return jobs
 
 
 class _Cluster:
@@ -239,18 +242,23 @@ class _Cluster:
         return node.lease_until_us >= self.now_us - LATE_US
 
 
-class _JobCheck:
-    """Compares the slots and runs of one job, page by page, up to ``ended_us``.
+class _Times(Record, frozen=True):
+    """Slots after ``first_us`` up to ``to_us`` are checked. Runs are kept for ``history_us``."""
 
-    ``times``: the first and the last slot to check, and how long runs are kept.
-    """
+    first_us: int
+    to_us: int
+    history_us: int
+
+
+class _JobCheck:
+    """Compares the slots and runs of one job, page by page, up to ``ended_us``."""
 
     def __init__(
         self,
         services: Services,
         cluster: _Cluster,
         job: Job,
-        times: tuple[int, int, int],
+        times: _Times,
         work_left: int,
     ) -> None:
         self._store = services.store
@@ -258,9 +266,11 @@ class _JobCheck:
         self._cluster = cluster
         self._job = job
         self._clock = services.clock
-        self._first_us, self._to_us, self._history_us = times
+        self._first_us = times.first_us
+        self._to_us = times.to_us
+        self._history_us = times.history_us
         self._first_slot_us: int | None = None
-        self._known: Sequence[Run] | None = None
+        self._prefetched: Sequence[Run] | None = None
         self._no_node = cluster.no_node(job)
         self.work_left = work_left
         self.ended_us = self._to_us
@@ -269,14 +279,15 @@ class _JobCheck:
         self.resumed: Counter[str] = Counter()
         self.findings: list[Finding] = []
 
-    async def run(self, look_ahead_us: int, known: Sequence[Run] | None = None) -> None:
+    async def run(self, look_ahead_us: int, prefetched: Sequence[Run] | None = None) -> None:
         """Check up to the last slot, or until no work is left.
 
-        ``known``: all runs of the job, newest first; None = read them.
+        ``prefetched``: all runs of the job, newest first; None = read them.
         """
-        self._known, job = known, self._job
+        self._prefetched = prefetched
+        job = self._job
         versions = [_first_version(job)]
-        if known is None or job.version > 1:
+        if prefetched is None or job.version > 1:
             versions = await self._store.job_versions(job.id)
         at_us = self._first_us
         if not versions or at_us >= self._to_us:
@@ -317,23 +328,25 @@ class _JobCheck:
     async def _runs(self, after_us: int, until_us: int) -> list[Run]:
         """Return the planned and the unfinished runs of a time range, oldest first."""
         where = RunFilter(job_id=self._job.id, from_us=after_us + 1, to_us=until_us, future=None)
-        found: list[Run] = []
+        runs: list[Run] = []
         before: RunKey | None = None
         while True:
             page = await self._list(where, PAGE_ROWS, before)
-            found += [run for run in page if not run.key.trigger_id or run.state not in FINAL]
+            runs += [run for run in page if not run.key.trigger_id or run.state not in FINAL]
             if len(page) < PAGE_ROWS:
-                return found[::-1]
+                return runs[::-1]
             before = page[-1].key
 
     async def _list(self, where: RunFilter, limit: int, before: RunKey | None = None) -> list[Run]:
-        """Return runs as the store does. The known ones are fewer than a page."""
-        if self._known is None:
+        """Return runs as the store does. The prefetched ones are fewer than a page."""
+        if self._prefetched is None:
             return await self._store.list_runs(where, limit, before)
         first_us = where.from_us or 0
         last_us = where.to_us or 0
-        runs = (run for run in self._known if first_us <= run.key.slot_us <= last_us)
-        return [run for run in runs if not where.triggers or run.trigger in where.triggers][:limit]
+        runs = [run for run in self._prefetched if first_us <= run.key.slot_us <= last_us]
+        if where.triggers:
+            runs = [run for run in runs if run.trigger in where.triggers]
+        return runs[:limit]
 
     def _compare(self, account: Account, slots: Slots, planned: Sequence[Run]) -> None:
         needed = [slot for slot, must in slots.must.items() if must]
@@ -342,28 +355,29 @@ class _JobCheck:
             self._first_slot_us = min(needed, default=None)
         self._add(account.page(slots, planned))
 
-    def _add(self, found: Iterable[Finding]) -> None:
+    def _add(self, findings: Iterable[Finding]) -> None:
         """Add findings, with an explanation if there is one."""
         oldest_us = self._clock.now_us() - self._history_us  # advances during the check
-        for one in found:
-            why = one.why
-            if one.kind == "gap" and one.last_us <= oldest_us:
+        for finding in findings:
+            why = finding.why
+            if finding.kind == "gap" and finding.last_us <= oldest_us:
                 continue  # the runs have been deleted meanwhile
-            if one.kind == "gap" and self._first_us <= oldest_us:
-                why = DELETED if one.first_us == self._first_slot_us else why
-            elif one.kind == "undecided":
+            if finding.kind == "gap" and self._first_us <= oldest_us:
+                if finding.first_us == self._first_slot_us:
+                    why = DELETED
+            elif finding.kind == "undecided":
                 why = (
                     self._cluster.blocked(self._job) or self._no_node or self._cluster.no_scheduler
                 )
-                if not why and one.first_us > self._cluster.now_us - LATE_US:
+                if not why and finding.first_us > self._cluster.now_us - LATE_US:
                     why = "a node is about to start it"
-            self.findings.append(replace(one, why=why))
+            self.findings.append(replace(finding, why=why))
 
     async def _unfinished(self, run: Run) -> Finding | None:
         """Return a finding if a run has waited or run for too long."""
         now_us = self._cluster.now_us
-        since = max(run.due_us, run.claimed_us or 0)
-        if run.state in FINAL or since > now_us - LATE_US:
+        since_us = max(run.due_us, run.claimed_us or 0)
+        if run.state in FINAL or since_us > now_us - LATE_US:
             return None
         why = await self._obstacle(run)
         if not why and run.state in ACTIVE and self._cluster.is_alive(run.node):
@@ -379,7 +393,7 @@ class _JobCheck:
             first_us=run.key.slot_us,
             last_us=run.key.slot_us,
             run=run.id,
-            detail=f"{run.state} for {(now_us - since) // US} s",
+            detail=f"{run.state} for {(now_us - since_us) // US} s",
             why=why,
         )
 
@@ -405,13 +419,13 @@ def _first_version(job: Job) -> JobVersion:
 
 def _unreadable(account: Account, versions: Sequence[JobVersion]) -> Iterable[Finding]:
     """Yield a finding for each version of the job with an invalid schedule."""
-    for one in versions:
-        if one.version in account.unreadable:
+    for version in versions:
+        if version.version in account.unreadable:
             yield Finding(
                 kind="gap",
-                first_us=one.since_us,
-                last_us=one.since_us,
+                first_us=version.since_us,
+                last_us=version.since_us,
                 count=0,
-                detail=f"the schedule of version {one.version} can't be read here",
+                detail=f"the schedule of version {version.version} can't be read here",
                 why="its slots weren't checked; a node that has its time zone can check them",
             )
