@@ -72,20 +72,25 @@ def credential(directory: Path, token: str, url: str | None, *, allow_http: bool
     """
     path = directory / FILE_NAME
     saved = read_agent_file(path)
-    given = Token.parse(token) if token else None
-    if given is not None and (saved is None or saved.key != given.key):
-        check_url(url or given.url, allow_http=allow_http)
+    join_token = Token.parse(token) if token else None
+    if join_token is not None and (saved is None or saved.key != join_token.key):
+        server_url = url or join_token.url
+        check_url(server_url, allow_http=allow_http)
         # Saved before it is sent, in case the reply is lost; and beside a credential that works.
-        draft = path.with_name(f"{FILE_NAME}.new")
-        new = read_agent_file(draft)
-        secret = new.secret if new and new.key == given.key else secrets.token_urlsafe(32)
-        new = AgentFile(url=url or given.url, key=given.key, secret=secret, allow_http=allow_http)
-        write_agent_file(draft, new)
-        saved = replace(new, name=asyncio.run(_join(new, given.secret)))
+        draft_path = path.with_name(f"{FILE_NAME}.new")
+        earlier_draft = read_agent_file(draft_path)
+        if earlier_draft and earlier_draft.key == join_token.key:
+            secret = earlier_draft.secret
+        else:
+            secret = secrets.token_urlsafe(32)
+        draft = AgentFile(url=server_url, key=join_token.key, secret=secret, allow_http=allow_http)
+        write_agent_file(draft_path, draft)
+        name = asyncio.run(_join(draft, join_token.secret))
+        saved = replace(draft, name=name)
         (directory / NAME_FILE).write_text(f"{saved.name}\n")
         (directory / NAME_FILE).chmod(0o644)
         write_agent_file(path, saved)
-        draft.unlink()
+        draft_path.unlink()
     if saved is None:
         hint = "run `everbell agent add NAME` on the server, and here the command that it prints"
         raise ConfigError(f"no agent has joined a server in {directory}", hint=hint)
@@ -94,8 +99,9 @@ def credential(directory: Path, token: str, url: str | None, *, allow_http: bool
     return saved
 
 
-async def _join(new: AgentFile, token_secret: str) -> str:
-    async with contextlib.aclosing(HttpLink(new.url, new.key, new.secret, _USER_AGENT)) as link:
+async def _join(agent_file: AgentFile, token_secret: str) -> str:
+    link = HttpLink(agent_file.url, agent_file.key, agent_file.secret, _USER_AGENT)
+    async with contextlib.aclosing(link):
         return await link.join(token_secret)
 
 
@@ -109,14 +115,12 @@ class _Machine:
         self._file = file
         self._on_ready = on_ready
         self.has_synced = asyncio.Event()
-        self._boot_id = _text("/proc/sys/kernel/random/boot_id")
+        self._boot_id = _read_or_empty("/proc/sys/kernel/random/boot_id")
         # A copy of the file in another place is another instance, so it can't end this session.
-        place = ascii(
-            (socket.gethostname(), _text("/etc/machine-id"), directory.resolve())
-        ).encode()
+        place = (socket.gethostname(), _read_or_empty("/etc/machine-id"), directory.resolve())
         self._sync = Sync(
             protocol=PROTOCOL,
-            instance=hashlib.sha256(place).hexdigest()[:8],
+            instance=hashlib.sha256(ascii(place).encode()).hexdigest()[:8],
             start=0,
             version=__version__,
             format=FORMAT,
@@ -128,8 +132,9 @@ class _Machine:
         boot = None
         if self._boot_id and self._boot_id != self._file.boot:
             boot = Boot(id=self._boot_id, ago_s=time.clock_gettime(time.CLOCK_BOOTTIME))
-        pages = int((_text("/proc/self/statm") or "0 0").split()[1])
-        return replace(self._sync, boot=boot, rss_bytes=pages * os.sysconf("SC_PAGESIZE"))
+        page_counts = _read_or_empty("/proc/self/statm") or "0 0"
+        resident_pages = int(page_counts.split()[1])
+        return replace(self._sync, boot=boot, rss_bytes=resident_pages * os.sysconf("SC_PAGESIZE"))
 
     def next_start(self) -> int:
         # With the time: after a restore of the file, a new process must not continue a session.
@@ -152,7 +157,7 @@ class _Machine:
             log.warning("can't write %s: %s", self._path, error.strerror or error)
 
 
-def _text(path: str) -> str:
+def _read_or_empty(path: str) -> str:
     try:
         return Path(path).read_text(errors="replace").strip()
     except OSError:
@@ -205,7 +210,7 @@ async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
         if settings.containers.labels:
             await watch_labels(clock, label_reader(settings), link.send_labels)
 
-    reporting = [asyncio.create_task(it) for it in (report_stop(), report_labels())]
+    reporting = [asyncio.create_task(report_stop()), asyncio.create_task(report_labels())]
     try:
         with supervisor.watching(clock, lambda: True):
             await engine.run(stop, grace_s)

@@ -92,7 +92,7 @@ class AssembledNode(NamedTuple):
 def assemble(  # noqa: PLR0913  (all that a node is built from)
     settings: Settings,
     secrets: Secrets,
-    outside: tuple[Store, RedisParts | None],
+    connections: tuple[Store, RedisParts | None],
     address: str,
     program: Program | None,
     *,
@@ -109,22 +109,25 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
     """
     check_container_settings(settings)
     clock = SystemClock() if machine is None else machine.clock
-    store, redis = outside
+    store, redis = connections
     identity = _identity(settings, address, pid or os.getpid(), program, directory)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
-    lines = _transports(store, redis)
-    requests = store.for_requests() if isinstance(store, SharedStore) else store
+    transports = _transports(store, redis)
+    request_store = store.for_requests() if isinstance(store, SharedStore) else store
     store = instruments.over(store, clock)
-    requests = instruments.over(requests, clock)
-    _, entropy, load, executors, offload = machine or _real(settings, clock, store, redis, program)
+    request_store = instruments.over(request_store, clock)
+    used_machine = machine or _real_machine(settings, clock, store, redis, program)
+    entropy = used_machine.entropy
+    executors = used_machine.executors
+    offload = used_machine.offload
     external = executors["external"]
     assert isinstance(external, ExternalExecutor)
     sinks = ProjectSinks(settings, clock.monotonic)
-    world = NodeDependencies(
+    dependencies = NodeDependencies(
         store=store,
         clock=clock,
         entropy=entropy,
-        load=load,
+        load=used_machine.load,
         executors=executors,
         new_sink=sinks.open,
         output_budget=sinks,
@@ -132,13 +135,13 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
         encryption_keys=secrets.keys_of_values,
         observer=instruments.metrics,
         tracer=instruments.traces,
-        transports=lines,
+        transports=transports,
     )
-    engine = NodeEngine(settings, world, identity)
+    engine = NodeEngine(settings, dependencies, identity)
     # A simulated machine starts no processes.
     python = OwnPython(identity.name, clock.monotonic) if machine is None else None
     services = Services(
-        store=requests,
+        store=request_store,
         clock=DatabaseClock(engine.clock),
         entropy=entropy,
         settings=settings,
@@ -157,7 +160,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
     return AssembledNode(engine, services, instruments, offload)
 
 
-def _real(
+def _real_machine(
     settings: Settings,
     clock: Clock,
     store: Store,
@@ -194,8 +197,13 @@ async def close_traces(engine: NodeEngine) -> None:
 
 def not_ready_reason(engine: NodeEngine) -> str:
     """Return why the node can't serve requests; empty if it can, also while it is overloaded."""
-    states = {**engine.health(), **dict.fromkeys(("load", *engine.notices()), "ok")}
-    return "; ".join(f"{part}: {state}" for part, state in states.items() if state != "ok")
+    states = engine.health()
+    ignored_parts = {"load", *engine.notices()}
+    return "; ".join(
+        f"{part}: {state}"
+        for part, state in states.items()
+        if state != "ok" and part not in ignored_parts
+    )
 
 
 def _switch_label() -> str:
@@ -210,13 +218,17 @@ def _identity(
     settings: Settings, address: str, pid: int, program: Program | None, directory: str
 ) -> Identity:
     host = settings.node.host or socket.gethostname()
-    alone = () if is_shared(settings.database.url) else (ALONE,)
-    given = (*settings.node.labels, *([CONTAINERS] if settings.containers.socket else ()))
-    own = [*user_labels(settings.execution), _switch_label()]
+    labels = [*user_labels(settings.execution), _switch_label()]
     if directory:
-        own.append(directory_label(os.path.realpath(directory)))
+        labels.append(directory_label(os.path.realpath(directory)))
+    labels.extend(settings.node.labels)
+    if settings.containers.socket:
+        labels.append(CONTAINERS)
+    if not is_shared(settings.database.url):
+        labels.append(ALONE)
+    port = address.rpartition(":")[2]
     return Identity(
-        name=settings.node.name or f"{host}:{address.rpartition(':')[2] or pid}",
+        name=settings.node.name or f"{host}:{port or pid}",
         host=host,
         pid=pid,
         version=__version__,
@@ -224,6 +236,6 @@ def _identity(
         address=address,
         roles=settings.node.roles,
         tzdata=rules_version(),
-        labels=labels_of(host, (*own, *given, *alone)),
+        labels=labels_of(host, tuple(labels)),
         program_labels=tuple if program is None else program.labels,
     )

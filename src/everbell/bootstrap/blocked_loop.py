@@ -48,7 +48,8 @@ class _Keeper:
         self._loop = asyncio.get_running_loop()
         self._loop_thread = unpatched("_thread", "get_ident")()
         self._step_s = self._settings.lease / 12
-        self._is_silent = self._is_closed = False
+        self._is_silent = False
+        self._is_closed = False
         self._alarm = unpatched("_thread", "allocate_lock")()
         self._alarm.acquire()
 
@@ -71,8 +72,11 @@ class _Keeper:
         late_s = max(1.25 * self._settings.heartbeat, 0.4 * self._settings.lease)
         while not self._is_closed and not self._loop.is_closed():
             early_s = late_s - self._engine.heartbeat.lease_age_s()
-            if early_s > 0 or self._is_silent:
-                self._sleep(early_s if early_s > 0 else self._step_s)
+            if early_s > 0:
+                self._sleep(early_s)
+                continue
+            if self._is_silent:
+                self._sleep(self._step_s)
                 continue
             self._is_silent = True
             with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -91,25 +95,29 @@ class _Keeper:
             hint = 'move long computations to a job with mode="subprocess"'
         log.warning("%s blocks the event loop; %s", culprit, hint)
         store = None
-        has_returned = False
-        problem = ""
+        has_returned_runs = False
+        logged_problem = ""
         async with contextlib.AsyncExitStack() as opened:
             while self._is_blocked() and settings.database.url != "memory:":
                 if self._clock.monotonic() >= end_s:
                     text = "%s still blocks the event loop after %g s (python.max_blocked); %s"
-                    then = "other nodes take over the runs of this node"
-                    log.error(text, culprit, settings.python.max_blocked, then)
+                    consequence = "other nodes take over the runs of this node"
+                    log.error(text, culprit, settings.python.max_blocked, consequence)
                     return
                 try:
                     if store is None:
                         store = await open_store(settings, self._loaded.directory)
                         opened.push_async_callback(store.close)
                     await self._extend(store)
-                    has_returned = has_returned or await self._return_unstarted(store)
+                    if not has_returned_runs:
+                        has_returned_runs = await self._return_unstarted(store)
                 # RuntimeError: the loop has continued, and changed a dict that was being read.
                 except (EverbellError, RuntimeError, KeyError) as error:
-                    if self._is_blocked() and problem != (problem := str(error)):
-                        log.warning("can't extend the lease of the blocked node: %s", problem)
+                    if self._is_blocked() and str(error) != logged_problem:
+                        logged_problem = str(error)
+                        log.warning(
+                            "can't extend the lease of the blocked node: %s", logged_problem
+                        )
                 await self._clock.sleep(self._step_s)
 
     async def _extend(self, store: Store) -> None:
@@ -117,14 +125,18 @@ class _Keeper:
         if (sent := heartbeat.last_sent) is not None:
             # Not the node's clock: reading it may change it.
             passed_us = round(heartbeat.sent_age_s() * US)
-            times_us = sent.heartbeat_us + passed_us, sent.lease_until_us + passed_us
-            await store.extend_lease(sent.id, *times_us, REASON)
+            heartbeat_us = sent.heartbeat_us + passed_us
+            lease_until_us = sent.lease_until_us + passed_us
+            await store.extend_lease(sent.id, heartbeat_us, lease_until_us, REASON)
 
     async def _return_unstarted(self, store: Store) -> bool:
         """Give other nodes the runs that haven't started; return whether that is done."""
         heartbeat = self._engine.heartbeat
         inflight = self._engine.parts.inflight
-        if not heartbeat.needs_new_heartbeat() or (sent := heartbeat.last_sent) is None:
+        if not heartbeat.needs_new_heartbeat():
+            return False
+        sent = heartbeat.last_sent
+        if sent is None:
             return False
         runs = [*inflight.select("waiting", "ready"), *inflight.preparing()]
         self._loop.call_soon_threadsafe(inflight.give_up, runs)
@@ -136,16 +148,29 @@ class _Keeper:
 
     def _culprit(self) -> str:
         """Return the job that is running on the loop, and the line of its last async function."""
-        who = "code outside of async jobs"
+        culprit = "code outside of async jobs"
         task = asyncio.current_task(self._loop)
         for key, attempt in self._engine.parts.inflight.running.copy().items():
             entry = self._engine.catalog.latest(key.job_id)
             if task is not None and attempt.task is task:
-                who = f"job {entry.job.name if entry else key.job_id}"
-        innermost = sys._current_frames().get(self._loop_thread)  # noqa: SLF001
-        places = [
-            (not frame.f_code.co_flags & inspect.CO_COROUTINE, f"{frame.f_code.co_filename}:{line}")
-            for frame, line in (traceback.walk_stack(innermost) if innermost else ())
-            if not str(frame.f_globals.get("__name__")).startswith("everbell.")
-        ]
-        return f"{who} ({min(places, key=lambda place: place[0])[1]})" if places else who
+                culprit = f"job {entry.job.name if entry else key.job_id}"
+        place = self._blocking_line()
+        return f"{culprit} ({place})" if place else culprit
+
+    def _blocking_line(self) -> str:
+        """Return ``FILE:LINE`` of the innermost code outside of Everbell; "" = there is none.
+
+        An async function is preferred to the plain functions that it has called.
+        """
+        innermost_frame = sys._current_frames().get(self._loop_thread)  # noqa: SLF001
+        if innermost_frame is None:
+            return ""
+        innermost_place = ""
+        for frame, line in traceback.walk_stack(innermost_frame):
+            if str(frame.f_globals.get("__name__")).startswith("everbell."):
+                continue
+            place = f"{frame.f_code.co_filename}:{line}"
+            if frame.f_code.co_flags & inspect.CO_COROUTINE:
+                return place
+            innermost_place = innermost_place or place
+        return innermost_place

@@ -62,8 +62,8 @@ async def cluster_server(
         ready = asyncio.create_task(server.wait_for_leader(client))
         done, _ = await asyncio.wait([ready, stopped], return_when=asyncio.FIRST_COMPLETED)
         ready.cancel()
-        for one in done:
-            one.result()
+        for task in done:
+            task.result()
         has_leader = not stop.is_set()
         yield has_leader
         if has_leader and stopped.done():
@@ -89,10 +89,14 @@ async def _wait_for_stopping_nodes(
             async with asyncio.timeout(ANSWER_S):
                 nodes = await store.list_nodes()
             now_us = clock.now_us()
-            others = [it for it in nodes if it.state in LIVING and it.lease_until_us > now_us]
+            awaited_nodes = [
+                node for node in nodes if node.state in LIVING and node.lease_until_us > now_us
+            ]
             if clock.monotonic() > shown_s:
-                others = [it for it in others if it.state == "draining" and not it.reason]
-            if not others:
+                awaited_nodes = [
+                    node for node in awaited_nodes if node.state == "draining" and not node.reason
+                ]
+            if not awaited_nodes:
                 return
             await clock.sleep(POLL_S)
 

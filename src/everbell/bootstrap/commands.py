@@ -38,13 +38,13 @@ async def answer_commands(
     if path is None or listener is None:
         yield
         return
-    made = _inode(path)
+    bound_inode = _inode(path)
     server = _Server(server_config(_as_local(app), settings), lambda: None)
     serving = asyncio.get_running_loop().create_task(server.serve(sockets=[listener]))
     try:
         yield
     finally:
-        if _inode(path) == made:  # else a node that started later has replaced it
+        if _inode(path) == bound_inode:  # else a node that started later has replaced it
             _remove(path)
         server.should_exit = True
         await serving
@@ -55,8 +55,8 @@ class _Server(Server):
         """Start serving. Uvicorn itself supports only TCP sockets here."""
         await uvicorn.Server.startup(self, sockets=[])
         loop = asyncio.get_running_loop()
-        for one in sockets or []:
-            self.servers.append(await loop.create_unix_server(self._connection, sock=one))
+        for listener in sockets or []:
+            self.servers.append(await loop.create_unix_server(self._connection, sock=listener))
 
 
 def _bind(path: Path) -> socket.socket | None:

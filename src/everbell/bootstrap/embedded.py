@@ -66,14 +66,14 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
 
     Creates a missing database, unless the secrets say that it existed before.
     """
-    known = bool(secrets.database_id(loaded.settings.database.url))
+    had_database = bool(secrets.database_id(loaded.settings.database.url))
     async with (
-        open_connections(loaded, secrets, create=not known) as outside,
+        open_connections(loaded, secrets, create=not had_database) as (store, redis),
         contextlib.AsyncExitStack() as until_stopped,
     ):
-        await refuse_shared_user(loaded.settings, outside[0])
+        await refuse_shared_user(loaded.settings, store)
         node = assemble(
-            loaded.settings, secrets, outside, "", program, disk=loaded.database_directory
+            loaded.settings, secrets, (store, redis), "", program, disk=loaded.database_directory
         )
         engine = node.engine
         services = node.services

@@ -36,9 +36,9 @@ def marked(directory: str) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         try:
             folder.mkdir(exist_ok=True)
-            for old in _files(directory):
-                if _group_if_locked(old) is None:
-                    old.unlink(missing_ok=True)  # its node was killed
+            for old_file in _files(directory):
+                if _group_if_locked(old_file) is None:
+                    old_file.unlink(missing_ok=True)  # its node was killed
             # Locked before it gets its name, so that no other node deletes it.
             file = stack.enter_context(draft.open("wb", buffering=0))
             fcntl.flock(file, fcntl.LOCK_EX)
@@ -66,12 +66,15 @@ def finishing_pids(directory: str, *, own_service: bool = False) -> list[int]:
 
 def _files(directory: str) -> list[Path]:
     try:
-        found = list(Path(directory, FOLDER).iterdir())
+        paths = list(Path(directory, FOLDER).iterdir())
     except OSError:
         return []
-    return [
-        path for path in found if path.name.isascii() and path.name.isdigit() and int(path.name)
-    ]
+    return [path for path in paths if _is_pid(path.name)]
+
+
+def _is_pid(text: str) -> bool:
+    # A signal to 0 would go to the whole process group.
+    return text.isascii() and text.isdigit() and int(text) != 0
 
 
 def _group_if_locked(path: Path) -> bytes | None:

@@ -65,13 +65,13 @@ def _private_loop() -> Iterator[None]:
     hub = sys.modules["gevent"].get_hub()
     if hub not in _traced_hubs:  # each real thread has a hub, and a tracer
         _traced_hubs.add(hub)
-        earlier = greenlet.gettrace()
+        earlier_tracer = greenlet.gettrace()
 
         def on_switch(event: str, origin_and_target: tuple[object, object]) -> None:
             for side in origin_and_target:
                 _swap_state(side)
-            if earlier is not None:
-                earlier(event, origin_and_target)
+            if earlier_tracer is not None:
+                earlier_tracer(event, origin_and_target)
 
         greenlet.settrace(on_switch)
     current = greenlet.getcurrent()

@@ -76,17 +76,19 @@ async def _job_reading(engine: NodeEngine, services: Services, metrics: Metrics)
     """Return the state of the jobs for ``/metrics``. Raises StoreError."""
     store = services.store
     now_us = services.clock.now_us()
-    long = await long_runs(store, now_us, node=engine.node_id)
+    overlong_runs = await long_runs(store, now_us, node=engine.node_id)
     attention = await job_health.search(store, now_us, limit=FAILING)
     failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
-    by_job = metrics.by_job is not None
-    successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
-    ids = {job.id for job in failing} | {problem.job.id for problem in attention.problems}
-    ids |= {*successes_us, *(long_run.run.key.job_id for long_run in long)}
+    has_job_series = metrics.by_job is not None
+    successes_us = await job_health.last_successes(services, MAX_JOBS) if has_job_series else {}
+    job_ids = {job.id for job in failing}
+    job_ids.update(problem.job.id for problem in attention.problems)
+    job_ids.update(successes_us)
+    job_ids.update(long_run.run.key.job_id for long_run in overlong_runs)
     return JobReading(
         now_us=now_us,
-        names=await _names_of_jobs(engine, metrics, list(ids)),
-        long=long,
+        names=await _names_of_jobs(engine, metrics, list(job_ids)),
+        long=overlong_runs,
         attention=attention.total,
         problems=attention.problems,
         failures={job.id: job.failures for job in failing},
@@ -95,13 +97,13 @@ async def _job_reading(engine: NodeEngine, services: Services, metrics: Metrics)
 
 
 async def _names_of_jobs(
-    engine: NodeEngine, metrics: Metrics, more: Sequence[int]
+    engine: NodeEngine, metrics: Metrics, other_job_ids: Sequence[int]
 ) -> dict[int, tuple[str, str]]:
-    found: dict[int, tuple[str, str]] = {}
-    for job in await engine.dependencies.store.get_jobs([*metrics.jobs(), *more]):
+    names: dict[int, tuple[str, str]] = {}
+    for job in await engine.dependencies.store.get_jobs([*metrics.jobs(), *other_job_ids]):
         project = await engine.catalog.project(job.project_id)
-        found[job.id] = (project.name if project is not None else "", job.name)
-    return found
+        names[job.id] = (project.name if project is not None else "", job.name)
+    return names
 
 
 def _reading(engine: NodeEngine, app: Starlette) -> Reading:
@@ -117,7 +119,7 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
         workers=engine.settings.engine.max_workers,
         lease_age_s=engine.heartbeat.lease_age_s(),
         lease_s=engine.settings.node.lease,
-        healthy={one.name: states[one.name] == "ok" for one in engine.services()},
+        healthy={service.name: states[service.name] == "ok" for service in engine.services()},
         throttled=bool(engine.heartbeat.throttled),
         breakers=[destination.state for destination in destinations],
         rate_limited=inflight.ready.count_waiting_for(Wait.RATE),

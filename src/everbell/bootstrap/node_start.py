@@ -76,15 +76,17 @@ def start_watches(
     ]
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))
-    if is_first and isinstance(notify := engine.dependencies.executors["notify"], NotifyExecutor):
-        watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
+    if is_first:
+        notify = engine.dependencies.executors["notify"]
+        if isinstance(notify, NotifyExecutor):
+            watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
     settings = services.settings
     if is_first and settings.containers.labels:
-        store = partial(
+        store_labels = partial(
             container_labels.update, services, settings.node.host, settings.containers.project
         )
         watches.append(
-            loop.create_task(watch_labels(services.clock, label_reader(settings), store))
+            loop.create_task(watch_labels(services.clock, label_reader(settings), store_labels))
         )
     for watch in watches:
         watch.add_done_callback(_log_crash)
@@ -92,5 +94,8 @@ def start_watches(
 
 
 def _log_crash(watch: asyncio.Task[None]) -> None:
-    if not watch.cancelled() and (error := watch.exception()) is not None:
+    if watch.cancelled():
+        return
+    error = watch.exception()
+    if error is not None:
         log.error("a part of this node has a bug and stopped", exc_info=error)

@@ -82,6 +82,16 @@ class _Recipient(NamedTuple):
     quiet: str
 
 
+def _is_worth_reporting(problem: ServerProblem, *, was_suspected: bool) -> bool:
+    """Return whether a problem gets a message. ``was_suspected``: the previous check found it."""
+    if problem.code == "low_disk":
+        return True
+    if problem.code == "cannot_write" and problem.lasted_s < OUTAGE_S:
+        return False
+    # Two checks must agree: a process that was paused hasn't tried to write yet.
+    return was_suspected
+
+
 class OwnAlerts:
     """Sends each address one message when a problem begins, and one when it has ended."""
 
@@ -118,14 +128,12 @@ class OwnAlerts:
                 tasks.create_task(self._keep_reserve(self._reserve))
             while True:
                 await self._wakeup.wait(CHECK_S)
-                found = [*self._services.own_problems(), *self._cluster_problems]
-                current = {_ProblemKey(problem.code, problem.node): problem for problem in found}
-                # Two checks must agree: a process that was paused hasn't tried to write yet.
+                problems = [*self._services.own_problems(), *self._cluster_problems]
+                current = {_ProblemKey(problem.code, problem.node): problem for problem in problems}
                 self._problems = {
                     key: problem
                     for key, problem in current.items()
-                    if (key in suspected or problem.code == "low_disk")
-                    and (problem.code != "cannot_write" or problem.lasted_s >= OUTAGE_S)
+                    if _is_worth_reporting(problem, was_suspected=key in suspected)
                 }
                 suspected = set(current)
                 reports = {key: task for key, task in self._reports.items() if not task.done()}
@@ -140,8 +148,8 @@ class OwnAlerts:
         writers = (engine.finisher, engine.run_loop, engine.heartbeat)
         try:
             while True:
-                errors = [writer.outage[1] for writer in writers if writer.outage is not None]
-                has_failed_write = any(isinstance(error, DiskFull) for error in errors)
+                outages = [writer.outage for writer in writers if writer.outage is not None]
+                has_failed_write = any(isinstance(error, DiskFull) for _, error in outages)
                 if reserve.release_if_needed(has_failed_write=has_failed_write):
                     log.error("the disk of the database is full; released the reserve")
                     self._report_again("low_disk")
@@ -153,8 +161,9 @@ class OwnAlerts:
 
     def _report_again(self, code: ServerCode) -> None:
         """Send a message now, even if one about the problem has arrived or waits for a retry."""
-        for key in [key for key in self._reports if key[1].code == code]:
-            self._reports.pop(key).cancel()
+        for address, key in list(self._reports):
+            if key.code == code:
+                self._reports.pop((address, key)).cancel()
         self._wakeup.set()
 
     async def _keep_recipients(self) -> None:
@@ -186,6 +195,8 @@ class OwnAlerts:
             if project and (has_event(alert, "failure") or has_event(alert, "missed")):
                 assert isinstance(alert.definition.action, NotifyAction)
                 candidates.append(_Recipient(alert, project, alert.definition.action.quiet))
+        # The first alert with an address wins. That of the default project gets the details, and
+        # one without quiet hours sends at once.
         candidates.sort(key=lambda to: (to.project.name != DEFAULT_PROJECT, bool(to.quiet)))
         recipients: dict[str, _Recipient] = {}
         for recipient in candidates[:ADDRESSES_MAX]:
@@ -239,7 +250,7 @@ class OwnAlerts:
             return False
         salts = self._engine.catalog.salts.get(project.id)
         secret, old_secret = signing_secrets(self._services.secret_key, project.uuid, salts, now_us)
-        work = AttemptRequest(
+        request = AttemptRequest(
             run=Run(RunKey(message_us, alert.id), project.id, alert.version, "running", "chain"),
             job_uuid=alert.uuid,
             job_name=alert.name,
@@ -255,7 +266,7 @@ class OwnAlerts:
             is_about_agent = problem.code == "second_instance"
             problem = ServerProblem(problem.code, "" if is_about_agent else self._public_name)
         async with self._turns:
-            outcome = await self._notify.send_now(work, about_node(problem, is_over=is_over))
+            outcome = await self._notify.send_now(request, about_node(problem, is_over=is_over))
         if outcome.state != "succeeded":  # the error may contain a secret address
             log.warning("alert %s could not send a message about: %s", alert.name, problem.title)
         return outcome.state == "succeeded" or not outcome.retryable

@@ -88,7 +88,7 @@ class OwnPython:
         # An application may have added Everbell's directory to the path. The directories of the
         # installation are left out, because the new Python must find those itself.
         prefixes = (sys.prefix, sys.base_prefix)
-        added = [
+        added_paths = [
             str(entry)
             for entry in sys.path
             if entry and not any(Path(entry).is_relative_to(prefix) for prefix in prefixes)
@@ -96,8 +96,8 @@ class OwnPython:
         # At the end of the path, so that a module of the application hides none of Python's own.
         code = "import sys; sys.path += sys.argv[1:]; import everbell.domain.job"
         try:
-            ended = subprocess.run(
-                (self._program, "-P", "-c", code, *added),
+            process = subprocess.run(
+                (self._program, "-P", "-c", code, *added_paths),
                 cwd="/",
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -106,7 +106,7 @@ class OwnPython:
             )
         except OSError as error:
             return (error.strerror or str(error)).lower()
-        if ended.returncode == 0:
+        if process.returncode == 0:
             return ""
-        last_line = ended.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        return last_line[:200] or f"exit code {ended.returncode}"
+        last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        return last_line[:200] or f"exit code {process.returncode}"

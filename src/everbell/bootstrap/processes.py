@@ -76,11 +76,12 @@ class _Group:
         self._systemd = Supervisor(os.environ)
         self._pid = os.getpid()
         self._pairs = [socket.socketpair(type=socket.SOCK_DGRAM) for _ in self._children]
-        self._lifeline = os.pipe()
-        self._signalled = socket.socketpair()
+        self._lifeline_reader, self._lifeline_writer = os.pipe()
+        self._signal_reader, self._signal_writer = socket.socketpair()
         self._hangup_stops = has_terminal()
         self._handlers = {number: signal.getsignal(number) for number in _SIGNALS}
-        self._is_stopping = self._is_ready = False
+        self._is_stopping = False
+        self._is_ready = False
         self._code = 0
         self._status = f"STATUS={count} processes"
         self._is_service = "NOTIFY_SOCKET" in os.environ
@@ -94,14 +95,16 @@ class _Group:
         for number, handler in self._handlers.items():
             if number != signal.SIGHUP or handler is signal.SIG_DFL:  # not under nohup
                 signal.signal(number, self._on_signal)
-        self._signalled[1].setblocking(False)
-        signal.set_wakeup_fd(self._signalled[1].fileno(), warn_on_full_buffer=False)
+        self._signal_writer.setblocking(False)
+        signal.set_wakeup_fd(self._signal_writer.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         first = self._children[0]
         while self._is_busy():
-            for child in self._children if first.was_ready else [first]:
-                is_due = not child.pid and child.start_s <= self._clock.monotonic()
-                if is_due and (member := self._fork(child)):
+            startable = self._children if first.was_ready else [first]
+            for child in startable:
+                if child.pid or child.start_s > self._clock.monotonic():
+                    continue
+                if member := self._fork(child):
                     return member
             self._listen()
             for child in self._children:
@@ -117,11 +120,13 @@ class _Group:
         """Return whether a process is left to watch. In a stop, that includes finishing nodes."""
         if not self._is_stopping:
             return True
-        old = finishing_pids(self._directory, own_service=True) if self._stops_finishing else []
-        for pid in set(old) - self._stopped:
+        finishing = (
+            finishing_pids(self._directory, own_service=True) if self._stops_finishing else []
+        )
+        for pid in set(finishing) - self._stopped:
             self._stopped.add(pid)
             _send(pid, signal.SIGTERM)
-        return bool(old) or any(child.pid for child in self._children)
+        return bool(finishing) or any(child.pid for child in self._children)
 
     def _fork(self, child: _Child) -> Member | None:
         """Start a process unless the group is stopping. Returns a member only in that process."""
@@ -129,46 +134,51 @@ class _Group:
         try:
             if self._is_stopping:
                 return None
-            child.pid, child.kill_s = os.fork(), math.inf  # a migration may take long
+            child.pid = os.fork()
+            child.kill_s = math.inf  # a migration may take long
             if child.pid:
                 return None
             os.setpgid(0, 0)  # Ctrl-C must arrive once, through the supervisor
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            for end in self._signalled:
-                end.close()
+            self._signal_reader.close()
+            self._signal_writer.close()
             for number, handler in self._handlers.items():
                 signal.signal(number, handler)
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-        os.close(self._lifeline[1])
-        reports = Parent(self._pairs[child.number - 1][1], min(self._silent_s, SILENT_S))
+        os.close(self._lifeline_writer)
+        _, report_writer = self._pairs[child.number - 1]
+        reports = Parent(report_writer, min(self._silent_s, SILENT_S))
         threading.Thread(
-            target=_stop_at_end, args=(self._lifeline[0], reports), daemon=True
+            target=_stop_at_end, args=(self._lifeline_reader, reports), daemon=True
         ).start()
         return Member(child.number, self._pid, not child.was_ready, reports)
 
     def _listen(self) -> None:
         """Wait a moment for reports."""
-        ours = [pair[0] for pair in self._pairs]
-        is_steady = not self._is_stopping and all(it.pid and it.was_ready for it in self._children)
-        steady_s = min(STEADY_S, (self._systemd.watchdog_s or math.inf) / 4)
-        wait_s = steady_s if is_steady else POLL_S
-        for ready in select.select([*ours, self._signalled[0]], [], [], wait_s)[0]:
-            if ready is self._signalled[0]:
-                ready.recv(4096)
-                continue
-            child = self._children[ours.index(ready)]
-            report = ready.recv(4096)
-            if report == ASIDE.encode():
-                child.pid = 0  # if only this process got the signal, another one replaces it
-                continue
-            if b"READY=1" in report and self._is_proxy:
+        report_readers = [reader for reader, _ in self._pairs]
+        wait_s = POLL_S
+        if not self._is_stopping and all(child.pid and child.was_ready for child in self._children):
+            wait_s = min(STEADY_S, (self._systemd.watchdog_s or math.inf) / 4)
+        readable, _, _ = select.select([*report_readers, self._signal_reader], [], [], wait_s)
+        for reader in readable:
+            report = reader.recv(4096)
+            if reader is not self._signal_reader:
+                self._on_report(self._children[report_readers.index(reader)], report)
+
+    def _on_report(self, child: _Child, report: bytes) -> None:
+        if report == ASIDE.encode():
+            child.pid = 0  # if only this process got the signal, another one replaces it
+            return
+        is_ready = b"READY=1" in report
+        if is_ready:
+            child.was_ready = True
+            if self._is_proxy:
                 self._status = report.decode().rpartition("\n")[2]
-            child.was_ready |= b"READY=1" in report
-            if b"READY=1" in report or child.kill_s < math.inf:
-                more_s = sum(self._graces_s) if b"STOPPING=1" in report else 0
-                child.kill_s = self._clock.monotonic() + self._silent_s + more_s
+        if is_ready or child.kill_s < math.inf:
+            grace_s = sum(self._graces_s) if b"STOPPING=1" in report else 0
+            child.kill_s = self._clock.monotonic() + self._silent_s + grace_s
 
     def _check(self, child: _Child) -> None:
         """Notice the end of a process, or kill one that hangs."""
@@ -187,7 +197,9 @@ class _Group:
         child.pid = 0
         child.start_s = now_s + RESTART_S
         if self._is_stopping or self._is_proxy or not child.was_ready:
-            self._code = self._code or (code if code >= 0 else 128 - code)
+            if not self._code:
+                # A negative code is a signal, which shells report as 128 plus its number.
+                self._code = code if code >= 0 else 128 - code
             if not self._is_stopping:
                 self._stop(signal.SIGTERM)
         else:
@@ -197,7 +209,8 @@ class _Group:
         if number == signal.SIGHUP and not self._hangup_stops:
             self._forward(number)
             return
-        self._stops_finishing |= number == signal.SIGTERM and self._is_service
+        if number == signal.SIGTERM and self._is_service:
+            self._stops_finishing = True
         self._stop(number)
 
     def _stop(self, number: int) -> None:

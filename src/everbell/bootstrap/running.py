@@ -103,23 +103,27 @@ def run_node(
             if isinstance(forked, int):
                 return forked
             member = forked
-            if file := member.number > 1 and Path(settings.log.file).name:
+            log_file = Path(settings.log.file)
+            if member.number > 1 and log_file.name:
                 # Two processes can't rotate one file.
-                own = Path(settings.log.file).with_stem(f"{Path(file).stem}-{member.number}")
-                set_up(msgspec.structs.replace(settings.log, file=str(own)), loaded.directory)
+                log_file = log_file.with_stem(f"{log_file.stem}-{member.number}")
+                set_up(msgspec.structs.replace(settings.log, file=str(log_file)), loaded.directory)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             start = _Start((listener, bus), ready, program, member, can_step_aside)
             return runner.run(_serve(loaded, secrets, start))
 
 
 async def _serve(loaded: Loaded, secrets: Secrets, start: _Start) -> int:
-    stop, restart = signals = _Signals(asyncio.Event(), asyncio.Event())
+    stop = asyncio.Event()
+    restart = asyncio.Event()
     # From here on, a signal shuts the node down cleanly.
     catch_signals(stop)
     catch_restart(restart.set if start.can_step_aside else stop.set)
     certificate = certificate_of(loaded.settings.server, loaded.directory)
     async with cluster_server(loaded, secrets, stop) as has_leader:
-        return await _serve_on(start, signals, loaded, secrets, certificate) if has_leader else 0
+        if not has_leader:
+            return 0
+        return await _serve_on(start, _Signals(stop, restart), loaded, secrets, certificate)
 
 
 async def _serve_on(
@@ -130,7 +134,9 @@ async def _serve_on(
     certificate: Certificate | None,
 ) -> int:
     """Run the node."""
-    (listener, bus), ready, program, member, _ = start
+    listener, bus = start.listeners
+    program = start.program
+    member = start.member
     settings = fit_descriptors(loaded.settings)
     supervisor = member.reports if member else Supervisor(os.environ)
     is_first = member is None or member.number == 1
@@ -141,18 +147,18 @@ async def _serve_on(
         log.warning("%s; %s", warning, UNENCRYPTED_HINT)
     async with (
         contextlib.AsyncExitStack() as until_closed,
-        open_connections(loaded, secrets, create=never_had_database(loaded)) as outside,
+        open_connections(loaded, secrets, create=never_had_database(loaded)) as (store, redis),
     ):
-        await _prepare_commands(settings, outside[0])
-        if problem := await missing_key(outside[0], secrets.keys_of_values):
+        await _prepare_commands(settings, store)
+        if problem := await missing_key(store, secrets.keys_of_values):
             log.error("%s; %s", problem, MISSING_KEY_HINT)
         node = assemble(
             settings,
             secrets,
-            outside,
+            (store, redis),
             address,
             program,
-            pid=member and member.supervisor_pid,
+            pid=member.supervisor_pid if member else None,
             disk=loaded.database_directory,
             directory=loaded.directory,
         )
@@ -168,11 +174,11 @@ async def _serve_on(
             if is_first and settings.node.is_worker:
                 await _start_boot_jobs(services, engine.labels, Path(loaded.directory))
 
-            def up() -> None:
+            def on_listening() -> None:
                 log.info("listening on %s", address)
                 supervisor.notify("READY=1", f"STATUS=listening on {address}")
                 if is_first and (member is None or member.is_first_start):
-                    ready(address)
+                    start.ready(address)
 
             watching = supervisor.watching(SystemClock(), lambda: not engine.failed.is_set())
             until_closed.enter_context(watching)
@@ -181,7 +187,7 @@ async def _serve_on(
                 answer_commands(app, settings, loaded.socket if is_first else None),
                 serve_bus(bus, certificate, app, services),
             ):
-                server = Server(server_config(app, settings), up, certificate)
+                server = Server(server_config(app, settings), on_listening, certificate)
                 await serve_until(server, listener, *signals, engine.failed)
             if signals.restart.is_set() and not (signals.stop.is_set() or engine.failure):
                 await _step_aside(engine, start, signals.stop, loaded.directory, until_closed)
@@ -241,8 +247,8 @@ async def _step_aside(
 async def _start_boot_jobs(services: Services, labels: Collection[str], directory: Path) -> None:
     """Start the jobs for a boot. A failure doesn't stop the node."""
     try:
-        if (current := boot.this_boot()) is not None:
-            await boot.start_jobs(services, labels, directory, current)
+        if (current_boot := boot.this_boot()) is not None:
+            await boot.start_jobs(services, labels, directory, current_boot)
     except (StoreError, OSError) as error:
         log.warning("can't start or record all jobs with the tag @reboot: %s", error)
 
@@ -283,7 +289,8 @@ async def _watched(
     clock = SystemClock()
     loop = asyncio.get_running_loop()
     watches = start_watches(engine, services, program, is_first=is_first, reserve=reserve)
-    if isinstance(metrics := engine.dependencies.observer, Metrics):
+    metrics = engine.dependencies.observer
+    if isinstance(metrics, Metrics):
         watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))
     try:
         yield
@@ -305,22 +312,22 @@ def fit_descriptors(settings: Settings) -> Settings:
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     unlimited = resource.RLIM_INFINITY
-    wanted = settings.open_files + 2 * settings.server.max_connections
-    if soft != unlimited and soft < wanted:
-        soft = wanted if hard == unlimited else min(wanted, hard)
+    wanted_files = settings.open_files + 2 * settings.server.max_connections
+    if soft != unlimited and soft < wanted_files:
+        soft = wanted_files if hard == unlimited else min(wanted_files, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     callbacks = settings.callbacks
     if soft == unlimited or soft >= settings.open_files:
         return settings
-    most = max(soft // CALLBACK_FD_DIVISOR, 1)
-    if most >= callbacks.max_connections:
+    max_callbacks = max(soft // CALLBACK_FD_DIVISOR, 1)
+    if max_callbacks >= callbacks.max_connections:
         return settings
     log.warning(
         "the limit of %d open files allows only %d simultaneous callbacks instead of %d;"
         " raise LimitNOFILE or `ulimit -Hn`",
         soft,
-        most,
+        max_callbacks,
         callbacks.max_connections,
     )
-    fewer = msgspec.structs.replace(callbacks, max_connections=most)
-    return msgspec.structs.replace(settings, callbacks=fewer)
+    limited_callbacks = msgspec.structs.replace(callbacks, max_connections=max_callbacks)
+    return msgspec.structs.replace(settings, callbacks=limited_callbacks)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 from everbell.bootstrap.storage import draft_store, is_new_cluster, open_checked, remember
 
-_KINDS = tuple(str(one.__struct_config__.tag) for one in get_args(Action))
+_KINDS = tuple(str(action_type.__struct_config__.tag) for action_type in get_args(Action))
 
 
 @contextlib.asynccontextmanager

@@ -86,12 +86,12 @@ async def open_store(
         return await _open_postgres(settings, Path(directory), upgrade, create=create)
     if url.startswith(_RQLITE):
         return await _open_rqlite(settings, Path(directory), upgrade, create=create)
-    scheme, separator, rest = url.partition(":///")
-    if scheme != "sqlite" or not separator or not rest:
+    scheme, separator, path = url.partition(":///")
+    if scheme != "sqlite" or not separator or not path:
         message = f"database.url {without_password(url)!r} is not supported"
         raise ConfigError(message, hint="use sqlite:///FILE, postgresql://... or rqlite://...")
     return await SqliteStore.open(
-        Path(directory) / rest,
+        Path(directory) / path,
         synchronous=settings.database.synchronous,
         busy_timeout_s=settings.database.lock_wait_s,
         create=create,
@@ -220,11 +220,11 @@ compact_database = sqlite_compact.compact
 
 def database_file(loaded: Loaded) -> Path:
     """Return the SQLite file of the settings. Raises ConfigError if they name no file."""
-    scheme, _, rest = loaded.settings.database.url.partition(":///")
+    scheme, _, path = loaded.settings.database.url.partition(":///")
     if scheme != "sqlite":
         message = f"database.url {without_password(loaded.settings.database.url)!r} is not a file"
         raise ConfigError(message, hint=_FILES_ONLY)
-    return Path(loaded.directory) / rest
+    return Path(loaded.directory) / path
 
 
 def database_exists(loaded: Loaded) -> bool:
@@ -255,9 +255,12 @@ async def open_checked(
         store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
     except DatabaseMissing as error:
         raise _lost(error, loaded, secrets) from None
-    own = key_check(secrets.key)
+    expected_check = key_check(secrets.key)
     try:
-        if (await store.meta("secret_check") or await store.meta("secret_check", own)) != own:
+        stored_check = await store.meta("secret_check")
+        if not stored_check:
+            stored_check = await store.meta("secret_check", expected_check)
+        if stored_check != expected_check:
             message = "this database was created with another secret key"
             hint = (
                 "copy or restore the .everbell file that belongs to it, set EVERBELL_SECRET_KEY to"
@@ -274,21 +277,23 @@ async def open_checked(
 def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseMissing:
     """Add to the error which setting names the database, and how to recover it."""
     origin = loaded.origins["database.url"]
-    named = "" if origin == "default" else f" (database.url: {origin})"
+    origin_note = "" if origin == "default" else f" (database.url: {origin})"
     if not secrets.databases:
-        return DatabaseMissing(error.message + named, hint=error.hint)
+        return DatabaseMissing(error.message + origin_note, hint=error.hint)
     url = loaded.settings.database.url
     if origin == "default" and not secrets.database_id(url):
-        used = without_password(list(secrets.databases)[-1])
+        used_url = without_password(list(secrets.databases)[-1])
         hint = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
-        return DatabaseMissing(f"{error.message}; the node here uses {used}", hint=hint)
+        return DatabaseMissing(f"{error.message}; the node here uses {used_url}", hint=hint)
     # The command line doesn't know the settings that a Python program sets.
-    where = f"EVERBELL_DATABASE_URL={without_password(url)} " if origin == "flag" else ""
-    back = "" if url.startswith(_POSTGRES) else "`everbell restore FILE` restores a backup; "
+    assignment = f"EVERBELL_DATABASE_URL={without_password(url)} " if origin == "flag" else ""
+    restore_hint = (
+        "" if url.startswith(_POSTGRES) else "`everbell restore FILE` restores a backup; "
+    )
     if loaded.settings.cluster.members:
-        back = f"run `everbell start --database-only` on each machine; then {back}"
-    hint = f"if it was lost: {back}`{where}everbell init --new` creates an empty one"
-    return DatabaseMissing(error.message + named, hint=hint)
+        restore_hint = f"run `everbell start --database-only` on each machine; then {restore_hint}"
+    hint = f"if it was lost: {restore_hint}`{assignment}everbell init --new` creates an empty one"
+    return DatabaseMissing(error.message + origin_note, hint=hint)
 
 
 async def remember(store: Store, loaded: Loaded) -> bool:
@@ -300,7 +305,8 @@ async def remember(store: Store, loaded: Loaded) -> bool:
     if url == "memory:":
         return False
     database_id = await store.meta("database_id", SystemEntropy().token_bytes(16).hex())
-    return remember_database(loaded.directory, url, database_id) not in {"", database_id}
+    previous_id = remember_database(loaded.directory, url, database_id)
+    return previous_id not in {"", database_id}
 
 
 @contextlib.asynccontextmanager
@@ -342,18 +348,18 @@ async def draft_store(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
     await _add_credentials(store, secrets.credentials)
     try:
         yield store
-        found, _ = await store.list_credentials(Page(limit=1_000_000))
-        if len(found) > len(secrets.credentials):
-            save_credentials(loaded.directory, found)
+        credentials, _ = await store.list_credentials(Page(limit=1_000_000))
+        if len(credentials) > len(secrets.credentials):
+            save_credentials(loaded.directory, credentials)
     finally:
         await store.close()
 
 
 async def _add_credentials(store: Store, credentials: Sequence[Credential]) -> None:
     """Store credentials, unless another node has stored them already."""
-    for one in credentials:
+    for credential in credentials:
         with contextlib.suppress(ConflictError):
-            await store.add_credential(replace(one, id=0))
+            await store.add_credential(replace(credential, id=0))
 
 
 @contextlib.asynccontextmanager
@@ -361,9 +367,10 @@ async def open_connections(
     loaded: Loaded, secrets: Secrets, *, create: bool = False
 ) -> AsyncIterator[tuple[Store, RedisParts | None]]:
     """Open and upgrade the database of a node and, if it is set, Redis; close both at the end."""
-    me = f"{socket.gethostname()}:{os.getpid()}:{SystemEntropy().token_bytes(4).hex()}"
+    process_id = f"{socket.gethostname()}:{os.getpid()}:{SystemEntropy().token_bytes(4).hex()}"
     is_first = not secrets.database_id(loaded.settings.database.url)
-    create = create or (bool(loaded.settings.cluster.members) and is_first)
+    if loaded.settings.cluster.members and is_first:
+        create = True
     store = await open_checked(loaded, secrets, create=create, upgrade=log.warning)
     redis = loaded.settings.redis
     try:
@@ -376,7 +383,7 @@ async def open_connections(
             )
         await convert_first_jobs(store, SystemClock(), str(Path.cwd()))
         await correct_phrases(store, SystemClock(), loaded.settings.engine.history_days)
-        async with queues.opened(redis, SystemClock(), me, loaded.directory) as parts:
+        async with queues.opened(redis, SystemClock(), process_id, loaded.directory) as parts:
             yield store, parts
     finally:
         await store.close()
@@ -392,13 +399,15 @@ def load_or_create_secrets(directory: str | Path, database_url: str) -> Secrets:
         return Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
     database = Path(directory) / database_url.partition(":///")[2]
     # Check the database first: a process that creates both begins with the secrets.
-    known = database_url.startswith("sqlite:") and database.exists()
-    found = load_secrets(directory, os.environ)
-    if found is not None or known:
-        return found or require_secrets(directory, os.environ, database)
-    fresh = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
+    has_database = database_url.startswith("sqlite:") and database.exists()
+    secrets = load_secrets(directory, os.environ)
+    if secrets is not None:
+        return secrets
+    if has_database:
+        return require_secrets(directory, os.environ, database)
+    new_secrets = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
     with contextlib.suppress(ConflictError):
-        create_secrets(directory, fresh)
+        create_secrets(directory, new_secrets)
     return require_secrets(directory, os.environ)
 
 
@@ -418,8 +427,8 @@ async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets
             message = f"{url} belongs to an Everbell server with its own secret key"
             hint = "set EVERBELL_SECRET_KEY to the secret_key in the .everbell file of that server"
             raise ConfigError(message, hint=hint)
-        fresh = new_secret_key(SystemEntropy().token_bytes(32))
-        return Secrets(secret_key=key or await store.meta("secret_key", fresh))
+        new_key = new_secret_key(SystemEntropy().token_bytes(32))
+        return Secrets(secret_key=key or await store.meta("secret_key", new_key))
     finally:
         await store.close()
 
