@@ -34,15 +34,15 @@ def split_host_port(text: str, port: int) -> tuple[str, int]:
     """
     if "@" in text:
         raise ValueError("must be a host and a port, without user and password")
-    found = _HOST_PORT.fullmatch(text.strip())
-    if not found:
+    match = _HOST_PORT.fullmatch(text.strip())
+    if not match:
         # Without its `@HOST`, a login arrives here. A scheme lets its password be recognized.
         shown = without_password(f"any://{text}").removeprefix("any://")
         raise ValueError("must be a host and a port, not " + repr(shown[:80]))
-    number = int(found["port"] or port)
+    number = int(match["port"] or port)
     if not 0 < number <= MAX_PORT:
         raise ValueError(f"has the invalid port {number}")
-    return found["host"].strip("[]"), number
+    return match["host"].strip("[]"), number
 
 
 def _bracketed(host: str, port: int) -> str:
@@ -56,15 +56,19 @@ def postgres_url(addr: str = "", name: str = "", username: str = "", password: s
     an optional ``:PORT``; empty is the local server. libpq's defaults apply to the other parts.
     Raises ValueError.
     """
-    login = quote(username, safe="") + (f":{quote(password, safe='')}" if password else "")
-    at = f"{login}@" if login else ""
+    login = quote(username, safe="")
+    if password:
+        login += f":{quote(password, safe='')}"
+    prefix = f"postgresql://{login}@" if login else "postgresql://"
+    database = quote(name, safe="")
     if addr.startswith("/"):
         directory, port = _SOCKET_PORT.fullmatch(addr).groups()  # type: ignore[union-attr]
-        more = f"&port={port}" if port else ""
-        return f"postgresql://{at}/{quote(name, safe='')}?host={quote(directory, safe='/')}{more}"
-    parts = [split_host_port(one, POSTGRES_PORT) for one in (addr or "127.0.0.1").split(",")]
-    hosts = ",".join(_bracketed(*one) for one in parts)
-    return f"postgresql://{at}{hosts}" + (f"/{quote(name, safe='')}" if name else "")
+        url = f"{prefix}/{database}?host={quote(directory, safe='/')}"
+        return f"{url}&port={port}" if port else url
+    places = (addr or "127.0.0.1").split(",")
+    hosts = [_bracketed(*split_host_port(place, POSTGRES_PORT)) for place in places]
+    url = prefix + ",".join(hosts)
+    return f"{url}/{database}" if database else url
 
 
 def check_postgres_url(url: str) -> None:
@@ -97,8 +101,10 @@ def _check_login_and_ports(url: str) -> None:
             "has an extra @: in user and password, write %40 for @, %2F for /, %3A for :,"
             " %3F for ? and %23 for #"
         )
-    for one in place.rpartition("@")[2].split(","):
-        port = one.rpartition("]")[2].rpartition(":")[2] if ":" in one.rpartition("]")[2] else ""
+    hosts = place.rpartition("@")[2]
+    for host in hosts.split(","):
+        after_ipv6 = host.rpartition("]")[2]
+        port = after_ipv6.rpartition(":")[2] if ":" in after_ipv6 else ""
         if port and not (port.isascii() and port.isdigit() and 0 < int(port) <= MAX_PORT):
             raise ValueError("has an invalid port")
 
@@ -119,8 +125,8 @@ def redis_address(text: str, *, tls: bool = False) -> RedisAddress:
     """Parse ``redis.addr``; ``tls`` is whether `redis.tls` is set. Raises ValueError."""
     _refuse_password_in_query(text)
     text = text.strip()
-    scheme, mark, rest = text.partition("://")
-    if not mark:
+    scheme, separator, rest = text.partition("://")
+    if not separator:
         if text.startswith("/"):
             return _socket(text, tls=tls)
         host, port = split_host_port(text, REDIS_PORT)
@@ -185,7 +191,7 @@ def rqlite_address(url: str) -> RqliteAddress:
     _refuse_password_in_query(url)
     login, _, places = rest.rstrip("/").rpartition("@")
     username, _, password = login.partition(":")
-    nodes = [_bracketed(*split_host_port(one, RQLITE_PORT)) for one in places.split(",")]
+    nodes = [_bracketed(*split_host_port(place, RQLITE_PORT)) for place in places.split(",")]
     protocol = "https" if scheme == "rqlites" else "http"
     return RqliteAddress(
         nodes=tuple(f"{protocol}://{node}" for node in nodes),

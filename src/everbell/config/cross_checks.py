@@ -44,10 +44,11 @@ def compose_cluster(into: Collector) -> None:
     except ValueError as error:
         into.problem("cluster.members", f"{where}: `cluster.members` {error}", "write HOST:PORT")
         return
-    given = next((name for name in ("url", *PARTS) if into.values.get(f"database.{name}")), "")
-    if given:
-        there = into.origins[f"database.{given}"]
-        message = f"{where}: `cluster.members` and `database.{given}` ({there}) are both set"
+    database_keys = [f"database.{name}" for name in ("url", *PARTS)]
+    other_key = next((key for key in database_keys if into.values.get(key)), "")
+    if other_key:
+        other_origin = into.origins[other_key]
+        message = f"{where}: `cluster.members` and `{other_key}` ({other_origin}) are both set"
         hint = "remove one of them: a cluster has its own database"
         into.problem("cluster.members", message, hint)
         return
@@ -62,20 +63,21 @@ def compose_cluster(into: Collector) -> None:
 
 def compose_database(into: Collector) -> None:
     """Build ``database.url`` from its parts. A different URL beside them is an error."""
-    given = {part: into.values.get(f"database.{part}", "") for part in PARTS}
-    first = next((f"database.{part}" for part in PARTS if given[part]), "")
-    if not first:
+    parts = {part: into.values.get(f"database.{part}", "") for part in PARTS}
+    first_key = next((f"database.{part}" for part in PARTS if parts[part]), "")
+    if not first_key:
         return
-    where = into.origins[first]
+    where = into.origins[first_key]
     try:
-        url = postgres_url(**given)
+        url = postgres_url(**parts)
     except ValueError as error:
         into.problem("database.addr", f"{where}: `database.addr` {error}", "write HOST:PORT")
         return
     if into.values.get("database.url", url) != url:
-        there = into.origins["database.url"]
-        message = f"{where}: `{first}` and `database.url` ({there}) name different databases"
-        into.problem(first, message, "set the URL or its parts, not both")
+        url_origin = into.origins["database.url"]
+        message = f"{where}: `{first_key}` and `database.url` ({url_origin})"
+        message += " name different databases"
+        into.problem(first_key, message, "set the URL or its parts, not both")
         return
     into.values["database.url"] = url
     into.origins["database.url"] = where
@@ -95,8 +97,8 @@ def check_together(into: Collector, settings: Settings) -> None:
         _incomplete_tls(
             into, [missing], "set both `server.tls.cert` and `server.tls.key`, or neither"
         )
-    own = settings.cluster.tls
-    files = {"ca": own.ca, "cert": own.cert, "key": own.key}
+    cluster_tls = settings.cluster.tls
+    files = {"ca": cluster_tls.ca, "cert": cluster_tls.cert, "key": cluster_tls.key}
     absent = [f"cluster.tls.{name}" for name, value in files.items() if not value]
     if 0 < len(absent) < len(files):
         hint = "set `ca`, `cert` and `key` of `cluster.tls`, or none of them"
@@ -138,8 +140,8 @@ def _check_users(into: Collector, execution: Execution) -> None:
 
 
 def _check_proxy(into: Collector, url: str) -> None:
-    found = _PROXY.fullmatch(url)
-    if url and (found is None or not 0 < int(found["port"] or 80) < 65536):
+    match = _PROXY.fullmatch(url)
+    if url and (match is None or not 0 < int(match["port"] or 80) < 65536):
         # Without the value, which may have a password.
         message = f"{into.origins['callbacks.proxy']}: `callbacks.proxy` is not a valid URL"
         hint = "write http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, with %40 for @"
@@ -178,10 +180,10 @@ def _check_database_tls(into: Collector, database: Database) -> None:
     url = database.url
     tls = database.tls
     where = into.origins.get("database.url", "default")
-    given = {"ca": tls.ca, "cert": tls.cert, "key": tls.key}
-    needed = ["cert", "key"] if url.startswith("rqlites:") else list(given)
-    missing = [f"database.tls.{name}" for name in needed if not given[name]]
-    if not any(given.values()):
+    files = {"ca": tls.ca, "cert": tls.cert, "key": tls.key}
+    needed = ["cert", "key"] if url.startswith("rqlites:") else list(files)
+    missing = [f"database.tls.{name}" for name in needed if not files[name]]
+    if not any(files.values()):
         return
     if not url.startswith(("postgres", "rqlites:")):
         message = f"{where}: `database.tls` only works with postgresql:// and rqlites:// URLs"
@@ -213,13 +215,14 @@ def _check_redis(into: Collector, redis: Redis) -> None:
             into.problem("redis.addr", message, "set `redis.addr` to HOST:PORT")
         return
     try:
-        at = redis_address(redis.addr, tls=bool(tls.ca or tls.cert))
+        address = redis_address(redis.addr, tls=bool(tls.ca or tls.cert))
     except ValueError as error:
         hint = "write HOST:PORT, redis://HOST:PORT, rediss://HOST:PORT or /PATH/OF/SOCKET"
         into.problem("redis.addr", f"{where}: `redis.addr` {error}", hint)
         return
-    for name, inside in (("username", at.username), ("password", at.password), ("db", at.db)):
-        if inside and getattr(redis, name) not in ("", 0, inside):
+    for name in ("username", "password", "db"):
+        in_address = getattr(address, name)
+        if in_address and getattr(redis, name) not in ("", 0, in_address):
             message = f"{where}: `redis.addr` contains a different {name} than `redis.{name}`"
             into.problem(f"redis.{name}", message, "remove one of them")
 
@@ -237,8 +240,8 @@ def _check_queues(into: Collector, queues: Queues) -> None:
             into.problem(
                 "queues.drivers", message, "use letters, digits, dots, dashes and underscores"
             )
-    if twice := [name for name, count in Counter(queues.drivers).items() if count > 1]:
-        message = f"{where}: `queues.drivers` contains `{twice[0]}` twice"
+    if repeated := [name for name, count in Counter(queues.drivers).items() if count > 1]:
+        message = f"{where}: `queues.drivers` contains `{repeated[0]}` twice"
         into.problem("queues.drivers", message, "remove one of them")
 
 

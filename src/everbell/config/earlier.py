@@ -58,15 +58,16 @@ def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
     """
     if not into.values.get("cluster.members") or into.origins["cluster.members"] != replicas_at:
         return
-    url, cluster = (
-        into.values.get(name, all_fields()[name].default)
-        for name in ("database.url", "cluster.directory")
-    )
+    fields = all_fields()
+    url = into.values.get("database.url", fields["database.url"].default)
+    cluster = into.values.get("cluster.directory", fields["cluster.directory"].default)
     scheme, _, name = url.partition(":///")
     is_server = scheme != "sqlite" or into.values.get("database.addr")
-    if (is_server or (directory / name).exists()) and not (directory / cluster).exists():
+    has_database = is_server or (directory / name).exists()
+    if has_database and not (directory / cluster).exists():
         del into.values["cluster.members"]
+        origin = into.origins.pop("cluster.members")
         into.notes.append(
-            f"{into.origins.pop('cluster.members')}: `Replicas` is ignored, because this node has a"
+            f"{origin}: `Replicas` is ignored, because this node has a"
             " database already; to move to a cluster, set cluster.members instead"
         )

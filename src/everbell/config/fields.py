@@ -65,11 +65,11 @@ def all_fields() -> dict[str, Field]:
     return {field.name: field for name, kind in sections for field in _fields_of(name, kind)}
 
 
-def _fields_of(section: str, kind: Any, inside: str = "") -> Iterator[Field]:
+def _fields_of(section: str, kind: Any, prefix: str = "") -> Iterator[Field]:
     hints = get_type_hints(kind, include_extras=True)
     for info in msgspec.structs.fields(kind):
         hint = hints[info.name]
-        key = inside + info.name
+        key = prefix + info.name
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
             yield from _fields_of(section, hint, f"{key}.")
             continue
@@ -89,14 +89,14 @@ def schema_source() -> bytes:
 @cache
 def descriptions() -> dict[tuple[str, str], str]:
     """Return the text below each setting in the source of the schema, by class and name."""
-    found: dict[tuple[str, str], str] = {}
-    classes = [one for one in ast.parse(schema_source()).body if isinstance(one, ast.ClassDef)]
+    texts: dict[tuple[str, str], str] = {}
+    classes = [node for node in ast.parse(schema_source()).body if isinstance(node, ast.ClassDef)]
     for section in classes:
         for setting, text in pairwise(section.body):
             if isinstance(setting, ast.AnnAssign) and isinstance(text, ast.Expr):
                 words = str(ast.literal_eval(text.value)).split()
-                found[section.name, ast.unparse(setting.target)] = " ".join(words)
-    return found
+                texts[section.name, ast.unparse(setting.target)] = " ".join(words)
+    return texts
 
 
 SECRET = frozenset(
@@ -131,17 +131,17 @@ def section_docs() -> dict[str, str]:
 def expectation(field: Field) -> str:
     """Describe the values that a setting accepts."""
     if get_origin(field.base) is Literal:
-        return "one of " + ", ".join(str(item) or '""' for item in get_args(field.base))
+        return "one of " + ", ".join(str(choice) or '""' for choice in get_args(field.base))
     if _is_duration(field):
-        example = min(30, _limits(field)[2] or 30)
+        example = min(30, _limit(field, "le") or 30)
         return f"a duration{_bounds(field)}, such as {example} or {example}s"
     if field.base in {int, float}:
         noun = "a whole number" if field.base is int else "a number"
         return f"{noun}{_bounds(field)}"
     if get_origin(field.base) is tuple:
-        item = get_args(field.base)[0]
-        if get_origin(item) is Literal:
-            return "a list of " + ", ".join(str(one) for one in get_args(item))
+        entry_type = get_args(field.base)[0]
+        if get_origin(entry_type) is Literal:
+            return "a list of " + ", ".join(str(choice) for choice in get_args(entry_type))
         return "a list of strings"
     if get_origin(field.base) is dict:
         return "a table of strings"
@@ -153,23 +153,25 @@ def expectation(field: Field) -> str:
 
 
 def _bounds(field: Field) -> str:
-    low, above, high = _limits(field)
+    above = _limit(field, "gt")
+    minimum = _limit(field, "ge")
+    maximum = _limit(field, "le")
     if above is not None:
-        start = f" above {above}"
-    elif low is not None:
-        start = f" of at least {low}"
+        text = f" above {above}"
+    elif minimum is not None:
+        text = f" of at least {minimum}"
     else:
-        start = ""
-    return start + (f" and at most {high}" if start and high is not None else "")
+        return ""
+    return text if maximum is None else f"{text} and at most {maximum}"
 
 
-def _limits(field: Field) -> tuple[Any, Any, Any]:
-    metas = field.metas
-    found = [next((v for m in metas if (v := getattr(m, at)) is not None), None) for at in _BOUNDS]
-    return found[0], found[1], found[2]
-
-
-_BOUNDS = ("ge", "gt", "le")
+def _limit(field: Field, comparison: Literal["ge", "gt", "le"]) -> Any:
+    """Return a bound of a setting's type; None = it has none."""
+    for meta in field.metas:
+        limit = getattr(meta, comparison)
+        if limit is not None:
+            return limit
+    return None
 
 
 def read_value(field: Field, value: Any, *, text: bool) -> Any:
@@ -184,14 +186,15 @@ def read_value(field: Field, value: Any, *, text: bool) -> Any:
         with contextlib.suppress(ValueError):
             raw = parse_duration(raw)
     elif get_origin(field.base) is tuple and isinstance(raw, list):
-        raw = [_any_case(_allowed(field), one) if isinstance(one, str) else one for one in raw]
+        choices = _allowed(field)
+        raw = [_any_case(choices, entry) if isinstance(entry, str) else entry for entry in raw]
     try:
-        result = msgspec.convert(raw, field.type, strict=not text)
+        converted = msgspec.convert(raw, field.type, strict=not text)
     except (msgspec.ValidationError, OverflowError):
         raise _invalid(field, value, text=text) from None
-    if isinstance(result, float) and not math.isfinite(result):
+    if isinstance(converted, float) and not math.isfinite(converted):
         raise _invalid(field, value, text=text)
-    return result
+    return converted
 
 
 def _is_duration(field: Field) -> bool:
@@ -209,20 +212,20 @@ def _invalid(field: Field, value: Any, *, text: bool) -> ConfigError:
         return ConfigError(f"`{field.name}` can't be {shown}", hint=field.doc)
     message = f"`{field.name}` must be {expectation(field)}, not {shown[:100]}"
     is_text = field.base is str or str(value) in get_args(field.base)
-    quoted = is_text and not isinstance(value, (dict, list, str))
-    hint = f'write it in quotes: "{value}"' if quoted else field.doc
+    needs_quotes = is_text and not isinstance(value, (dict, list, str))
+    hint = f'write it in quotes: "{value}"' if needs_quotes else field.doc
     if not text and isinstance(value, str) and value.isdigit() and field.base in {int, float}:
         hint = f"write it without quotes: {value}" if len(value) < 10 else field.doc
     return ConfigError(message, hint=hint)
 
 
 def _allowed(field: Field) -> tuple[str, ...]:
-    item = get_args(field.base)[0]
-    return get_args(item) if get_origin(item) is Literal else ()
+    entry_type = get_args(field.base)[0]
+    return get_args(entry_type) if get_origin(entry_type) is Literal else ()
 
 
 def _any_case(allowed: tuple[str, ...], value: str) -> str:
-    return next((item for item in allowed if item.casefold() == value.casefold()), value)
+    return next((choice for choice in allowed if choice.casefold() == value.casefold()), value)
 
 
 def _from_text(field: Field, text: str) -> Any:
@@ -243,10 +246,10 @@ def _from_text(field: Field, text: str) -> Any:
 
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema of a native configuration file, for editors."""
-    found: dict[str, Any] = msgspec.json.schema(Settings)
+    schema: dict[str, Any] = msgspec.json.schema(Settings)
     for (section, name), text in descriptions().items():
-        found["$defs"][section]["properties"][name]["description"] = text
-    return {"title": "Everbell configuration", **found}
+        schema["$defs"][section]["properties"][name]["description"] = text
+    return {"title": "Everbell configuration", **schema}
 
 
 class Collector:
@@ -271,7 +274,8 @@ class Collector:
         try:
             self.values[name] = read_value(all_fields()[name], value, text=text)
         except ConfigError as error:
-            message = f"{origin}: {error.message.replace(f'`{name}`', f'`{key or name}`')}"
+            explanation = error.message.replace(f"`{name}`", f"`{key or name}`")
+            message = f"{origin}: {explanation}"
             if not any(problem.message == message for problem in self.problems):
                 self.problem(name, message, error.hint)
         else:
@@ -279,8 +283,9 @@ class Collector:
 
     def put_from_file(self, name: str, value: Any, key: str, origin: str) -> None:
         """Take a value that the file sets under ``key``; another key for it is a problem."""
-        if (other := self._file_keys.setdefault(name, key)) != key:
-            message = f"{origin}: `{key}` and `{other}` both set `{name}`"
+        first_key = self._file_keys.setdefault(name, key)
+        if first_key != key:
+            message = f"{origin}: `{key}` and `{first_key}` both set `{name}`"
             self.problem(name, message, "remove one of them")
             return
         self.put(name, value, origin, text=False, key=key)

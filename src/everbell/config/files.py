@@ -40,16 +40,20 @@ def find_file(directory: Path) -> Path | None:
 
     Scheduler0's steps add its file after `config init`, whose own file must not hide it.
     """
-    found = [directory / name for name in DEFAULT_NAMES if (directory / name).is_file()]
-    if (theirs := directory / scheduler0.CONFIG_FILE) in found[1:]:
+    paths = [directory / name for name in DEFAULT_NAMES if (directory / name).is_file()]
+    if not paths:
+        return None
+    preferred, *hidden = paths
+    scheduler0_file = directory / scheduler0.CONFIG_FILE
+    if scheduler0_file in hidden:
         with contextlib.suppress(ConfigError):
-            sections = read_document(found[0]).tree
-            if sections and all(one in ({}, None) for one in sections.values()):
-                keys = read_document(theirs).tree.keys()
+            sections = read_document(preferred).tree
+            if sections and all(section in ({}, None) for section in sections.values()):
+                keys = read_document(scheduler0_file).tree.keys()
                 # Many other programs have a file of this name.
                 if keys and keys <= scheduler0.SETTINGS.keys():
-                    return theirs
-    return found[0] if found else None
+                    return scheduler0_file
+    return preferred
 
 
 def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:
@@ -71,15 +75,15 @@ def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:
 
 def _parse_conf(path: Path, text: str, env: Mapping[str, str]) -> Document:
     """Parse a .conf file, and those that it includes, which are relative to the including file."""
-    found = [Document(path, *parse_conf(path.name, text, env))]
-    for document in found:  # grows while it is read
+    documents = [Document(path, *parse_conf(path.name, text, env))]
+    for document in documents:  # grows while it is read
         for name in document.tree.pop("include", ()):
-            if len(found) > MAX_INCLUDES:
+            if len(documents) > MAX_INCLUDES:
                 message = f"{path}: more than {MAX_INCLUDES} included files"
                 raise ConfigError(message, hint="check that no file includes itself")
             inner = document.path.parent / name
-            found.append(Document(inner, *parse_conf(inner.name, _read_text(inner), env)))
-    return found[0]._replace(included=tuple(found[1:]))
+            documents.append(Document(inner, *parse_conf(inner.name, _read_text(inner), env)))
+    return documents[0]._replace(included=tuple(documents[1:]))
 
 
 def _read_text(path: Path) -> str:
@@ -152,8 +156,8 @@ def _parse_yaml(path: Path, text: str) -> Document:
         if root is None:
             return Document(path, {}, lines)
         if not isinstance(root, yaml.MappingNode):
-            found = "list" if isinstance(root, yaml.SequenceNode) else "single value"
-            message = f"{path}: expected settings (`key: value`), found a {found}"
+            shape = "list" if isinstance(root, yaml.SequenceNode) else "single value"
+            message = f"{path}: expected settings (`key: value`), found a {shape}"
             raise ConfigError(message, hint="`everbell config init` writes an example")
         _yaml_lines(path, root, (), lines)
         tree = loader.construct_document(root)
@@ -178,5 +182,6 @@ def _yaml_lines(path: Path, node: Any, prefix: tuple[str, ...], lines: Lines) ->
             message = f"{path}, line {line}: `{'.'.join(key)}` is already set in line {lines[key]}"
             raise ConfigError(message, hint="remove one of them")
         lines[key] = line
+        # A setting's name has at most three parts, as in `server.tls.cert`.
         if len(key) < 3 and value_node.id == "mapping":
             _yaml_lines(path, value_node, key, lines)

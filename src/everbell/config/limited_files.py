@@ -67,11 +67,11 @@ class FileKind(NamedTuple):
 
     def check(self, text: str, syntax: Literal["json", "toml", "yaml"], file: str | Path) -> None:
         """Raise ``error`` if a text is past a limit. Errors of syntax are left to the parser."""
-        most = max(MAX_VALUES, min(self.max_values, len(text)))
+        max_values = max(MAX_VALUES, min(self.max_values, len(text)))
         if syntax == "yaml":
-            problem = _yaml_problem(text, self.max_bytes, most)
+            problem = _yaml_problem(text, self.max_bytes, max_values)
         else:
-            problem = _bracket_problem(text, most, is_toml=syntax == "toml")
+            problem = _bracket_problem(text, max_values, is_toml=syntax == "toml")
         if problem:
             raise self.refusal(file, problem)
 
@@ -93,30 +93,41 @@ def _shown(file: str | Path) -> str:
 
 def _bracket_problem(text: str, max_values: int, *, is_toml: bool) -> str:
     """Return which limit JSON or TOML is past, or "". In TOML, each dot of a key is a level too."""
-    outer: list[int] = []
-    values = depth = dots = 0
-    last = ""
+    outer_depths: list[int] = []
+    values = 0
+    depth = 0
+    dots = 0  # in the latest key or value
+    previous_mark = ""
     is_header = False
-    for found in (_TOML if is_toml else _JSON).finditer(text):
-        first = text[found.start()]
-        if first in "[{":
-            if is_toml and not outer and (is_header := last != "="):
-                depth = 0
-            outer.append(depth)
-            values = values + 1
-            depth = depth + 1 + dots * (last == "=")
+    pattern = _TOML if is_toml else _JSON
+    for token in pattern.finditer(text):
+        mark = text[token.start()]
+        if mark in "[{":
+            if is_toml and not outer_depths:
+                is_header = previous_mark != "="
+                if is_header:
+                    depth = 0
+            outer_depths.append(depth)
+            values += 1
+            depth += 1
+            if previous_mark == "=":
+                depth += dots
             dots = 0
-        elif first in "]}":
-            if not outer:
-                return ""
-            before = outer.pop()
-            depth = depth + dots if is_header else before
+        elif mark in "]}":
+            if not outer_depths:
+                return ""  # the parser reports this
+            outer_depth = outer_depths.pop()
+            # The keys below a header stay at its depth.
+            depth = depth + dots if is_header else outer_depth
             dots = 0
-        elif first not in "=#" or last == first or not is_toml:
-            dots = len(_PARTS.findall(found[0])) - 1 if found.lastgroup else 0
+        elif mark not in "=#" or previous_mark == mark or not is_toml:
+            dots = len(_PARTS.findall(token[0])) - 1 if token.lastgroup else 0
             values += 1 + dots
-        last = first
-        if depth + dots * (first == "=" or dots > MAX_DEPTH) > MAX_DEPTH:
+        previous_mark = mark
+        if depth > MAX_DEPTH or dots > MAX_DEPTH:
+            return _TOO_DEEP
+        # Only the `=` shows that the dots were those of a key, not of a number.
+        if mark == "=" and depth + dots > MAX_DEPTH:
             return _TOO_DEEP
         if values > max_values:
             return _TOO_MANY.format(max_values)
@@ -128,7 +139,8 @@ def _yaml_problem(text: str, max_bytes: int, max_values: int) -> str:
     import yaml
 
     # The parser in C is twenty times faster, but refuses some texts that the other one reads.
-    for loader in dict.fromkeys((getattr(yaml, "CSafeLoader", yaml.SafeLoader), yaml.SafeLoader)):
+    fast_loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+    for loader in dict.fromkeys((fast_loader, yaml.SafeLoader)):
         with contextlib.suppress(yaml.YAMLError, ValueError):
             return _events_problem(yaml.parse(text, loader), max_bytes, max_values)
     return ""
@@ -140,26 +152,28 @@ def _events_problem(events: Iterable[Any], max_bytes: int, max_values: int) -> s
 
     anchors: dict[str | None, tuple[int, int, int]] = {}  # values, characters and levels
     outer: list[tuple[str | None, int, int, int]] = []
-    values = size = deepest = 0
+    values = 0
+    size = 0
+    deepest = 0
     for event in events:
         if isinstance(event, yaml.ScalarEvent):
             anchors[event.anchor] = (1, len(event.value), 0)
-            values = values + 1
-            size = size + len(event.value)
+            values += 1
+            size += len(event.value)
         elif isinstance(event, yaml.CollectionStartEvent):
             anchors[event.anchor] = (0, 0, MAX_DEPTH)  # an alias inside it would never end
             outer.append((event.anchor, values, size, deepest))
-            values = values + 1
+            values += 1
             deepest = len(outer)
         elif isinstance(event, yaml.CollectionEndEvent):
             anchor, values_before, size_before, deepest_before = outer.pop()
             anchors[anchor] = (values - values_before, size - size_before, deepest - len(outer))
             deepest = max(deepest, deepest_before)
         elif isinstance(event, yaml.AliasEvent):
-            more, longer, levels = anchors.get(event.anchor, (1, 0, 0))
-            values = values + more
-            size = size + longer
-            deepest = max(deepest, len(outer) + levels)
+            alias_values, alias_size, alias_levels = anchors.get(event.anchor, (1, 0, 0))
+            values += alias_values
+            size += alias_size
+            deepest = max(deepest, len(outer) + alias_levels)
         if deepest > MAX_DEPTH:
             return _TOO_DEEP
         if values > max_values:

@@ -110,43 +110,46 @@ def load_settings(
     Raises ConfigError, whose ``problems`` list every invalid key.
     """
     home = (cwd or Path.cwd()).absolute()
-    chosen = path or (Path(env["EVERBELL_CONFIG"]) if env.get("EVERBELL_CONFIG") else None)
+    chosen = path
+    if not chosen:
+        chosen = Path(env["EVERBELL_CONFIG"]) if env.get("EVERBELL_CONFIG") else None
     file = home / chosen if chosen is not None else find_file(home)
     load = partial(_load, env, overrides or {}, origin, home, is_chosen=chosen is not None)
     old_file = home / earlier.CONFIG_FILE
-    has_old_file = file is None and old_file.is_file()
-    names = [old_file.name] * has_old_file + earlier.variables(env)
-    if not names:
+    old_sources = earlier.variables(env)
+    any_file = file
+    if file is None and old_file.is_file():
+        any_file = old_file
+        old_sources = [old_file.name, *old_sources]
+    if not old_sources:
         return load(file)
-    both = partial(
-        load, old_file if has_old_file else file, old_values=earlier.from_environment(env)
-    )
-    return _with_old_sources(partial(load, file), both, ", ".join(names))
+    load_with_old = partial(load, any_file, old_values=earlier.from_environment(env))
+    return _with_old_sources(partial(load, file), load_with_old, ", ".join(old_sources))
 
 
 def _with_old_sources(
-    without: Callable[[], Loaded], both: Callable[[], Loaded], names: str
+    load_without: Callable[[], Loaded], load_with: Callable[[], Loaded], names: str
 ) -> Loaded:
     """Return the settings with the first release's sources, unless they replace a database."""
     try:
-        plain = without()
+        without_old = load_without()
     except ConfigError:
-        return both()
-    url = plain.settings.database.url
-    is_fixed = is_in_use(url, Path(plain.directory))
+        return load_with()
+    url = without_old.settings.database.url
+    is_fixed = is_in_use(url, Path(without_old.directory))
     try:
-        loaded = both()
+        loaded = load_with()
     except ConfigError as error:
         if not is_fixed:
             raise
-        plain.notes.append(f"ignoring {names}: {error.message}")
-        return plain
+        without_old.notes.append(f"ignoring {names}: {error.message}")
+        return without_old
     if is_fixed and loaded.settings.database.url != url:
         text = (
             f"ignoring {names}: {without_password(url)} is in use; to change it, set database.url"
         )
-        plain.notes.append(text)
-        return plain
+        without_old.notes.append(text)
+        return without_old
     loaded.notes.append(f"using {names}; prefer everbell.toml or EVERBELL_* variables")
     return loaded
 
@@ -165,8 +168,8 @@ def _load(
     replicas_at = ""
     if file is not None:
         document = read_document(file, env)
-        for one in (document, *document.included):
-            _take_file(into, one)
+        for part in (document, *document.included):
+            _take_file(into, part)
         keys = [key for key in document.tree if earlier.scheduler0_name(key) == "Replicas"]
         replicas_at = document.where(*keys) if keys else ""
         if not is_chosen:
@@ -193,12 +196,12 @@ def _load(
 
 
 def _note_shadowed(into: Collector, chosen: Path) -> None:
-    why = "it sets nothing"
+    reason = "it sets nothing"
     for name in (*DEFAULT_NAMES, earlier.CONFIG_FILE):
         if name == chosen.name:
-            why = f"{name} exists"
+            reason = f"{name} exists"
         elif (chosen.parent / name).is_file():
-            into.notes.append(f"{name} is ignored, because {why}")
+            into.notes.append(f"{name} is ignored, because {reason}")
 
 
 # --- file ----------------------------------------------------------------------------------------
@@ -215,8 +218,8 @@ def _take_file(into: Collector, document: Document) -> None:
         elif not _is_section(name):
             _refuse_key(into, document, path, value)
         elif isinstance(value, dict):
-            for key, one in value.items():
-                take((*path, str(key)), one)
+            for key, inner_value in value.items():
+                take((*path, str(key)), inner_value)
         elif value is not None:
             message = f"{where}: `{name}` is a section, not {without_password(repr(value)):.60}"
             into.problem(name, message, f"its keys are {_keys_of(name)}")
@@ -262,8 +265,8 @@ def _take_env(into: Collector, env: Mapping[str, str]) -> None:
         if variable in by_env:
             into.put(by_env[variable], env[variable], f"env {variable}", text=True)
         elif not _is_service_link(variable, env[variable]):
-            near = _closest(variable, [*by_env, *RESERVED_ENV])
-            into.problem(variable, f"environment: `{variable}` is not a setting", near)
+            hint = _closest(variable, [*by_env, *RESERVED_ENV])
+            into.problem(variable, f"environment: `{variable}` is not a setting", hint)
 
 
 def _take_overrides(into: Collector, overrides: Mapping[str, Any], origin: str) -> None:
@@ -279,11 +282,12 @@ def _build(into: Collector) -> Settings:
     sections: dict[str, Any] = {}
     for section, kind in get_type_hints(Settings).items():
         prefix = section + "."
-        values = {n.removeprefix(prefix): v for n, v in into.values.items() if n.startswith(prefix)}
         tree: dict[str, Any] = {}
-        for key, value in values.items():
-            outer, _, inner = key.rpartition(".")
-            (tree.setdefault(outer, {}) if outer else tree)[inner] = value
+        for name, value in into.values.items():
+            if name.startswith(prefix):
+                subsection, _, key = name.removeprefix(prefix).rpartition(".")
+                table = tree.setdefault(subsection, {}) if subsection else tree
+                table[key] = value
         sections[section] = msgspec.convert(tree, kind)
     return Settings(**sections)
 
@@ -295,13 +299,13 @@ def _suggest(name: str) -> str:
     """Return a hint for an unknown key: the closest one in its section, or elsewhere."""
     section, _, key = name.rpartition(".")
     fields = all_fields().values()
-    inside = [field.key for field in fields if field.section == section]
-    near = difflib.get_close_matches(key, inside, n=1)
-    if near:
-        return f"did you mean `{section}.{near[0]}`?"
+    section_keys = [field.key for field in fields if field.section == section]
+    similar_keys = difflib.get_close_matches(key, section_keys, n=1)
+    if similar_keys:
+        return f"did you mean `{section}.{similar_keys[0]}`?"
     if meant := _field_called(key):
         return _placement_hint(meant)
-    if inside:
+    if section_keys:
         return f"the keys of `{section}` are {_keys_of(section)}"
     return _closest(name, [*section_docs(), *compat.SETTINGS, *all_fields()])
 
@@ -324,7 +328,7 @@ def _keys_of(section: str) -> str:
 
 def _closest(word: str, names: Iterable[str]) -> str:
     folded = {name.casefold(): name for name in names}
-    near = difflib.get_close_matches(word.casefold(), folded, n=1)
-    if near:
-        return f"did you mean `{folded[near[0]]}`?"
+    similar_names = difflib.get_close_matches(word.casefold(), folded, n=1)
+    if similar_names:
+        return f"did you mean `{folded[similar_names[0]]}`?"
     return "`everbell config schema` lists all settings"

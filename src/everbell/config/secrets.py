@@ -101,20 +101,20 @@ def load_secrets(directory: str | Path, env: Mapping[str, str] | None = None) ->
     EVERBELL_SECRET_KEY, EVERBELL_AUTH_USERNAME and EVERBELL_AUTH_PASSWORD override the file.
     Raises ConfigError if the file can't be read or is damaged.
     """
-    found = read_secrets_file(secrets_path(directory))
-    given = {
-        name: value
-        for name in ("secret_key", "auth_username", "auth_password")
-        if (value := (env or {}).get(f"EVERBELL_{name}".upper()))
-    }
-    if not given:
-        return found
-    if found is None:
-        if "secret_key" not in given:
+    secrets = read_secrets_file(secrets_path(directory))
+    env = env or {}
+    overrides = {}
+    for name in ("secret_key", "auth_username", "auth_password"):
+        if value := env.get(f"EVERBELL_{name}".upper()):
+            overrides[name] = value
+    if not overrides:
+        return secrets
+    if secrets is None:
+        if "secret_key" not in overrides:
             message = f"there is no {FILE_NAME} file, and EVERBELL_SECRET_KEY is not set"
             raise ConfigError(message, hint=_HINT)
-        found = Secrets(secret_key=given["secret_key"])
-    merged = msgspec.structs.replace(found, **given)
+        secrets = Secrets(secret_key=overrides["secret_key"])
+    merged = msgspec.structs.replace(secrets, **overrides)
     _check_key(merged.secret_key)
     return merged
 
@@ -126,12 +126,12 @@ def require_secrets(
 
     If ``database`` exists, the hint says to restore its secrets instead of creating new ones.
     """
-    found = load_secrets(directory, env)
-    if found is None:
+    secrets = load_secrets(directory, env)
+    if secrets is None:
         if database is not None and database.exists():
             raise lost_secrets(directory)
         raise ConfigError(f"no secrets in {directory}: {FILE_NAME} is missing", hint=_HINT)
-    return found
+    return secrets
 
 
 def lost_secrets(directory: str | Path) -> ConfigError:
@@ -162,11 +162,12 @@ def create_secrets(directory: str | Path, secrets: Secrets, *, force: bool = Fal
 
 def keep_old_secrets(path: Path, now_us: int) -> Path:
     """Copy a secrets file to a name with the time, and return that. Raises OSError."""
-    old = path.with_name(f"{path.name}.old-{iso(now_us)[:19].replace(':', '')}")
-    while old.exists():
-        old = old.with_name(f"{old.name}+")
-    write_private(old, path.read_bytes(), replace=False)
-    return old
+    timestamp = iso(now_us)[:19].replace(":", "")  # up to the seconds
+    copy = path.with_name(f"{path.name}.old-{timestamp}")
+    while copy.exists():
+        copy = copy.with_name(f"{copy.name}+")
+    write_private(copy, path.read_bytes(), replace=False)
+    return copy
 
 
 def write_secrets_file(path: Path, secrets: Secrets, *, force: bool) -> Path:
@@ -195,8 +196,8 @@ def save_cli_key(directory: str | Path, key: CliKey) -> None:
 
 def save_credentials(directory: str | Path, credentials: Sequence[Credential]) -> None:
     """Store the credentials for the first start of a cluster. Raises ConfigError."""
-    new = msgspec.structs.replace(require_secrets(directory), credentials=tuple(credentials))
-    create_secrets(directory, new, force=True)
+    updated = msgspec.structs.replace(require_secrets(directory), credentials=tuple(credentials))
+    create_secrets(directory, updated, force=True)
 
 
 def remember_database(directory: str | Path, url: str, database_id: str) -> str:
@@ -209,14 +210,14 @@ def remember_database(directory: str | Path, url: str, database_id: str) -> str:
     secrets = read_secrets_file(path)
     if secrets is None:
         return ""
-    known = secrets.database_id(url)
-    if known != database_id and os.geteuid() in {0, path.stat().st_uid}:
+    previous_id = secrets.database_id(url)
+    if previous_id != database_id and os.geteuid() in {0, path.stat().st_uid}:
         databases = {**secrets.databases, without_password(url): database_id}
         with contextlib.suppress(ConfigError):
             create_secrets(
                 directory, msgspec.structs.replace(secrets, databases=databases), force=True
             )
-    return known
+    return previous_id
 
 
 def save_encryption_key(directory: str | Path, key: str) -> Secrets:
@@ -229,9 +230,9 @@ def save_encryption_key(directory: str | Path, key: str) -> Secrets:
     if os.geteuid() not in {0, path.stat().st_uid}:
         message = f"{path} belongs to another user, who could not read it any more"
         raise ConfigError(message, hint="run this as that user: sudo -u USER everbell ...")
-    new = msgspec.structs.replace(secrets, encryption_keys=(key, *secrets.encryption_keys))
-    create_secrets(directory, new, force=True)
-    return new
+    updated = msgspec.structs.replace(secrets, encryption_keys=(key, *secrets.encryption_keys))
+    create_secrets(directory, updated, force=True)
+    return updated
 
 
 def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool = True) -> None:

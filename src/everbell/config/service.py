@@ -29,13 +29,14 @@ def installed_config(directory: Path, env: Mapping[str, str]) -> Path | None:
 
     For commands that found no configuration file. Raises ConfigError if this user can't read it.
     """
-    has_own = any((directory / name).exists() for name in (SECRETS, "everbell.db"))
-    if has_own or env.get("EVERBELL_SECRET_KEY") or not HOME.is_dir():
+    has_own_node = any((directory / name).exists() for name in (SECRETS, "everbell.db"))
+    if has_own_node or env.get("EVERBELL_SECRET_KEY") or not HOME.is_dir():
         return None
     if not os.access(HOME, os.R_OK | os.X_OK):
         hint = "use sudo; or name a node with --config, EVERBELL_CONFIG or --server"
         raise ConfigError(f"only root and the user {USER} can use the node in {HOME}", hint=hint)
-    return path if (path := config_in(HOME)).is_file() else None
+    path = config_in(HOME)
+    return path if path.is_file() else None
 
 
 def config_in(home: Path) -> Path:
@@ -57,8 +58,8 @@ def restart_stops_jobs() -> bool:
     files = (UNIT, *sorted(UNIT.with_name(f"{UNIT.name}.d").glob("*.conf")))
     texts = (file.read_text(errors="replace") for file in files if os.access(file, os.R_OK))
     lines = ("".join(line.split()) for text in texts for line in text.splitlines())
-    last = {line.partition("=")[0]: line for line in lines}
-    return not set(RESTART_LINES) <= set(last.values())
+    last_line_by_key = {line.partition("=")[0]: line for line in lines}
+    return not set(RESTART_LINES) <= set(last_line_by_key.values())
 
 
 def keep_owner(new: Path, target: Path) -> None:
@@ -66,9 +67,8 @@ def keep_owner(new: Path, target: Path) -> None:
 
     That is the owner of the file that it replaces, or else of the secrets beside it.
     """
-    known = next(
-        (it for it in (target, target.with_name(SECRETS)) if it != new and it.exists()), None
-    )
-    if os.geteuid() == 0 and known is not None:
-        owner = known.lstat()
+    candidates = (target, target.with_name(SECRETS))
+    reference = next((path for path in candidates if path != new and path.exists()), None)
+    if os.geteuid() == 0 and reference is not None:
+        owner = reference.lstat()
         os.chown(new, owner.st_uid, owner.st_gid, follow_symlinks=False)

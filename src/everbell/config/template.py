@@ -118,13 +118,14 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
 
     Raises ConfigError if the file has another format or already has addresses, OSError.
     """
-    old = path.read_text(encoding="utf-8") if path.exists() else short_config_text()
+    old_text = path.read_text(encoding="utf-8") if path.exists() else short_config_text()
     section = f"[cluster]\nmembers = {toml.value(members)}\naddress = {toml.value(address)}"
-    new, found = re.subn(r"(?m)^\[cluster\]", lambda _: section, old)
-    new = new if found else f"{old}\n{section}\n"
+    new_text, replacements = re.subn(r"(?m)^\[cluster\]", lambda _: section, old_text)
+    if not replacements:
+        new_text = f"{old_text}\n{section}\n"
     with contextlib.suppress(tomllib.TOMLDecodeError):
-        if path.suffix == ".toml" and tomllib.loads(new):
-            write_private(path, new.encode(), replace=True)
+        if path.suffix == ".toml" and tomllib.loads(new_text):
+            write_private(path, new_text.encode(), replace=True)
             return path
     message = f"can't add the cluster to {path}: it is not TOML, or already has addresses"
     hint = "set cluster.members and cluster.address there, and run `everbell start`"
@@ -140,8 +141,8 @@ def write_database(path: Path, parts: Mapping[str, str]) -> bool:
     with contextlib.suppress(OSError, UnicodeDecodeError):
         text = path.read_text(encoding="utf-8")
         if text in {short_config_text(), config_text()}:
-            new = re.sub(r"(?m)^(# )?\[database\]\n", lambda _: f"[database]\n{lines}", text)
-            write_private(path, new.encode(), replace=True)
+            new_text = re.sub(r"(?m)^(# )?\[database\]\n", lambda _: f"[database]\n{lines}", text)
+            write_private(path, new_text.encode(), replace=True)
             return True
     return False
 

@@ -16,10 +16,10 @@ def jobs_file(head: Mapping[str, Any], jobs: list[dict[str, Any]]) -> str:
 
     Raises ValueError with the name of the job if it contains null, which TOML doesn't support.
     """
-    parts = ["".join(f"{_key(name)} = {value(one)}\n" for name, one in head.items())]
+    parts = ["".join(f"{_key(name)} = {value(content)}\n" for name, content in head.items())]
     for job in jobs:
         try:
-            lines = [f"{_key(name)} = {value(one)}" for name, one in job.items()]
+            lines = [f"{_key(name)} = {value(content)}" for name, content in job.items()]
         except ValueError as error:
             raise ValueError(f"job `{job.get('name')}`: {error}") from None
         parts.append("[[jobs]]\n" + "\n".join(lines) + "\n")
@@ -35,25 +35,25 @@ def _text(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
-def value(given: Any) -> str:
+def value(content: Any) -> str:
     """Return a value on one line; lists and strings are also valid YAML. Raises ValueError."""
-    if isinstance(given, bool):
-        return "true" if given else "false"
-    if isinstance(given, str):
-        return _text(given)
-    if isinstance(given, int):
-        if not -(2**63) <= given < 2**63:
-            raise ValueError(f"{given} does not fit into 64 bits")
-        return str(given)
-    if isinstance(given, float):
-        if not math.isfinite(given):
+    if isinstance(content, bool):
+        return "true" if content else "false"
+    if isinstance(content, str):
+        return _text(content)
+    if isinstance(content, int):
+        if not -(2**63) <= content < 2**63:
+            raise ValueError(f"{content} does not fit into 64 bits")
+        return str(content)
+    if isinstance(content, float):
+        if not math.isfinite(content):
             raise ValueError("numbers must be finite")
-        return repr(given)
-    if isinstance(given, Mapping):
-        inner = ", ".join(f"{_key(str(name))} = {value(one)}" for name, one in given.items())
+        return repr(content)
+    if isinstance(content, Mapping):
+        inner = ", ".join(f"{_key(str(name))} = {value(entry)}" for name, entry in content.items())
         return f"{{ {inner} }}" if inner else "{}"
-    if isinstance(given, list | tuple):
-        return "[" + ", ".join(value(one) for one in given) + "]"
+    if isinstance(content, list | tuple):
+        return "[" + ", ".join(value(entry) for entry in content) + "]"
     raise ValueError("TOML has no null")
 
 
