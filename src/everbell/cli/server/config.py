@@ -43,10 +43,10 @@ def target_directory(directory: str | None) -> Path:
 
     Creates it if it is missing. Raises ConfigError.
     """
-    chosen = state().config
+    config_path = state().config
     home = Path(directory) if directory is not None else Path()
-    if directory is None and chosen:
-        home = Path(chosen).expanduser().parent
+    if directory is None and config_path:
+        home = Path(config_path).expanduser().parent
     try:
         home.mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -66,14 +66,14 @@ def set_option(function: Any) -> Any:
     )(function)
 
 
-def apply_assignments(into: State, assignments: tuple[str, ...]) -> None:
+def apply_assignments(cli_state: State, assignments: tuple[str, ...]) -> None:
     """Store the values of ``--set``. Raises UsageError."""
     for text in assignments:
         key, equals, value = text.partition("=")
         if not equals:
             message = f"--set needs KEY=VALUE, not `{without_password(text)}`"
             raise UsageError(message, hint="example: --set server.port=9000")
-        into.overrides[key.strip()] = value
+        cli_state.overrides[key.strip()] = value
 
 
 @config.command("init")
@@ -86,16 +86,16 @@ def init_file(directory: str | None, form: Literal["toml", "yaml"], *, force: bo
     With --config FILE, write that file, as TOML or YAML by its suffix. Use `everbell init` to set
     up secrets and the database as well.
     """
-    chosen = state().config
-    name = Path(chosen).name if chosen and directory is None else None
+    config_path = state().config
+    name = Path(config_path).name if config_path and directory is None else None
     if name is not None:
         suffix = name.rpartition(".")[2].lower()
         if suffix not in {"toml", "yml", "yaml"}:
             message = f"unknown format: `{name}`"
             raise UsageError(message, hint="name it everbell.toml, or config.yml")
         form = "toml" if suffix == "toml" else "yaml"
-    path, new = write_config(target_directory(directory), form, force=force, name=name)
-    if new:
+    path, is_new = write_config(target_directory(directory), form, force=force, name=name)
+    if is_new:
         say(f"wrote {path}: every setting at its default, commented out")
         say("next: everbell credential init --generate")
     else:
@@ -108,14 +108,14 @@ def init_file(directory: str | None, form: Literal["toml", "yaml"], *, force: bo
 @set_option
 def show(assignments: tuple[str, ...], *, origin: bool) -> None:
     """Show the current value of every setting."""
-    at = state()
-    apply_assignments(at, assignments)
-    loaded = at.load()
+    cli_state = state()
+    apply_assignments(cli_state, assignments)
+    loaded = cli_state.load()
     rows = []
     for name, field in all_fields().items():
         value = shown_value(name, field.of(loaded.settings))
         rows.append({"name": name, "value": value, "origin": loaded.origins[name]})
-    if at.form == "table":
+    if cli_state.form == "table":
         for row in rows:
             tail = f"  # {row['origin']}" if origin else ""
             click.echo(f"{row['name']} = {toml.value(row['value'])}{tail}")
@@ -130,9 +130,9 @@ def check(assignments: tuple[str, ...]) -> None:
     """Check configuration file, environment and secrets; exit code 2 if something is invalid."""
     from everbell.bootstrap.containers import check_container_settings
 
-    at = state()
-    apply_assignments(at, assignments)
-    loaded = at.load()
+    cli_state = state()
+    apply_assignments(cli_state, assignments)
+    loaded = cli_state.load()
     secrets = load_secrets(loaded.directory, os.environ)
     click.echo(f"configuration: {loaded.path or 'no file, defaults'}: ok")
     click.echo(f"secrets: {'ok' if secrets else 'none yet (everbell credential init)'}")
@@ -180,7 +180,7 @@ def init(directory: str | None, *, new: bool) -> None:
     say(f"next: {prefix}everbell start")
 
 
-def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
+def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     """Create what is missing in a directory, and print it.
 
     Raises ConfigError, DatabaseMissing, StoreError, ConflictError (``new``, but there is a
@@ -188,10 +188,12 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
     """
     from everbell.bootstrap.storage import database_exists
 
-    chosen = Path(at.config).expanduser() if at.config else home
-    path, wrote = (chosen, False) if chosen.is_file() else write_config(home, "short", force=False)
-    say(f"{'wrote' if wrote else 'kept'} {path}")
-    loaded = load_settings(path.absolute(), os.environ, at.overrides)
+    path = Path(cli_state.config).expanduser() if cli_state.config else home
+    is_written = False
+    if not path.is_file():
+        path, is_written = write_config(home, "short", force=False)
+    say(f"{'wrote' if is_written else 'kept'} {path}")
+    loaded = load_settings(path.absolute(), os.environ, cli_state.overrides)
     secrets = load_secrets(loaded.directory, os.environ)
     exists = database_exists(loaded)
     if new and exists:
@@ -201,7 +203,8 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
         raise lost_secrets(loaded.directory)
     if secrets is None:
         secrets = generate_secrets()
-        say(f"wrote {create_secrets(loaded.directory, secrets)} (mode 0600)")
+        secrets_file = create_secrets(loaded.directory, secrets)
+        say(f"wrote {secrets_file} (mode 0600)")
     else:
         in_file = (home / ".everbell").exists()
         say(f"kept {home / '.everbell'}" if in_file else "using the secrets in the environment")
@@ -210,7 +213,7 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
     if loaded.settings.database.url != "memory:":
         create = exists or new or not secrets.databases
         set_up_admin(loaded, secrets, create=create)
-    flags = {part: at.overrides.get(f"database.{part}") for part in PARTS}
+    flags = {part: cli_state.overrides.get(f"database.{part}") for part in PARTS}
     parts = {part: value for part, value in flags.items() if value}
     if parts and write_database(path, parts):
         say(f"stored the database's address and login in {path} (mode 0600), for commands here")
@@ -250,8 +253,8 @@ def open_api(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Api:
 def create_admin_key(api: Api, name: str) -> CliKey:
     """Create a credential with all scopes."""
     body = {"name": name, "scopes": ["read", "run", "write", "exec", "admin"]}
-    made = api.call("credentials_create", body=body)["data"]
-    return CliKey(api_key=made["api_key"], api_secret=made["api_secret"])
+    credential = api.call("credentials_create", body=body)["data"]
+    return CliKey(api_key=credential["api_key"], api_secret=credential["api_secret"])
 
 
 def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | None:

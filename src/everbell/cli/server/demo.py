@@ -50,13 +50,13 @@ shutdown_grace = 3.0
 )
 def demo(port: int | None, nodes: int, *, keep: bool) -> int:
     """Run a temporary node with a dozen sample jobs until Ctrl-C."""
-    at = state()
-    if at.server or at.config:
+    cli_state = state()
+    if cli_state.server or cli_state.config:
         hint = "`everbell start` starts your own node"
         raise UsageError("`demo` creates its own directory and node", hint=hint)
     home = Path(tempfile.mkdtemp(prefix="everbell-demo-"))
     try:
-        return _run(home, _choose(port), nodes)
+        return _run(home, _choose_port(port), nodes)
     finally:
         if keep:
             say(f"kept {home}: EVERBELL_CONFIG={home}/everbell.toml everbell start")
@@ -65,9 +65,10 @@ def demo(port: int | None, nodes: int, *, keep: bool) -> int:
             say(f"removed {home}")
 
 
-def _choose(port: int | None) -> int:
+def _choose_port(port: int | None) -> int:
     """Return the given port, else the usual one, else any free one. Raises ConfigError."""
-    for number in (DEMO_PORT, 0) if port is None else (port,):
+    candidates = (DEMO_PORT, 0) if port is None else (port,)
+    for number in candidates:
         try:
             with socket.socket() as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -86,31 +87,30 @@ def _run(home: Path, port: int, nodes: int) -> int:
 
     (home / "everbell.toml").write_text(_CONFIG.format(port=port), encoding="utf-8")
     # The environment is ignored: a variable for another node must not lead to its database.
-    loaded = load_settings(
-        home / "everbell.toml", {"EVERBELL_NODE_NAME": "node-1"} if nodes > 1 else {}
-    )
+    env = {"EVERBELL_NODE_NAME": "node-1"} if nodes > 1 else {}
+    loaded = load_settings(home / "everbell.toml", env)
     create_secrets(home, generate_secrets())
     create_admin(loaded, require_secrets(home), create=True)
     secrets = require_secrets(home)
     count, link = asyncio.run(_fill(loaded, secrets, nodes))
     set_up(loaded.settings.log, home)
     with ExitStack() as stack:
-        others = [stack.enter_context(_start(home, number)) for number in range(2, nodes + 1)]
-        for process in others:
+        other_nodes = [stack.enter_context(_start(home, number)) for number in range(2, nodes + 1)]
+        for process in other_nodes:
             stack.callback(process.terminate)
 
         def ready(address: str) -> None:
             _show_demo(home, address, count, link)
-            if others:
-                _show_cluster(address, others[0].pid)
+            if other_nodes:
+                _show_cluster(address, other_nodes[0].pid)
 
         return run_node(loaded, secrets, ready)
 
 
 def _start(home: Path, number: int) -> subprocess.Popen[bytes]:
     """Start another node on the same database, with its log in the demo's directory."""
-    settings = ("EVERBELL_", "SCHEDULER0_", "PG", "REDIS")  # they are meant for another node
-    env = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
+    prefixes = ("EVERBELL_", "SCHEDULER0_", "PG", "REDIS")  # they are meant for another node
+    env = {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
     words = ["start", "--config", "everbell.toml", "--port", "0", f"--set=node.name=node-{number}"]
     with (home / f"node-{number}.log").open("wb") as log:
         return subprocess.Popen(
@@ -149,8 +149,10 @@ async def _fill(loaded: Loaded, secrets: Secrets, nodes: int) -> tuple[int, str]
     actor = replace(LOCAL, name="demo")
     async with open_services(loaded, secrets) as services:
         await projects.create(services, actor, PROJECT, "sample jobs")
-        await add(services, actor, jobs := samples(address) + frequent_samples(nodes))
-        return len(jobs), sessions.link_url(address, await sessions.create_link(services, actor))
+        jobs = samples(address) + frequent_samples(nodes)
+        await add(services, actor, jobs)
+        token = await sessions.create_link(services, actor)
+        return len(jobs), sessions.link_url(address, token)
 
 
 def _show_demo(home: Path, address: str, count: int, link: str) -> None:

@@ -48,14 +48,16 @@ def samples(address: str) -> list[Sample]:
 
 def frequent_samples(nodes: int) -> list[Sample]:
     """Return jobs without a history that keep a cluster busy, so that a takeover can be seen."""
+    if nodes <= 1:
+        return []
     about = "runs often, on any node"
     script = "sleep 1; echo stock checked"
-    return [
-        _sample(
-            f"check-stock-{number + 1}", f"{number % 5}/5 * * * * *", about, 1, "", script
-        )._replace(age_h=0)
-        for number in range(4 * nodes if nodes > 1 else 0)
-    ]
+    jobs = []
+    for number in range(4 * nodes):
+        schedule = f"{number % 5}/5 * * * * *"
+        sample = _sample(f"check-stock-{number + 1}", schedule, about, 1, script=script)
+        jobs.append(sample._replace(age_h=0))
+    return jobs
 
 
 def _sample(
@@ -65,7 +67,7 @@ def _sample(
     takes_s: float,
     output: str = "",
     script: str = "",
-    **more: Any,
+    **fields: Any,
 ) -> Sample:
     action = {"kind": "command", "argv": ["echo", output.strip()]}
     body = {
@@ -76,4 +78,5 @@ def _sample(
         "action": {"kind": "script", "text": script} if script else action,
         "tags": ["sample"],
     }
-    return Sample(to_draft(body | more)[0], MONTH_H, takes_s, output)
+    draft, _ = to_draft(body | fields)
+    return Sample(draft, MONTH_H, takes_s, output)

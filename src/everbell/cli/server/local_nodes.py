@@ -44,19 +44,19 @@ class LocalNodes(msgspec.Struct, frozen=True, kw_only=True):
     others: list[Mapping[str, Any]]
 
 
-def find(at: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
+def find(cli_state: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
     """Return the nodes with a name; None = all. Raises if the database can't be read."""
     listed: list[Mapping[str, Any]]
     if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
-        listed = _own_member(at, loaded)
+        listed = _own_member(cli_state, loaded)
     else:
-        listed = connect(at, reads=True).call("nodes_list")["data"]
+        listed = connect(cli_state, reads=True).call("nodes_list")["data"]
     living = [
         node
         for node in listed
         if node["state"] in LIVING and "agent" not in node["roles"] and name in {None, node["name"]}
     ]
-    hosts = {at.host(), socket.gethostname()}  # `node.host` may be newer than the node
+    hosts = {cli_state.host(), socket.gethostname()}  # `node.host` may be newer than the node
     on_machine = [node for node in living if node["host"] in hosts]
     others = [node for node in living if node["host"] not in hosts]
     nodes = LocalNodes(current=[], finishing=[], unknown=[], others=others)
@@ -66,7 +66,8 @@ def find(at: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
         locked &= {node["pid"] for node in on_machine}
     for pid in locked:
         with contextlib.suppress(psutil.Error):
-            if _runs_everbell(process := psutil.Process(pid)):
+            process = psutil.Process(pid)
+            if _runs_everbell(process):
                 nodes.finishing.append(process)
     for node in on_machine:
         if node["pid"] not in locked:
@@ -123,7 +124,7 @@ def _names_other_config(process: psutil.Process, directory: str) -> bool:
     return bool(config) and os.path.realpath(Path(directory, config).parent) != directory
 
 
-def _own_member(at: State, loaded: Loaded) -> list[Mapping[str, Any]]:
+def _own_member(cli_state: State, loaded: Loaded) -> list[Mapping[str, Any]]:
     """Return this node of a cluster, if it is running. The database may need the other nodes."""
     path = Path(loaded.directory) / loaded.settings.cluster.directory / CLUSTER_LOCK
     with contextlib.suppress(FileNotFoundError, ValueError), path.open() as lock:
@@ -133,7 +134,7 @@ def _own_member(at: State, loaded: Loaded) -> list[Mapping[str, Any]]:
             member = {
                 "name": loaded.settings.node.name,
                 "state": "up",
-                "host": at.host(),
+                "host": cli_state.host(),
                 "pid": int(lock.read()),
                 "roles": (),
                 "labels": (directory_label(os.path.realpath(loaded.directory)),),

@@ -203,65 +203,82 @@ def _check_usable(program: Path) -> None:
         raise ConfigError(message, hint=hint) from None
 
 
-def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | None) -> list[Step]:
-    """Return the steps that are left, in order. ``sandbox``: None = as it is."""
+class _UnitPlan(NamedTuple):
+    """What happens to the unit's file. ``text`` is what it contains afterwards.
+
+    ``is_new``: there is no unit yet, or that of an earlier release.
+    ``is_switched``: its sandbox is switched on or off.
+    """
+
+    text: str
+    has_sandbox: bool
+    is_new: bool = False
+    is_switched: bool = False
+
+
+def _plan_unit(kind: Kind, program: Path, *, sandbox: bool | None) -> _UnitPlan:
+    """Compare the installed unit with this version's. An edited one stays, with a note."""
     quoted = f'"{program}"' if " " in str(program) else str(program)
     restricted = _shipped_unit(kind).replace(SHIPPED_PROGRAM, quoted)
-    unrestricted = restricted.partition(SANDBOX)[0] + "".join(restricted.partition("[Install]")[1:])
-    found = kind.unit.read_text(errors="replace") if kind.unit.exists() else None
-    had_sandbox = EARLIER_UNITS.get(_digest((found or "").replace(quoted, SHIPPED_PROGRAM)))
-    found = found and found.replace(_COMMENT_OF_1_2, "")
-    is_earlier = had_sandbox is not None
-    sandbox = had_sandbox if sandbox is None else sandbox
-    unit = unrestricted if sandbox is False else restricted
-    if found is not None and found not in {restricted, unrestricted} and not is_earlier:
-        _keep_edited(kind, found)
-    is_switched = sandbox is not None and found in {restricted, unrestricted} - {unit}
-    useradd = ("useradd", "--system", "--user-group", "--home-dir", str(kind.home), kind.user)
+    before_sandbox = restricted.partition(SANDBOX)[0]
+    _, heading, install_section = restricted.partition("[Install]")
+    units = {True: restricted, False: before_sandbox + heading + install_section}
+    if not kind.unit.exists():
+        has_sandbox = sandbox is not False
+        return _UnitPlan(units[has_sandbox], has_sandbox, is_new=True)
+    installed = kind.unit.read_text(errors="replace")
+    had_sandbox = EARLIER_UNITS.get(_digest(installed.replace(quoted, SHIPPED_PROGRAM)))
+    if had_sandbox is not None:
+        has_sandbox = had_sandbox if sandbox is None else sandbox
+        return _UnitPlan(units[has_sandbox], has_sandbox, is_new=True)
+    installed = installed.replace(_COMMENT_OF_1_2, "")
+    if installed not in units.values():
+        _keep_edited(kind, installed)
+    elif sandbox is not None and installed != units[sandbox]:
+        return _UnitPlan(units[sandbox], sandbox, is_switched=True)
+    return _UnitPlan(installed, has_sandbox=SANDBOX in installed)
+
+
+def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | None) -> list[Step]:
+    """Return the steps that are left, in order. ``sandbox``: None = as it is."""
+    unit = _plan_unit(kind, program, sandbox=sandbox)
     is_booted = SYSTEMD.is_dir()
     is_running = is_booted and _succeeds("systemctl", "is-active", "--quiet", kind.unit.name)
-    is_written = found is None or is_earlier or is_switched
-    has_tmp = kind is NODE and "PrivateTmp=" in (unit if is_written else found or "")
-    # The signal of the new unit would kill a node of that release, so the old unit stops it.
-    must_stop = is_running and kind is NODE and (is_earlier or found is None)
+    # The new unit's signal would kill a node of an earlier release, so the old unit stops it.
+    must_stop = is_running and kind is NODE and unit.is_new
     if must_stop:
         _warn_of_stop(program)
-    has_changed = is_switched or (bool(set_up) and kind is AGENT)
-    must_restart = is_running and (has_changed or _restart_reminder(kind).exists())
-    steps: tuple[tuple[bool, str, Callable[[], object]], ...] = (
-        (has_user(kind), f"create the system user {kind.user}", partial(run_program, *useradd)),
-        (
-            _has_home(kind),
-            f"create {kind.home}, which belongs to {kind.user}",
-            partial(_create_home, kind),
-        ),
-        *((False, step.text, step.do) for step in set_up),
-        (os.path.lexists(LINK), f"link {LINK} to {program}", partial(LINK.symlink_to, program)),
-        (
-            not has_tmp or TMP_UNIT.exists(),
-            f"write {TMP_UNIT}, which keeps the temporary files of jobs in a restart",
-            lambda: _write_unit(TMP_UNIT, _shipped(TMP_UNIT.name)),
-        ),
-        (not must_stop, "stop it", partial(run_program, "systemctl", "stop", kind.unit.name)),
-        (
-            not is_written,
-            f"write {kind.unit}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
-            partial(_write_unit, kind.unit, unit),
-        ),
-        (not must_restart, _RESTART, partial(_systemctl, kind, "restart")),
-        (
-            (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
-            or not is_booted,
-            "start it at every boot",
-            partial(_systemctl, kind, "enable"),
-        ),
-        (
-            (is_running and not must_stop) or not is_booted,
-            "start it now",
-            partial(_systemctl, kind, "start"),
-        ),
-    )
-    return [Step(text, do) for is_done, text, do in steps if not is_done]
+    steps = [*_account_steps(kind), *set_up]
+    if not os.path.lexists(LINK):
+        steps.append(Step(f"link {LINK} to {program}", partial(LINK.symlink_to, program)))
+    if kind is NODE and "PrivateTmp=" in unit.text and not TMP_UNIT.exists():
+        text = f"write {TMP_UNIT}, which keeps the temporary files of jobs in a restart"
+        steps.append(Step(text, lambda: _write_unit(TMP_UNIT, _shipped(TMP_UNIT.name))))
+    if must_stop:
+        steps.append(Step("stop it", partial(run_program, "systemctl", "stop", kind.unit.name)))
+    if unit.is_new or unit.is_switched:
+        text = f"write {kind.unit}, {'with' if unit.has_sandbox else 'without'} a sandbox for jobs"
+        steps.append(Step(text, partial(_write_unit, kind.unit, unit.text)))
+    gets_credential = kind is AGENT and bool(set_up)
+    if is_running and (unit.is_switched or gets_credential or _restart_reminder(kind).exists()):
+        steps.append(Step(_RESTART, partial(_systemctl, kind, "restart")))
+    is_enabled = (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
+    if is_booted and not is_enabled:
+        steps.append(Step("start it at every boot", partial(_systemctl, kind, "enable")))
+    if is_booted and (must_stop or not is_running):
+        steps.append(Step("start it now", partial(_systemctl, kind, "start")))
+    return steps
+
+
+def _account_steps(kind: Kind) -> list[Step]:
+    steps = []
+    if not has_user(kind):
+        useradd = ("useradd", "--system", "--user-group", "--home-dir", str(kind.home), kind.user)
+        steps.append(Step(f"create the system user {kind.user}", partial(run_program, *useradd)))
+    if not _has_home(kind):
+        text = f"create {kind.home}, which belongs to {kind.user}"
+        steps.append(Step(text, partial(_create_home, kind)))
+    return steps
 
 
 def _restart_reminder(kind: Kind) -> Path:
@@ -317,27 +334,29 @@ def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
     if not token and saved is None:
         hint = "`everbell agent add NAME` on the server prints one; put it after sudo"
         raise UsageError(f"{JOIN} has no token", hint=hint)
-    given = Token.parse(token) if token else None
-    if given is None or (saved is not None and saved.key == given.key):
+    join_token = Token.parse(token) if token else None
+    if join_token is None or (saved is not None and saved.key == join_token.key):
         return []
-    url = state().server or given.url
+    url = state().server or join_token.url
     network = {name: os.environ[name] for name in _NETWORK if os.environ.get(name)}
     if "SSL_CERT_FILE" in network:
         network["SSL_CERT_FILE"] = str(Path(network["SSL_CERT_FILE"]).absolute())
-    words = ("agent", "start", "--join-only", "--server", url, *["--allow-http"] * allow_http)
+    words = ["agent", "start", "--join-only", "--server", url]
+    if allow_http:
+        words.append("--allow-http")
     join = partial(_as_service, AGENT, program, *words, env={**network, JOIN: token})
     steps = [Step(f"join {url}", join)]
     if network:
         lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in network.items())
-        keep = partial(write_private, AGENT_ENVIRONMENT, lines.encode(), replace=True)
-        steps.append(Step(f"write {', '.join(network)} to {AGENT_ENVIRONMENT}", keep))
+        write_environment = partial(write_private, AGENT_ENVIRONMENT, lines.encode(), replace=True)
+        steps.append(Step(f"write {', '.join(network)} to {AGENT_ENVIRONMENT}", write_environment))
     return steps
 
 
 def _shipped(name: str) -> str:
     """Return a unit of a checkout, or else the one that was installed with the package."""
     checkout = Path(__file__).resolve().parents[4] / "deploy" / name
-    installed = (it for it in metadata.files("everbell") or () if it.name == name)
+    installed = (file for file in metadata.files("everbell") or () if file.name == name)
     return checkout.read_text() if checkout.exists() else next(installed).read_text()
 
 
@@ -404,7 +423,7 @@ def run_program(
     """Return a program's output. Raises ConfigError with its own message if it fails."""
     hint = "fix that, then run this command again; `journalctl -u 'everbell*'` has the log"
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             words,
             capture_output=True,
             text=True,
@@ -417,7 +436,7 @@ def run_program(
         )
     except OSError as error:
         raise ConfigError(f"can't run {words[0]}: {error.strerror}", hint=hint) from None
-    if done.returncode:
-        said = " ".join(done.stderr.split())[-500:]
-        raise ConfigError(f"`{shlex.join(words)}` failed: {said}", hint=hint)
-    return done.stdout
+    if process.returncode:
+        error_text = " ".join(process.stderr.split())[-500:]
+        raise ConfigError(f"`{shlex.join(words)}` failed: {error_text}", hint=hint)
+    return process.stdout

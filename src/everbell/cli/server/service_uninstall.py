@@ -64,29 +64,31 @@ def uninstall(
     and timers that `import machine --move` switched off.
     """
     if os.geteuid() != 0:
-        hint = f"sudo everbell service uninstall{' --agent' * agent}"
+        hint = "sudo everbell service uninstall"
+        if agent:
+            hint += " --agent"
         raise UsageError("only root can uninstall a service", hint=hint)
     kind = AGENT if agent else NODE
-    moved = [it for it in record.load() if _is_of(kind, it)]
+    moved = _moved_to(kind)
     if not (kind.unit.exists() or moved or (delete_data and kind.home.exists())):
         say(f"{kind.unit.name} is not installed; nothing to change")
         return
-    api, jobs, stopping = _look(kind, changes=not dry_run)
+    api, jobs, stopping = _read_jobs(kind, changes=not dry_run)
     if moved and restore is None and not (yes or dry_run) and can_ask():
-        names = _some([it.name for it in moved])
+        names = _some([original.name for original in moved])
         restore = click.confirm(f"Switch {names} on again?", default=True, err=True)
-    back = [(it, _to_restore(it, jobs)) for it in moved if restore is not False]
-    for original, _ in back:
+    returning = [] if restore is False else moved
+    jobs_by_original = [(original, _to_restore(original, jobs)) for original in returning]
+    for original in returning:
         _refuse_unclear(original, jobs)
-    restored = [job for _, own in back for job in own]
+    restored = [job for _, moved_jobs in jobs_by_original for job in moved_jobs]
     stops = [*_stop_steps(kind, is_readable=api is not None, delete_data=delete_data)]
-    restores = [
-        Step(_restore_text(it, own, jobs), partial(_restore, api, it, own, restored))
-        for it, own in back
-    ]
     watchers = {original.watcher for original in moved}
     stopping = [job for job in stopping if job["uuid"] not in watchers]
-    restores[:0] = _watcher_steps(api, jobs or {}, watchers) if back else ()
+    restores = list(_watcher_steps(api, jobs or {}, watchers)) if returning else []
+    for original, moved_jobs in jobs_by_original:
+        text = _restore_text(original, moved_jobs, jobs)
+        restores.append(Step(text, partial(_restore, api, original, moved_jobs, restored)))
     # A stop waits for running jobs, and meanwhile no slot would run. But only a stop keeps jobs
     # that can't be disabled from running beside their originals.
     steps = [*restores, *stops] if api else [*stops, *restores]
@@ -98,13 +100,17 @@ def uninstall(
         return
     confirm("Continue?", yes=yes)
     with record.locked() if moved else contextlib.nullcontext():
-        if moved != [it for it in record.load() if _is_of(kind, it)]:
+        if moved != _moved_to(kind):
             raise ConflictError("jobs were moved meanwhile", hint="run this command again")
-        if back:
+        if returning:
             originals.wait_for_quiet()
         _take(steps, [] if api else [job.name for job in restored])
     say(f"{kind.unit.name} is uninstalled")
-    if agent:
+    _say_what_stays(kind)
+
+
+def _say_what_stays(kind: Kind) -> None:
+    if kind is AGENT:
         note("on the server, `everbell agent remove NAME` revokes its credential")
     if kind.home.exists():
         note(f"{kind.home} is kept; `service install` uses it again, and --delete-data deletes it")
@@ -133,64 +139,85 @@ def _take(steps: Sequence[Step], paused: Sequence[str]) -> None:
         say(f"warning: a slot between {began} and {ended} may have run nowhere: {_some(paused)}")
 
 
+def _moved_to(kind: Kind) -> list[Original]:
+    return [original for original in record.load() if _is_of(kind, original)]
+
+
 def _is_of(kind: Kind, original: Original) -> bool:
     """Return whether this service runs the jobs of an original."""
+    if kind is AGENT:
+        return original.by_agent
     is_its_server = original.is_on(str(kind.home)) or "://" in original.server
-    return original.by_agent == (kind is AGENT) and (original.by_agent or is_its_server)
+    return is_its_server and not original.by_agent
 
 
 def _state_of(kind: Kind) -> State:
-    at = State()
-    at.config = str(config_in(kind.home))
-    return at
+    cli_state = State()
+    cli_state.config = str(config_in(kind.home))
+    return cli_state
 
 
-def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
+def _read_jobs(
+    kind: Kind, *, changes: bool
+) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
     """Return the API, all jobs, and those that will stop; None if they can't be read."""
-    at = state()
+    cli_state = state()
     if kind is NODE:
-        if at.server_url:
+        if cli_state.server_url:
             hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
             raise UsageError("`service uninstall` works on this machine's node", hint=hint)
-        at = _state_of(kind)
-    elif not at.server_url:
+        cli_state = _state_of(kind)
+    elif not cli_state.server_url:
         return None, None, []
     try:
-        api = connect(at, changes=changes)
+        api = connect(cli_state, changes=changes)
         jobs = importing.stored_jobs(api, None)
         nodes = api.call("nodes_list")["data"]
         running = api.pages("runs_list", {"state": "running"}, NAMED)["data"]
-        host = local_agent(kind.home) if kind is AGENT else at.host()
+        host = local_agent(kind.home) if kind is AGENT else cli_state.host()
     except (EverbellError, ClientError) as error:
         say(f"warning: can't read the jobs: {error}")
         return None, None, []
-    own = [it for it in nodes if it["host"] == host and ("agent" in it["roles"]) == (kind is AGENT)]
-    others = [it for it in nodes if it not in own and it["state"] in LIVING]
-    servers = [it for it in others if "agent" not in it["roles"]]
+    stopping = _jobs_that_stop(kind, host, jobs, nodes)
+    running_names = {run["job"] for run in running}
+    if names := sorted(running_names & {job["name"] for job in stopping}):
+        say(f"warning: stopped after execution.shutdown_grace if still running: {_some(names)}")
+    return api, {job["uuid"]: job for job in jobs}, stopping
+
+
+def _jobs_that_stop(
+    kind: Kind, host: str, jobs: Sequence[Mapping[str, Any]], nodes: Sequence[Mapping[str, Any]]
+) -> list[Mapping[str, Any]]:
+    """Return the enabled jobs, without alerts, that can't run without this service."""
+    service_nodes = []
+    other_nodes = []
+    for node in nodes:
+        node_kind = AGENT if "agent" in node["roles"] else NODE
+        if node["host"] == host and node_kind is kind:
+            service_nodes.append(node)
+        elif node["state"] in LIVING:
+            other_nodes.append(node)
+    servers = [node for node in other_nodes if "agent" not in node["roles"]]
 
     def stops(job: Mapping[str, Any]) -> bool:
-        run_on = job.get("run_on") or ""
         if not servers:
             return True
-        is_here = any(matches(run_on, it["labels"]) for it in own)
-        able = others if run_on else servers
-        return is_here and not any(matches(run_on, it["labels"]) for it in able)
+        run_on = job.get("run_on") or ""
+        is_here = any(matches(run_on, node["labels"]) for node in service_nodes)
+        substitutes = other_nodes if run_on else servers
+        return is_here and not any(matches(run_on, node["labels"]) for node in substitutes)
 
-    stopping = [
-        it for it in jobs if it["enabled"] and it["action"]["kind"] != "notify" and stops(it)
-    ]
-    if names := sorted({it["job"] for it in running} & {it["name"] for it in stopping}):
-        say(f"warning: stopped after execution.shutdown_grace if still running: {_some(names)}")
-    return api, {it["uuid"]: it for it in jobs}, stopping
+    active_jobs = [job for job in jobs if job["enabled"] and job["action"]["kind"] != "notify"]
+    return [job for job in active_jobs if stops(job)]
 
 
 def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
     """Return the jobs to give back: not those that a person has disabled or deleted since."""
-    on = [*originals.jobs_on(original), *originals.jobs_maybe_on(original)]
-    there = list(dict.fromkeys([*originals.jobs_off(original), *on]))
+    maybe_active = [*originals.jobs_on(original), *originals.jobs_maybe_on(original)]
+    present = list(dict.fromkeys([*originals.jobs_off(original), *maybe_active]))
     if jobs is None or not original.is_done:
-        return there
-    return [it for it in there if it in on or jobs.get(it.uuid, {}).get("enabled")]
+        return present
+    return [job for job in present if job in maybe_active or jobs.get(job.uuid, {}).get("enabled")]
 
 
 def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
@@ -211,18 +238,21 @@ def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
         raise ConflictError(message, hint=f"{places.UNCLEAR_HINT}; then run this command again")
 
 
-def _restore_text(original: Original, back: Sequence[MovedJob], jobs: Jobs | None) -> str:
+def _restore_text(original: Original, restored: Sequence[MovedJob], jobs: Jobs | None) -> str:
     reasons: dict[str, list[str]] = {}
-    for it in original.jobs:
-        is_off = jobs is not None and not jobs.get(it.uuid, {}).get("enabled")
-        why = "disabled or removed since the move" if is_off else "the original is gone"
-        if it not in back:
-            reasons.setdefault(why, []).append(it.name)
-    others = "; ".join(f"{why}: {_some(names)}" for why, names in reasons.items())
-    if not back:
-        return f"leave {original.name} as it is: {others}"
-    what = f"{count(len(back), 'line')} of {original.path}" if original.path else original.name
-    return f"restore {what}" + (f", but not all; {others}" if others else "")
+    for job in original.jobs:
+        is_off = jobs is not None and not jobs.get(job.uuid, {}).get("enabled")
+        reason = "disabled or removed since the move" if is_off else "the original is gone"
+        if job not in restored:
+            reasons.setdefault(reason, []).append(job.name)
+    exceptions = "; ".join(f"{reason}: {_some(names)}" for reason, names in reasons.items())
+    if not restored:
+        return f"leave {original.name} as it is: {exceptions}"
+    if original.path:
+        text = f"restore {count(len(restored), 'line')} of {original.path}"
+    else:
+        text = f"restore {original.name}"
+    return f"{text}, but not all; {exceptions}" if exceptions else text
 
 
 def _restore(
@@ -233,14 +263,15 @@ def _restore(
     # Several moves can share a crontab. Once the record of one is gone, its active lines would
     # look like lines of the others that have come back. So all are switched on together.
     originals.switch_on(original, all_jobs if original.path else jobs)
-    for job in jobs:
-        # Otherwise both would run it after the next `service install`.
-        if api and (stored := move.stored_job(api, job.uuid)):
-            move.give_back(api, stored)
-    if jobs and api is None:
-        names = _some([it.name for it in jobs])
+    if api:
+        for job in jobs:
+            # Otherwise both would run it after the next `service install`.
+            if stored_job := move.stored_job(api, job.uuid):
+                move.give_back(api, stored_job)
+    elif jobs:
+        names = _some([job.name for job in jobs])
         say(f"warning: disable these jobs before Everbell runs here again: {names}")
-    record.save([it for it in record.load() if it != original])
+    record.save([other for other in record.load() if other != original])
 
 
 def _say_what_stops(
@@ -249,39 +280,50 @@ def _say_what_stops(
     jobs: Jobs | None,
     stopping: Sequence[Mapping[str, Any]],
 ) -> None:
-    ids = {it.uuid for it in restored}
+    restored_uuids = {job.uuid for job in restored}
+    other = "other " if restored_uuids else ""
     replaced = {job for original in moved for job in originals.jobs_replaced(original)}
     if names := [job.name for job in restored if job not in replaced]:
         say(f"cron and systemd will run again: {_some(names)}")
     if names := [job.name for job in restored if job in replaced]:
         say(f"warning: cron has only a similar line for these jobs, not their own: {_some(names)}")
     if jobs is None:
-        names = [job.name for it in moved for job in it.jobs if job.uuid not in ids]
+        names = [
+            job.name
+            for original in moved
+            for job in original.jobs
+            if job.uuid not in restored_uuids
+        ]
         among = f", including {_some(names)}" if names else ""
-        say(f"warning: all {'other ' * bool(ids)}jobs of this machine will stop{among}")
+        say(f"warning: all {other}jobs of this machine will stop{among}")
         return
-    timers = {job.uuid for it in moved if it.timer for job in it.jobs}
-    back = [jobs[it.uuid] for it in restored if it.uuid in jobs]
-    if names := [it["name"] for it in back if it["uuid"] in timers and AT_BOOT in it["tags"]]:
+    timers = {job.uuid for original in moved if original.timer for job in original.jobs}
+    stored_jobs = [jobs[job.uuid] for job in restored if job.uuid in jobs]
+    timer_jobs = [job for job in stored_jobs if job["uuid"] in timers]
+    if names := [job["name"] for job in timer_jobs if AT_BOOT in job["tags"]]:
         say(f"warning: systemd may start a timer with a boot trigger at once: {_some(names)}")
-    if names := [it["name"] for it in back if it["jitter"]]:
+    if names := [job["name"] for job in stored_jobs if job["jitter"]]:
         say(f"warning: a slot that still waits for its random delay won't run: {_some(names)}")
-    changed = [it for it in restored if it.uuid in jobs and it.work != move.work_of(jobs[it.uuid])]
+    changed = [
+        job for job in restored if job.uuid in jobs and job.work != move.work_of(jobs[job.uuid])
+    ]
     if changed:
-        names = [jobs[it.uuid]["name"] for it in changed]
+        names = [jobs[job.uuid]["name"] for job in changed]
         say(f"warning: edited since the move, but restored as they were: {_some(names)}")
-    left = [it for it in stopping if it["uuid"] not in ids]
-    if left:
-        say(f"warning: {count(len(left), 'job')} will stop: {_some([it['name'] for it in left])}")
+    unrestored = [job for job in stopping if job["uuid"] not in restored_uuids]
+    if unrestored:
+        names = [job["name"] for job in unrestored]
+        say(f"warning: {count(len(names), 'job')} will stop: {_some(names)}")
     else:
-        say(f"no {'other ' * bool(ids)}job will stop")
-    if changed or any(it["schedule"] or AT_BOOT in it["tags"] for it in left):
+        say(f"no {other}job will stop")
+    if changed or any(job["schedule"] or AT_BOOT in job["tags"] for job in unrestored):
         say("  hint: `everbell export --crontab --system` writes jobs as a crontab;")
         say("  after the uninstall, call the program by its full path")
 
 
 def _units(kind: Kind) -> list[Path]:
-    return [it for it in (kind.unit, *[TMP_UNIT] * (kind is NODE)) if it.exists()]
+    units = (kind.unit, TMP_UNIT) if kind is NODE else (kind.unit,)
+    return [unit for unit in units if unit.exists()]
 
 
 def _stop_steps(kind: Kind, *, is_readable: bool, delete_data: bool) -> Iterator[Step]:
@@ -299,17 +341,17 @@ def _stop_steps(kind: Kind, *, is_readable: bool, delete_data: bool) -> Iterator
 def _stop_others(kind: Kind) -> None:
     """Stop nodes that systemd doesn't reach, such as one that was started by hand."""
     words = (str(service.own_program()), "--config", str(config_in(kind.home)), "stop")
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    if done.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
-        message = f"a node is still running in {kind.home}: {' '.join(done.stderr.split())}"
+    process = subprocess.run(words, capture_output=True, text=True, check=False)
+    if process.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
+        message = f"a node is still running in {kind.home}: {' '.join(process.stderr.split())}"
         raise ConflictError(message, hint="stop it, then run this command again")
 
 
 def _refuse_living_nodes(kind: Kind, *, delete_data: bool) -> None:
     """Raise ConflictError if a node runs in the service's directory, or may do so."""
-    at = _state_of(kind)
+    cli_state = _state_of(kind)
     try:
-        nodes = local_nodes.find(at, at.load(notes=False))
+        nodes = local_nodes.find(cli_state, cli_state.load(notes=False))
     except (EverbellError, ClientError):
         if delete_data:
             _refuse_unasked_nodes(kind)
@@ -359,7 +401,8 @@ def _remove_steps(kind: Kind, *, delete_data: bool) -> Iterator[Step]:
             yield Step(f"delete {kind.home}, with {lost}", partial(_delete, kind.home))
         if service.has_user(kind):
             yield Step(f"delete the user {kind.user}", partial(run_program, "userdel", kind.user))
-    is_needed = (AGENT if kind is NODE else NODE).unit.exists()
+    other_kind = AGENT if kind is NODE else NODE
+    is_needed = other_kind.unit.exists()
     link = service.LINK
     if link.is_symlink() and link.readlink() == service.own_program() and not is_needed:
         yield Step(f"remove the link {link}", link.unlink)

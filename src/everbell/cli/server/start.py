@@ -78,28 +78,30 @@ def start(
     **others: str | None,
 ) -> int:
     """Start a node: scheduler, workers and API. Stop it with Ctrl-C or `everbell stop`."""
-    at = state()
-    if at.server:
+    cli_state = state()
+    if cli_state.server:
         raise UsageError("`start` starts a node here, not on a --server", hint="use --host")
-    apply_assignments(at, assignments)
-    at.overrides |= compat.settings_from_flags({k: v for k, v in others.items() if v is not None})
+    apply_assignments(cli_state, assignments)
+    flags = {name: value for name, value in others.items() if value is not None}
+    cli_state.overrides |= compat.settings_from_flags(flags)
     for name, value in (("host", host), ("port", port)):
         if value is not None:
-            at.overrides[f"server.{name}"] = str(value)
+            cli_state.overrides[f"server.{name}"] = str(value)
     if log_level:
-        at.overrides["log.level"] = log_level
+        cli_state.overrides["log.level"] = log_level
     program = _program(target) if target else None
     if program is not None:
         for name, value in program.settings.items():
-            at.overrides.setdefault(name, value)
+            cli_state.overrides.setdefault(name, value)
     if prepare:
         from everbell.cli.server.config import set_up as set_up_directory
 
-        at.config = at.config or os.environ.get("EVERBELL_CONFIG")  # the one that it starts with
-        home = Path(at.config).expanduser().parent if at.config else Path()
-        if not at.set_up_program(home, new=False):
-            set_up_directory(at, home)
-    loaded = at.load(own=True)
+        # Set up the configuration that the node starts with.
+        cli_state.config = cli_state.config or os.environ.get("EVERBELL_CONFIG")
+        home = Path(cli_state.config).expanduser().parent if cli_state.config else Path()
+        if not cli_state.set_up_program(home, new=False):
+            set_up_directory(cli_state, home)
+    loaded = cli_state.load(own=True)
     if processes > 1:
         _refuse_unshared(loaded.settings)
     return serve(loaded, program, database_only=database_only, link=link, processes=processes)
@@ -108,14 +110,14 @@ def start(
 def _refuse_unshared(settings: Settings) -> None:
     """Raise UsageError for settings that several processes on one port can't share."""
     own_ports = "start one node for each core instead, each with its own --port"
-    for is_set, why, hint in (
+    for is_set, setting, hint in (
         (settings.database.url == "memory:", "a database in memory", "set database.url"),
         (settings.cluster.members, "cluster.members", "add machines to the cluster instead"),
         # Each scrape would reach another process, so the counters would jump.
         (settings.telemetry.metrics, "telemetry.metrics", own_ports),
     ):
         if is_set:
-            raise UsageError(f"--processes can't be used with {why}", hint=hint)
+            raise UsageError(f"--processes can't be used with {setting}", hint=hint)
 
 
 def serve(
@@ -148,16 +150,18 @@ def serve(
         text = "the database of the cluster is ready; no jobs run here · Ctrl-C to stop"
         asyncio.run(serve_database(loaded, secrets, lambda: say(text)))
         return 0
-    runs = program.program() if program is not None else None
+    node_program = program.program() if program is not None else None
     if program is not None:
         # The child process of a run doesn't see the options of this command.
         variables = {"EVERBELL_CONFIG": str(loaded.path)} if loaded.path else {}
         if loaded.origins["database.url"] == "flag":
             variables["EVERBELL_DATABASE_URL"] = loaded.settings.database.url
         program.functions.child_environment.update(variables)
-    if not (sys.stderr.isatty() if link is None else link):
-        return run_node(loaded, secrets, partial(_show_ready, loaded), runs, processes)
-    return _serve_with_link(loaded, secrets, runs, processes)
+    if link is None:
+        link = sys.stderr.isatty()
+    if not link:
+        return run_node(loaded, secrets, partial(_show_ready, loaded), node_program, processes)
+    return _serve_with_link(loaded, secrets, node_program, processes)
 
 
 def _serve_with_link(
@@ -204,28 +208,29 @@ def _program(target: str) -> Any:
         raise UsageError(f"no module {module_name!r}", hint=hint) from None
     except Exception as error:  # noqa: BLE001  (the program's own code may raise anything)
         raise _import_error(module_name, error) from None
-    found = getattr(module, name, None)
-    if not hasattr(found, "program"):
-        known = [
-            one
-            for one, value in vars(module).items()
+    app = getattr(module, name, None)
+    if not hasattr(app, "program"):
+        app_names = [
+            attribute
+            for attribute, value in vars(module).items()
             if hasattr(value, "program") and not isinstance(value, type)
         ]
-        hint = (
-            f"did you mean {module_name}:{known[0]}?" if known else "create one: app = Everbell()"
-        )
+        if app_names:
+            hint = f"did you mean {module_name}:{app_names[0]}?"
+        else:
+            hint = "create one: app = Everbell()"
         raise UsageError(f"{module_name} has no Everbell object {name!r}", hint=hint)
-    return found
+    return app
 
 
 def _import_error(module_name: str, error: Exception) -> UsageError:
     """Return why a module can't be imported, and the line of the program where it fails."""
-    own = [
+    frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
         if "importlib" not in frame.filename and Path(frame.filename) != Path(__file__)
     ]
-    where = f"{Path(own[-1].filename).name}, line {own[-1].lineno}" if own else ""
+    where = f"{Path(frames[-1].filename).name}, line {frames[-1].lineno}" if frames else ""
     if isinstance(error, SyntaxError):
         where = f"{Path(error.filename or '').name}, line {error.lineno}"
     message = f"module {module_name!r} can't be imported: {type(error).__name__}: {error}"

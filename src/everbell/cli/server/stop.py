@@ -42,8 +42,9 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
     Running jobs have execution.shutdown_grace seconds to finish, also those from before a restart.
     """
     loaded = state().load_here("stop")
-    if let_finish and (why := why_not_finishing(loaded.settings)):
-        raise _cannot_finish("this node", why)
+    obstacle = why_not_finishing(loaded.settings)
+    if let_finish and obstacle:
+        raise _cannot_finish("this node", obstacle)
     nodes = local_nodes.find(state(), loaded, name)
     current = nodes.current
     finishing = nodes.finishing
@@ -51,9 +52,9 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
         # A node without an address is part of another program, which this command never stops.
         if unknown := [node for node in nodes.unknown if node.get("address") != ""]:
             raise _cannot_tell(unknown[0], loaded.directory)
-        what = f"node `{name}`" if name else "node"
+        subject = f"node `{name}`" if name else "node"
         hint = "run this on the node's machine; `everbell status` lists the nodes"
-        raise NotFoundError(f"no {what} is running in {loaded.directory}", hint=hint)
+        raise NotFoundError(f"no {subject} is running in {loaded.directory}", hint=hint)
     if len(current) > 1:
         names = ", ".join(local.node["name"] for local in current)
         raise UsageError(f"{len(current)} nodes are running here", hint=f"choose one: {names}")
@@ -79,39 +80,39 @@ def _cannot_tell(node: Mapping[str, Any], directory: str) -> ConflictError:
     return ConflictError(message, hint=hint)
 
 
-def _shut_down(what: str, processes: list[psutil.Process], loaded: Loaded) -> int | None:
+def _shut_down(subject: str, processes: list[psutil.Process], loaded: Loaded) -> int | None:
     for process in processes:
         with contextlib.suppress(psutil.NoSuchProcess):
             process.terminate()
     grace_s = loaded.settings.execution.shutdown_grace
-    say(f"stopping {what}; running jobs have {grace_s:g} s to finish")
+    say(f"stopping {subject}; running jobs have {grace_s:g} s to finish")
     _wait(lambda: all(map(has_ended, processes)), grace_s + STOP_EXTRA_S)
-    if left := [str(it.pid) for it in processes if not has_ended(it)]:
-        say(f"{what} is still running (pid {', '.join(left)})")
+    if living_pids := [str(process.pid) for process in processes if not has_ended(process)]:
+        say(f"{subject} is still running (pid {', '.join(living_pids)})")
         return EXIT_PENDING
-    say(f"{what} stopped")
+    say(f"{subject} stopped")
     return None
 
 
 def _step_aside(node: Mapping[str, Any], process: psutil.Process, directory: str) -> int | None:
-    what = f"node {node['name']}"
+    subject = f"node {node['name']}"
     if not node["address"]:
-        raise _cannot_finish(what, "it is part of another program")
+        raise _cannot_finish(subject, "it is part of another program")
     if not _handles_restart(node):
-        raise _cannot_finish(what, "it runs an older version")
+        raise _cannot_finish(subject, "it runs an older version")
     with contextlib.suppress(psutil.NoSuchProcess):
         process.send_signal(signal.SIGUSR2)
     # A supervisor ends when all its nodes have stepped aside.
     if not _wait(lambda: has_ended(process) or process.pid in finishing_pids(directory), ASIDE_S):
-        say(f"{what} hasn't confirmed that its port is free (pid {process.pid}); see its log")
+        say(f"{subject} hasn't confirmed that its port is free (pid {process.pid}); see its log")
         return EXIT_PENDING
-    say(f"{what} has freed its port, and ends when its running jobs have finished")
+    say(f"{subject} has freed its port, and ends when its running jobs have finished")
     return None
 
 
-def _cannot_finish(what: str, why: str) -> UsageError:
+def _cannot_finish(subject: str, reason: str) -> UsageError:
     hint = "`everbell node drain NAME`, wait for its jobs, then `everbell stop`"
-    return UsageError(f"{what} can't finish its jobs beside a new node: {why}", hint=hint)
+    return UsageError(f"{subject} can't finish its jobs beside a new node: {reason}", hint=hint)
 
 
 def _handles_restart(node: Mapping[str, Any]) -> bool:
@@ -119,7 +120,9 @@ def _handles_restart(node: Mapping[str, Any]) -> bool:
     with contextlib.suppress(OSError):
         for line in Path(f"/proc/{node['pid']}/status").read_bytes().splitlines():
             if line.startswith(b"SigCgt:"):
-                return bool(int(line.split()[1], 16) >> (signal.SIGUSR2 - 1) & 1)
+                caught_signals = int(line.split()[1], 16)
+                restart_bit = 1 << (signal.SIGUSR2 - 1)  # the lowest bit is signal 1
+                return bool(caught_signals & restart_bit)
     return node["version"] not in KILLED_BY_RESTART
 
 

@@ -53,12 +53,13 @@ async def add(services: Services, actor: Actor, samples: Sequence[Sample]) -> No
     actor.require("admin")
     now_us = services.clock.now_us()
     stored = list[Job]()
-    for it in samples:
-        then = _Earlier(services.clock, int(it.age_h * HOUR_US) + now_us % (60 * US))
-        stored += await jobs.create(dataclasses.replace(services, clock=then), actor, [it.draft])
+    for sample in samples:
+        age_us = int(sample.age_h * HOUR_US) + now_us % (60 * US)
+        past_services = dataclasses.replace(services, clock=_Earlier(services.clock, age_us))
+        stored += await jobs.create(past_services, actor, [sample.draft])
     await services.store.remember(name_scope(NODE), NODE, b"", now_us)
     pairs = zip(stored, samples, strict=True)
-    await asyncio.gather(*(_add_runs(services, job, it, now_us) for job, it in pairs))
+    await asyncio.gather(*(_add_runs(services, job, sample, now_us) for job, sample in pairs))
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -82,7 +83,22 @@ class _Earlier:
 
 
 def _is_within(hours: tuple[float, float], at_us: int, now_us: int) -> bool:
-    return hours[1] <= (now_us - at_us) / HOUR_US < hours[0]
+    start_h, end_h = hours
+    return end_h <= (now_us - at_us) / HOUR_US < start_h
+
+
+class _Period(NamedTuple):
+    """Slots that are decided together: those of an outage, or else those of a day."""
+
+    outage_end_h: float = 0
+    day: int = 0
+
+
+def _period_of(slot_us: int, now_us: int) -> _Period:
+    for start_h, end_h in OUTAGES_H:
+        if _is_within((start_h, end_h), slot_us, now_us):
+            return _Period(outage_end_h=end_h)
+    return _Period(day=slot_us // (24 * HOUR_US))
 
 
 async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -> None:
@@ -94,40 +110,39 @@ async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -
     # Runs that would still be running are left to the real node.
     until_us = now_us - int(1.2 * sample.takes_s * US)
     slots = schedule.slots_us(job.next_slot_us - 1, 100_000, until_us)
-    latest_us = slots[-WITH_OUTPUT:][0] if slots else 0
-
-    def part(at_us: int) -> tuple[float, int]:
-        """Return when the outage of a slot ended, in hours ago, or else its day."""
-        ends = [it[1] for it in OUTAGES_H if _is_within(it, at_us, now_us)]
-        return (ends[0], 0) if ends else (0, at_us // (24 * HOUR_US))
-
-    for (back_h, _), group in groupby(slots, part):
-        *earlier, last_us = found = list(group)
-        at_us = found[0]
-        marks = []
-        claims = [Claim(slot, slot, "schedule", None) for slot in found]
-        if back_h:
-            at_us = now_us - int(back_h * HOUR_US)
+    output_from_us = slots[-WITH_OUTPUT:][0] if slots else 0
+    for period, group in groupby(slots, lambda slot_us: _period_of(slot_us, now_us)):
+        period_slots = list(group)
+        first_us = period_slots[0]
+        last_us = period_slots[-1]
+        if period.outage_end_h:
+            at_us = now_us - int(period.outage_end_h * HOUR_US)
             claims = [Claim(last_us, at_us, "catch_up", None)]
-            marks = [SlotDecision(slot, "missed", "misfire") for slot in earlier]
-        cursors = (found[0], schedule.next_us(last_us))
+            marks = [SlotDecision(slot, "missed", "misfire") for slot in period_slots[:-1]]
+        else:
+            at_us = first_us
+            claims = [Claim(slot, slot, "schedule", None) for slot in period_slots]
+            marks = []
+        cursors = (first_us, schedule.next_us(last_us))
         decision = Decision(
             job.id, job.project_id, job.version, *cursors, tuple(claims), tuple(marks)
         )
         [decided] = await store.decide(NODE, [decision], at_us)
-        ends = [_ended(run, sample, now_us, latest_us) for run in decided.runs]
+        ends = [_ended(run, sample, now_us, output_from_us) for run in decided.runs]
         await store.append_output([chunk for _, chunks in ends for chunk in chunks])
         await store.finish([finish for finish, _ in ends], now_us)
 
 
-def _ended(run: Run, it: Sample, now_us: int, latest_us: int) -> tuple[Finish, list[OutputChunk]]:
+def _ended(
+    run: Run, sample: Sample, now_us: int, output_from_us: int
+) -> tuple[Finish, list[OutputChunk]]:
     """Return the end of a run, and its output. The same slot always gives the same numbers."""
     chance = zlib.crc32(run.id.encode()) / 2**32
-    has_failed = _is_within(it.failing_h, run.key.slot_us, now_us)
+    has_failed = _is_within(sample.failing_h, run.key.slot_us, now_us)
     started_us = run.due_us + int(800 + chance * 4000)
-    takes_us = int(it.takes_s * US * (0.8 + 0.4 * chance) * (0.35 if has_failed else 1))
-    output = it.output.encode() if has_failed or run.key.slot_us >= latest_us else b""
-    errors = it.errors.encode() if has_failed else b""
+    takes_us = int(sample.takes_s * US * (0.8 + 0.4 * chance) * (0.35 if has_failed else 1))
+    output = sample.output.encode() if has_failed or run.key.slot_us >= output_from_us else b""
+    errors = sample.errors.encode() if has_failed else b""
     chunks = [
         OutputChunk(run.key, 1, offset, stream, started_us + takes_us, data)
         for offset, stream, data in ((0, "out", output), (len(output), "err", errors))
@@ -138,8 +153,8 @@ def _ended(run: Run, it: Sample, now_us: int, latest_us: int) -> tuple[Finish, l
         state="failed" if has_failed else "succeeded",
         started_us=started_us,
         finished_us=started_us + takes_us,
-        code=int(has_failed),
-        error=it.error if has_failed else "",
+        code=1 if has_failed else 0,
+        error=sample.error if has_failed else "",
         output_bytes=len(output) + len(errors),
         failures="count" if has_failed else "reset",
     )

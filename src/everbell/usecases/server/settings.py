@@ -25,11 +25,11 @@ async def visible(services: Services, actor: Actor) -> list[Setting]:
     """Return every setting, for an administrator of all projects. Raises ForbiddenError."""
     actor.require("admin")
     actor.require_all_projects("read the settings")
-    found = []
+    settings = []
     for name, field in all_fields().items():
         value = field.of(services.settings)
-        found.append(Setting(name, _shown(name, value), value == field.default, field.doc))
-    return found
+        settings.append(Setting(name, _shown(name, value), value == field.default, field.doc))
+    return settings
 
 
 def _shown(name: str, value: Any) -> Any:
