@@ -56,7 +56,8 @@ def add(
     from everbell.cli.output import print_json
 
     body = {"name": name, "labels": labels, "project": project}
-    body |= {"container_jobs": container_jobs} if container_jobs else {}
+    if container_jobs:
+        body["container_jobs"] = container_jobs
     added = connect(state(), changes=True).call("agents_add", body=body)
     token = added["data"]["token"]
     if warning := address_warning(Token.parse(token).url):
@@ -92,8 +93,8 @@ def remove(name: str, *, yes: bool) -> None:
     from everbell.cli.connection import connect
 
     api = connect(state(), changes=True)
-    for found in api.pages("agents_list", {})["data"]:
-        if found["name"] == name and found["state"] not in {"invited", "expired"}:
+    for listed_agent in api.pages("agents_list", {})["data"]:
+        if listed_agent["name"] == name and listed_agent["state"] not in {"invited", "expired"}:
             confirm(f"Remove agent {name}, and kill the commands that it is running?", yes=yes)
     api.call("agents_remove", name)
     say(f"agent {name} removed")

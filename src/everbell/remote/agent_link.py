@@ -59,7 +59,7 @@ def check_url(url: str, *, allow_http: bool) -> None:
     try:
         parts = urlsplit(url)
         host = parts.hostname or ""
-        _ = parts.port
+        _ = parts.port  # raises ValueError for an invalid port
     except ValueError:
         parts = urlsplit("")
         host = ""
@@ -137,10 +137,10 @@ class HttpLink:
     def _connection(self) -> HTTPConnection:
         """Return a connection that the server hasn't closed, or a new one that isn't open yet."""
         while self._idle:
-            known = self._idle.pop()
-            if known.sock is not None and not _has_data(known.sock):
-                return known
-            known.close()
+            idle_connection = self._idle.pop()
+            if idle_connection.sock is not None and not _has_data(idle_connection.sock):
+                return idle_connection
+            idle_connection.close()
         host = self._parts.hostname or ""
         timeout = MAX_WAIT_S + TIMEOUT_S
         if self._tls is None:
@@ -149,19 +149,20 @@ class HttpLink:
         proxy = self._proxy
         if proxy is None:
             return HTTPSConnection(host, port, timeout=timeout, context=self._tls)
-        login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
-        made = HTTPSConnection(
+        login = unquote(f"{proxy.username}:{proxy.password or ''}").encode()
+        headers = {}
+        if proxy.username:
+            headers["Proxy-Authorization"] = f"Basic {b64encode(login).decode()}"
+        connection = HTTPSConnection(
             proxy.hostname or "", proxy.port or 80, timeout=timeout, context=self._tls
         )
-        made.set_tunnel(
-            host, port, {"Proxy-Authorization": f"Basic {login}"} if proxy.username else {}
-        )
-        return made
+        connection.set_tunnel(host, port, headers)
+        return connection
 
     async def _exchange(self, route: str, body: bytes | None, limit_s: float) -> tuple[int, bytes]:
         """Return the status and the body of the response. Raises OSError, HTTPException."""
         connection = self._connection()
-        result = Future[tuple[int, bytes]]()
+        future = Future[tuple[int, bytes]]()
         path = f"{self._parts.path}/api/v1/agent/{route}"
         headers = {**self._headers, "content-type": "application/json"}
 
@@ -169,29 +170,29 @@ class HttpLink:
             try:
                 connection.request("GET" if body is None else "POST", path, body, headers)
                 with connection.getresponse() as response:
-                    result.set_result((response.status, response.read(MAX_REPLY_BYTES)))
+                    future.set_result((response.status, response.read(MAX_REPLY_BYTES)))
             except (OSError, HTTPException, ValueError) as error:
-                result.set_exception(error)
+                future.set_exception(error)
 
         # Not a thread of a pool: a name lookup that hangs must not delay the agent's exit.
-        result.set_running_or_notify_cancel()
+        future.set_running_or_notify_cancel()
         threading.Thread(target=exchange, daemon=True).start()
         try:
             async with asyncio.timeout(limit_s):
-                answer = await asyncio.wrap_future(result)
+                answer = await asyncio.wrap_future(future)
         except BaseException:
             if (connected := connection.sock) is not None:
                 with contextlib.suppress(OSError):
                     socket.socket.shutdown(connected, socket.SHUT_RDWR)  # ends the thread's wait
-            result.add_done_callback(lambda _: connection.close())
+            future.add_done_callback(lambda _: connection.close())
             raise
         self._idle.append(connection)
         return answer
 
     async def _send(self, route: str, message: Message | None, kind: type[T], limit_s: float) -> T:
         try:
-            sent = None if message is None else msgspec.json.encode(message)
-            status, body = await self._exchange(route, sent, limit_s)
+            request_body = None if message is None else msgspec.json.encode(message)
+            status, body = await self._exchange(route, request_body, limit_s)
         except ssl.SSLCertVerificationError as error:
             problem = f"the certificate of {self._url} is not trusted: {error.verify_message}"
             hint = "for a private authority, set SSL_CERT_FILE to its certificate"
@@ -213,14 +214,14 @@ class HttpLink:
             problem = msgspec.json.decode(body, type=_Problem)
         except (msgspec.MsgspecError, RecursionError):
             problem = _Problem()
-        for final in (AuthenticationError, ConflictError):
-            if (status, problem.code) == (final.status, final.code):
-                return final(problem.detail, hint=problem.hint)
+        for fatal_error in (AuthenticationError, ConflictError):
+            if (status, problem.code) == (fatal_error.status, fatal_error.code):
+                return fatal_error(problem.detail, hint=problem.hint)
         hint = problem.hint
         if status == HTTPStatus.NOT_FOUND:
             hint = "check the address; a node of a version without agents needs an upgrade"
-        kind = Refused if status in _REFUSALS else StoreUnavailable
-        return kind(f"{self._url} answered {status} {problem.detail}".strip(), hint=hint)
+        error_type = Refused if status in _REFUSALS else StoreUnavailable
+        return error_type(f"{self._url} answered {status} {problem.detail}".strip(), hint=hint)
 
 
 def _has_data(idle: socket.socket) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import contextlib
 import hashlib
 from typing import Any, TypeVar
 from urllib.parse import quote_plus, urlencode
@@ -72,24 +71,28 @@ class OidcProvider:
         self._reading = asyncio.Lock()
         self._discovery: _Discovery | ProviderUnavailable | None = None
         self._keys: KeySet | None = None
-        self._discovered_s = self._keys_read_s = float("-inf")
+        self._discovered_s = float("-inf")
+        self._keys_read_s = float("-inf")
 
     async def authorization_url(self, flow: Flow) -> str:
         """Return the provider's page at which a person signs in. Raises ProviderUnavailable."""
-        known = await self._discover()
+        discovery = await self._discover()
         digest = hashlib.sha256(flow.verifier.encode()).digest()
-        usual = ("email", "profile", *(("groups",) if "groups" in known.scopes_supported else ()))
+        default_scopes = ["email", "profile"]
+        if "groups" in discovery.scopes_supported:
+            default_scopes.append("groups")
+        scopes = ("openid", *(self._settings.scopes or default_scopes))
         query = {
             "response_type": "code",
             "client_id": self._settings.client_id,
             "redirect_uri": self._redirect_url,
-            "scope": " ".join(dict.fromkeys(("openid", *(self._settings.scopes or usual)))),
+            "scope": " ".join(dict.fromkeys(scopes)),
             "state": flow.state,
             "nonce": flow.nonce,
             "code_challenge": base64.urlsafe_b64encode(digest).decode().rstrip("="),
             "code_challenge_method": "S256",
         }
-        return _with_query(known.authorization_endpoint, query)
+        return _with_query(discovery.authorization_endpoint, query)
 
     async def sign_out_url(self, return_url: str) -> str | None:
         """Return the provider's page at which a person signs out; None = it offers none.
@@ -107,38 +110,48 @@ class OidcProvider:
 
     async def identify(self, flow: Flow, code: str) -> Identity:
         """Return the person of a code. Raises AuthenticationError, ProviderUnavailable."""
-        known = await self._discover()
+        discovery = await self._discover()
         settings = self._settings
-        tokens = await self._exchange(known, flow, code)
-        claims = await self._verified(known, tokens.id_token, flow.nonce)
-        is_lacking = not (settings.groups_claim in claims and "email" in claims)
-        more: dict[str, Any] = {}
+        tokens = await self._exchange(discovery, flow, code)
+        claims = await self._verified(discovery, tokens.id_token, flow.nonce)
+        needs_user_info = not (settings.groups_claim in claims and "email" in claims)
+        user_info: dict[str, Any] = {}
         # Okta says only there that an address is verified.
-        if known.userinfo_endpoint and (is_lacking or "email_verified" not in claims):
+        if discovery.userinfo_endpoint and (needs_user_info or "email_verified" not in claims):
             headers = {"authorization": f"Bearer {tokens.access_token}"}
-            with contextlib.suppress(*() if is_lacking else (ProviderUnavailable,)):
-                more = await self._request(known.userinfo_endpoint, dict[str, Any], headers)
-                if more.get("sub") != claims["sub"]:
+            try:
+                endpoint = discovery.userinfo_endpoint
+                user_info = await self._request(endpoint, dict[str, Any], headers)
+            except ProviderUnavailable:
+                if needs_user_info:
+                    raise
+            else:
+                if user_info.get("sub") != claims["sub"]:
                     raise AuthenticationError("the provider's user info is about another person")
         return identity_of(
-            claims, more, groups_claim=settings.groups_claim, trusts_emails=settings.trust_emails
+            claims,
+            user_info,
+            groups_claim=settings.groups_claim,
+            trusts_emails=settings.trust_emails,
         )
 
-    async def _exchange(self, known: _Discovery, flow: Flow, code: str) -> _Tokens:
+    async def _exchange(self, discovery: _Discovery, flow: Flow, code: str) -> _Tokens:
         client = self._settings.client_id
         secret = self._settings.client_secret
         form = {"grant_type": "authorization_code", "code": code, "code_verifier": flow.verifier}
         form["redirect_uri"] = self._redirect_url
-        methods = known.token_endpoint_auth_methods_supported
+        methods = discovery.token_endpoint_auth_methods_supported
         tokens = None
         if secret and "client_secret_basic" in methods:
             pair = f"{quote_plus(client)}:{quote_plus(secret)}"
             headers = {"authorization": f"Basic {base64.b64encode(pair.encode()).decode()}"}
-            tokens = await self._request(known.token_endpoint, _Tokens, headers, form)
+            tokens = await self._request(discovery.token_endpoint, _Tokens, headers, form)
         # The provider's list doesn't say which of its methods this client is registered for.
         if tokens is None or (tokens.error in _WRONG_CLIENT and "client_secret_post" in methods):
-            form |= {"client_id": client} | ({"client_secret": secret} if secret else {})
-            tokens = await self._request(known.token_endpoint, _Tokens, {}, form)
+            form["client_id"] = client
+            if secret:
+                form["client_secret"] = secret
+            tokens = await self._request(discovery.token_endpoint, _Tokens, {}, form)
         if tokens.error or not tokens.id_token:
             is_ours = tokens.error in _WRONG_CLIENT
             detail = f" ({tokens.error_description[:300]!r})" if tokens.error_description else ""
@@ -148,34 +161,36 @@ class OidcProvider:
             )
         return tokens
 
-    async def _verified(self, known: _Discovery, token: str, nonce: str) -> dict[str, Any]:
+    async def _verified(self, discovery: _Discovery, token: str, nonce: str) -> dict[str, Any]:
         """Return the claims of an ID token that is meant for this attempt."""
         client = self._settings.client_id
         registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
         try:
             try:
-                found = jwt.decode(token, await self._key_set(known, KEYS_MAX_S), registry=registry)
-            except (InvalidKeyIdError, BadSignatureError):
-                found = jwt.decode(token, await self._key_set(known, KEYS_MIN_S), registry=registry)
+                keys = await self._key_set(discovery, KEYS_MAX_S)
+                decoded = jwt.decode(token, keys, registry=registry)
+            except (InvalidKeyIdError, BadSignatureError):  # the provider may have new keys
+                keys = await self._key_set(discovery, KEYS_MIN_S)
+                decoded = jwt.decode(token, keys, registry=registry)
             jwt.JWTClaimsRegistry(
                 now=self._clock.now_us() // US,
                 leeway=LEEWAY_S,
-                iss={"essential": True, "value": known.issuer},
+                iss={"essential": True, "value": discovery.issuer},
                 aud={"essential": True, "value": client},
                 azp={"value": client},
                 nonce={"essential": True, "value": nonce},
                 sub={"essential": True},
                 exp={"essential": True},
-            ).validate(found.claims)
+            ).validate(decoded.claims)
         except (JoseError, ValueError, TypeError) as error:
             cause = str(error) if isinstance(error, JoseError) else "it can't be read"
             raise AuthenticationError(f"the provider's ID token is invalid: {cause:.200}") from None
-        return found.claims
+        return decoded.claims
 
-    async def _key_set(self, known: _Discovery, max_age_s: float) -> KeySet:
+    async def _key_set(self, discovery: _Discovery, max_age_s: float) -> KeySet:
         async with self._reading:
             if self._keys is None or self._clock.monotonic() - self._keys_read_s >= max_age_s:
-                published: Any = await self._request(known.jwks_uri, dict[str, Any])
+                published: Any = await self._request(discovery.jwks_uri, dict[str, Any])
                 try:
                     self._keys = KeySet.import_key_set(published)
                 except (JoseError, KeyError, ValueError, TypeError):
@@ -198,13 +213,13 @@ class OidcProvider:
 
     async def _read_discovery(self) -> _Discovery:
         issuer = self._settings.issuer.rstrip("/")
-        found = await self._request(f"{issuer}/.well-known/openid-configuration", _Discovery)
-        if found.issuer.rstrip("/") != issuer:
-            raise self._unavailable(f"it names another issuer, {found.issuer:.200}")
-        urls = (found.authorization_endpoint, found.token_endpoint, found.jwks_uri)
-        if not all(map(is_protected, (*urls, found.userinfo_endpoint or issuer))):
+        discovery = await self._request(f"{issuer}/.well-known/openid-configuration", _Discovery)
+        if discovery.issuer.rstrip("/") != issuer:
+            raise self._unavailable(f"it names another issuer, {discovery.issuer:.200}")
+        urls = (discovery.authorization_endpoint, discovery.token_endpoint, discovery.jwks_uri)
+        if not all(map(is_protected, (*urls, discovery.userinfo_endpoint or issuer))):
             raise self._unavailable("one of its endpoints is not an https:// URL")
-        return found
+        return discovery
 
     async def _request(
         self,
@@ -215,6 +230,8 @@ class OidcProvider:
     ) -> T:
         """Return the JSON of a GET, or of a POST of ``form``. Raises ProviderUnavailable."""
         method = "POST" if form else "GET"
+        # The token endpoint explains a refusal in the body of a 400 or 401.
+        readable_statuses = (200, 400, 401) if form else (200,)
         body = b""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         try:
@@ -224,10 +241,11 @@ class OidcProvider:
                     method, url, headers=headers, data=form, allow_redirects=False
                 ) as answer,
             ):
-                if answer.status not in ((200, 400, 401) if form else (200,)):
+                if answer.status not in readable_statuses:
                     raise self._unavailable(f"{url} answered with status {answer.status}")
                 async for chunk in answer.content.iter_any():
-                    if len(body := body + chunk) > MAX_BYTES:
+                    body += chunk
+                    if len(body) > MAX_BYTES:
                         raise self._unavailable(f"the answer of {url} is larger than 1 MiB")
             return msgspec.json.decode(body, type=kind)
         except TimeoutError:
@@ -237,8 +255,8 @@ class OidcProvider:
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise self._unavailable(f"the answer of {url} can't be read: {error}") from None
 
-    def _unavailable(self, why: str) -> ProviderUnavailable:
+    def _unavailable(self, reason: str) -> ProviderUnavailable:
         return ProviderUnavailable(
-            f"the provider {self._settings.issuer} is unavailable: {why:.300}",
+            f"the provider {self._settings.issuer} is unavailable: {reason:.300}",
             hint="try again later, or get a link with `everbell open` on a node's machine",
         )

@@ -76,28 +76,30 @@ async def add(
     if project is not None:
         project_id = (await projects.find(services, actor, project)).id
     if container_jobs is not None:
-        for_labels = (await projects.find(services, actor, container_jobs)).id
-        if project_id not in {None, for_labels}:
+        container_project_id = (await projects.find(services, actor, container_jobs)).id
+        if project_id not in {None, container_project_id}:
             message = "is not the project of the agent"
             hint = "give the same one"
             raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
-        labels = (*labels, f"{CONTAINER_JOBS_LABEL}={for_labels}")
+        labels = (*labels, f"{CONTAINER_JOBS_LABEL}={container_project_id}")
     store = services.store
     now_us = services.clock.now_us()
     existing = await _credentials(store)
     if len(existing) >= MAX_AGENTS:
         raise LimitError(f"there are {MAX_AGENTS} agents", hint="remove some")
     nodes = await store.list_nodes()
-    if any(name in {it.host, it.name} for it in nodes if not it.is_agent):
+    if any(name in {node.host, node.name} for node in nodes if not node.is_agent):
         hint = "choose another name; if that node is gone, see `everbell node remove`"
         raise ConflictError(f"a node already has the name {name!r}", hint=hint)
-    for old in (it for it in existing if it.name == name):
-        if has_joined(old):
+    for other in existing:
+        if other.name != name:
+            continue
+        if has_joined(other):
             raise _name_taken(name)
-        await _revoke(services, actor, old)
+        await _revoke(services, actor, other)
     await _forget_sessions(services, name, nodes)  # of an agent whose project was deleted
     secret = api_secret(services.entropy)
-    new = Credential(
+    credential = Credential(
         id=0,
         uuid=uuid7(services.clock, services.entropy),
         name=name,
@@ -110,12 +112,13 @@ async def add(
         kind="agent",
         origin=" ".join(dict.fromkeys(labels)),
     )
-    new = await audited_store(services, actor, "agent.add", target=name).add_credential(new)
-    if any(it.name == name and it.id < new.id for it in await _credentials(store)):
-        await _revoke(services, actor, new)  # another request was faster
+    audited = audited_store(services, actor, "agent.add", target=name)
+    credential = await audited.add_credential(credential)
+    if any(other.name == name and other.id < credential.id for other in await _credentials(store)):
+        await _revoke(services, actor, credential)  # another request was faster
         raise _name_taken(name)
-    token = Token(services.settings.server.url, new.api_key, secret)
-    return AgentStatus(credential=new, state="invited"), token
+    token = Token(services.settings.server.url, credential.api_key, secret)
+    return AgentStatus(credential=credential, state="invited"), token
 
 
 def _name_taken(name: str) -> ConflictError:
@@ -129,8 +132,10 @@ async def list_all(services: Services, actor: Actor) -> list[AgentStatus]:
     actor.require_all_projects("list agents")
     sessions = latest_sessions(await services.store.list_nodes())
     now_us = services.clock.now_us()
-    found = sorted(await _credentials(services.store), key=lambda it: it.name)
-    return [_status(it, sessions.get(it.name), now_us) for it in found]
+    credentials = sorted(await _credentials(services.store), key=lambda credential: credential.name)
+    return [
+        _status(credential, sessions.get(credential.name), now_us) for credential in credentials
+    ]
 
 
 def _status(credential: Credential, session: Node | None, now_us: int) -> AgentStatus:
@@ -148,19 +153,20 @@ async def remove(services: Services, actor: Actor, name: str) -> None:
     Raises ForbiddenError, NotFoundError.
     """
     _require_administrator(actor, "remove an agent")
-    found = [it for it in await _credentials(services.store) if it.name == name]
-    for credential in found:
+    credentials = await _credentials(services.store)
+    matching = [credential for credential in credentials if credential.name == name]
+    for credential in matching:
         await _revoke(services, actor, credential)
     # Also without a credential, so that a removal that failed midway can be repeated.
     had_sessions = await _forget_sessions(services, name, await services.store.list_nodes())
-    if not found and not had_sessions:
+    if not matching and not had_sessions:
         raise missing("agent", name)
     services.hints.changed(Change(nodes=True))
 
 
-def _require_administrator(actor: Actor, what: str) -> None:
+def _require_administrator(actor: Actor, operation: str) -> None:
     actor.require("admin")
-    actor.require_all_projects(what)
+    actor.require_all_projects(operation)
 
 
 async def _revoke(services: Services, actor: Actor, credential: Credential) -> None:
@@ -174,7 +180,7 @@ async def _forget_sessions(services: Services, name: str, nodes: Iterable[Node])
     """End and delete the sessions of an agent; return whether there were any."""
     store = services.store
     now_us = services.clock.now_us()
-    sessions = [it for it in nodes if it.is_agent and it.name == name]
+    sessions = [node for node in nodes if node.is_agent and node.name == name]
     for session in sessions:
         await store.leave(session.id, now_us)
         await store.remember(name_scope(session.id), name, b"", now_us)
@@ -190,13 +196,17 @@ async def machine_names(store: Store) -> set[str]:
 
 
 async def _credentials(store: Store) -> list[Credential]:
-    found, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
-    return [it for it in found if not it.archived]
+    credentials, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
+    return [credential for credential in credentials if not credential.archived]
 
 
 async def _find(services: Services, key: str) -> Credential | None:
-    found = await services.store.find_credential(key) if key.isprintable() else None
-    return found if found is not None and found.kind == "agent" and not found.archived else None
+    if not key.isprintable():
+        return None
+    credential = await services.store.find_credential(key)
+    if credential is None or credential.kind != "agent" or credential.archived:
+        return None
+    return credential
 
 
 def _has_secret(services: Services, credential: Credential | None, secret: str) -> bool:
@@ -207,11 +217,12 @@ def _has_secret(services: Services, credential: Credential | None, secret: str) 
 
 async def authenticate(services: Services, key: str, secret: str) -> Agent:
     """Return the agent that has this credential. Raises AuthenticationError."""
-    found = await _find(services, key)
-    if not _has_secret(services, found, secret) or found is None or not has_joined(found):
+    credential = await _find(services, key)
+    is_right = _has_secret(services, credential, secret)
+    if not is_right or credential is None or not has_joined(credential):
         hint = "to add it again, run `everbell agent add NAME` on the server"
         raise AuthenticationError("this agent was removed, or its credential is wrong", hint=hint)
-    return agent_of(found)
+    return agent_of(credential)
 
 
 async def join(services: Services, key: str, token_secret: str, secret: str, address: str) -> Agent:
@@ -219,23 +230,31 @@ async def join(services: Services, key: str, token_secret: str, secret: str, add
 
     Raises AuthenticationError, ValidationError.
     """
-    found = await _find(services, key)
-    if _has_secret(services, found, secret) and found is not None and has_joined(found):
-        return agent_of(found)
+    credential = await _find(services, key)
+    is_repeated = _has_secret(services, credential, secret)
+    if is_repeated and credential is not None and has_joined(credential):
+        return agent_of(credential)
     hint = "get a new one on the server: everbell agent add NAME"
-    used = AuthenticationError("this token was used already, has expired, or is wrong", hint=hint)
-    is_right = _has_secret(services, found, token_secret)
-    if not is_right or found is None or (found.expires_us or 0) <= services.clock.now_us():
-        raise used
+    refusal = AuthenticationError(
+        "this token was used already, has expired, or is wrong", hint=hint
+    )
+    is_right = _has_secret(services, credential, token_secret)
+    if not is_right or credential is None:
+        raise refusal
+    # The credential of an agent that has joined doesn't expire.
+    if credential.expires_us is None or credential.expires_us <= services.clock.now_us():
+        raise refusal
     if len(secret) < MIN_SECRET or secret == token_secret:
         raise ValidationError(f"an agent needs a new secret of at least {MIN_SECRET} characters")
-    joined = replace(found, secret_hash=hash_secret(services.secret_key, secret), expires_us=None)
-    actor = Actor(name=found.name, scopes=(), credential_id=found.id, address=address)
-    store = audited_store(services, actor, "agent.join", found, target=found.name)
+    joined = replace(
+        credential, secret_hash=hash_secret(services.secret_key, secret), expires_us=None
+    )
+    actor = Actor(name=credential.name, scopes=(), credential_id=credential.id, address=address)
+    store = audited_store(services, actor, "agent.join", credential, target=credential.name)
     try:
-        return agent_of(await store.change_credential(joined, found))
+        return agent_of(await store.change_credential(joined, credential))
     except (StoreConflict, NotFoundError):
-        raise used from None
+        raise refusal from None
 
 
 async def refuse_unsupported(
@@ -251,10 +270,16 @@ async def refuse_unsupported(
         if wanted.run_on and unsupported_kind(wanted)
         if stored is None or stored.run_on != wanted.run_on or not unsupported_kind(stored)
     ]
-    agents = [agent_of(it) for it in await _credentials(services.store)] if doubtful else []
-    nodes = [it for it in await services.store.list_nodes() if not it.is_agent] if agents else []
+    if not doubtful:
+        return
+    agents = [agent_of(credential) for credential in await _credentials(services.store)]
+    if not agents:
+        return
+    nodes = [node for node in await services.store.list_nodes() if not node.is_agent]
     for job in doubtful:
-        if label_wanted(job.run_on) == "" or any(matches(job.run_on, it.labels) for it in nodes):
+        if label_wanted(job.run_on) == "":
+            continue
+        if any(matches(job.run_on, node.labels) for node in nodes):
             continue
         if any(matches(job.run_on, agent.labels) for agent in agents):
             message = f"matches only agents, which can't run {unsupported_kind(job)} jobs"

@@ -64,8 +64,12 @@ class Agent(Record, frozen=True):
     @property
     def node_labels(self) -> tuple[str, ...]:
         """The labels of its sessions, which also name its projects."""
-        projects = {PROJECT_LABEL: self.project_id, CONTAINER_JOBS_LABEL: self.container_jobs}
-        return (*self.labels, *(f"{key}={it}" for key, it in projects.items() if it is not None))
+        labels = self.labels
+        if self.project_id is not None:
+            labels += (f"{PROJECT_LABEL}={self.project_id}",)
+        if self.container_jobs is not None:
+            labels += (f"{CONTAINER_JOBS_LABEL}={self.container_jobs}",)
+        return labels
 
 
 class Session(NamedTuple):
@@ -139,7 +143,9 @@ def unsupported_kind(definition: Definition) -> str:
 def serves(node_labels: Collection[str], project_id: int | None) -> bool:
     """Return whether an agent may run jobs of a project; None = of any project."""
     is_limited = any(label.startswith(f"{PROJECT_LABEL}=") for label in node_labels)
-    return not (is_limited and project_id) or f"{PROJECT_LABEL}={project_id}" in node_labels
+    if not is_limited or not project_id:
+        return True
+    return f"{PROJECT_LABEL}={project_id}" in node_labels
 
 
 def agent_runs(
@@ -152,8 +158,8 @@ def agent_runs(
 
 def may_be_sent(agent: Agent, job: Job) -> bool:
     """Return whether an agent may start a job now: it runs the job, and understands all of it."""
-    is_own = agent_runs(agent.node_labels, job.definition, job.project_id)
-    return is_own and not new_for_agent(job.definition, agent.format)
+    runs_job = agent_runs(agent.node_labels, job.definition, job.project_id)
+    return runs_job and not new_for_agent(job.definition, agent.format)
 
 
 def node_runs(node: Node, definition: Definition, project_id: int | None) -> bool:
@@ -176,15 +182,16 @@ def is_online(node: Node, now_us: int) -> bool:
 
 def latest_sessions(nodes: Iterable[Node]) -> dict[str, Node]:
     """Return the latest session of each agent by its name."""
-    ordered = sorted(nodes, key=lambda it: (it.state in LIVING, it.heartbeat_us))
-    return {it.name: it for it in ordered if it.is_agent}
+    # The last session of a name wins: a living one, and then the one with the latest heartbeat.
+    ordered = sorted(nodes, key=lambda node: (node.state in LIVING, node.heartbeat_us))
+    return {node.name: node for node in ordered if node.is_agent}
 
 
-def check_protocol(spoken: int) -> None:
+def check_protocol(agent_protocol: int) -> None:
     """Raise ConflictError unless this server understands an agent's version of the messages."""
-    if spoken != PROTOCOL:
-        older = "server" if spoken > PROTOCOL else "agent"
-        message = f"the agent uses protocol {spoken}, the server protocol {PROTOCOL}"
+    if agent_protocol != PROTOCOL:
+        older = "server" if agent_protocol > PROTOCOL else "agent"
+        message = f"the agent uses protocol {agent_protocol}, the server protocol {PROTOCOL}"
         raise ConflictError(message, hint=f"upgrade Everbell on the {older}")
 
 
@@ -203,9 +210,9 @@ def address_warning(url: str) -> str:
         return (
             f"other machines can't reach {url}; set server.public_url, or give the agent --server"
         )
-    return (
-        "" if parts.scheme == "https" else f"{url} is not encrypted; the agent needs --allow-http"
-    )
+    if parts.scheme != "https":
+        return f"{url} is not encrypted; the agent needs --allow-http"
+    return ""
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):

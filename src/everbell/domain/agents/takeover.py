@@ -31,7 +31,8 @@ def holds_up_next_slot(job: Job, silent: Node, now_us: int) -> bool:
 
 def awaited_sessions(nodes: Sequence[Node]) -> dict[str, Node]:
     """Return the sessions that may come back with their runs, by id."""
-    return {it.id: it for it in latest_sessions(nodes).values() if it.state != "left"}
+    sessions = latest_sessions(nodes).values()
+    return {session.id: session for session in sessions if session.state != "left"}
 
 
 class Substitutes:
@@ -42,18 +43,18 @@ class Substitutes:
         self._taken = Counter[str]()
         # After an outage of a proxy, the agent that returns first must not take the others' runs.
         self._steady = [
-            it
-            for it in nodes
-            if is_online(it, now_us) and it.state == "up"
-            if not 0 <= it.heartbeat_us - it.started_us < lease_us
+            node
+            for node in nodes
+            if is_online(node, now_us) and node.state == "up"
+            if not 0 <= node.heartbeat_us - node.started_us < lease_us
         ]
 
     def reserve(self, job: Job, silent: Node) -> bool:
         """Reserve a free worker on a machine that was in contact while ``silent`` wasn't."""
-        for it in self._steady:
-            was_heard = it.heartbeat_us >= silent.lease_until_us - self._lease_us // 2
-            is_free = it.running + self._taken[it.id] < it.workers
-            if was_heard and is_free and can_run(it, job.definition, job.project_id):
-                self._taken[it.id] += 1
+        for node in self._steady:
+            was_heard = node.heartbeat_us >= silent.lease_until_us - self._lease_us // 2
+            is_free = node.running + self._taken[node.id] < node.workers
+            if was_heard and is_free and can_run(node, job.definition, job.project_id):
+                self._taken[node.id] += 1
                 return True
         return False

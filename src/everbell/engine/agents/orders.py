@@ -123,8 +123,10 @@ class OrderWriter:
         now_us = self._clock.now_us()
         waiting = [run for run in unsent if awaits_retry(run, now_us)]
         holds = await self._store.list_holds() if waiting else []
+        if not holds:
+            return []
         paused = []
-        for run in waiting if holds else ():
+        for run in waiting:
             job, _ = await self._catalog.read(run)
             if job is not None and holding(run, job, holds):
                 paused.append(run)

@@ -92,9 +92,9 @@ class AgentSessions:
         node_id = Session(agent.id, message.instance, message.start).node_id
         if node_id not in self._sessions.get(agent.name, {}):
             self.on_nodes_seen(await self._store.list_nodes())  # another node may have admitted it
-        known = self._sessions.get(agent.name, {})
-        previous = known.get(node_id)
-        others = [session for session in known.values() if session.id != node_id]
+        sessions = self._sessions.get(agent.name, {})
+        previous = sessions.get(node_id)
+        others = [session for session in sessions.values() if session.id != node_id]
         node = self._row(node_id, agent, message, address, previous)
         is_new = previous is None
         await self._admit(node, others, is_new=is_new, has_booted=message.boot is not None)
