@@ -122,7 +122,8 @@ class CommandConnection:
             await self.drop()
             connection = None
         if connection is None:
-            connection = self._connection = self._make()
+            connection = self._make()
+            self._connection = connection
             await connection.connect()  # type: ignore[no-untyped-call]
         return connection
 
@@ -159,39 +160,42 @@ def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], Abstract
         missing = "redis.tls.key" if tls.cert else "redis.tls.cert"
         raise ConfigError(f"`{missing}` is missing", hint="redis.tls.cert and key go together")
     try:
-        at = redis_address(redis.addr, tls=bool(tls.ca or tls.cert))
+        address = redis_address(redis.addr, tls=bool(tls.ca or tls.cert))
     except ValueError as error:
         hint = "write HOST:PORT, redis://HOST:PORT, rediss://HOST:PORT or /PATH/OF/SOCKET"
         raise ConfigError(f"`redis.addr` {error}", hint=hint) from None
-    common: dict[str, Any] = {
-        "db": at.db or redis.db,
-        "username": at.username or redis.username or None,
-        "password": at.password or redis.password or None,
+    options: dict[str, Any] = {
+        "db": address.db or redis.db,
+        "username": address.username or redis.username or None,
+        "password": address.password or redis.password or None,
         "socket_timeout": None,  # ``CommandConnection`` limits the time of each call
         "socket_connect_timeout": redis.timeout,
         "protocol": 2,
         **_ANONYMOUS,
     }
-    if at.path:
-        return lambda: UnixDomainSocketConnection(path=at.path, **common)
-    common |= {"host": at.host, "port": at.port, "socket_keepalive": True}
-    if not at.tls:
-        return lambda: Connection(**common)
+    if address.path:
+        return lambda: UnixDomainSocketConnection(path=address.path, **options)
+    options |= {"host": address.host, "port": address.port, "socket_keepalive": True}
+    if not address.tls:
+        return lambda: Connection(**options)
     files = {name: path(value) if value else None for name, value in _files(redis)}
     _check_files(files)
-    common |= {
+    options |= {
         "ssl_ca_certs": files["ca"],
         "ssl_certfile": files["cert"],
         "ssl_keyfile": files["key"],
         "ssl_check_hostname": True,  # by default, version 5 of the driver accepts any name
     }
-    return lambda: SSLConnection(**common)
+    return lambda: SSLConnection(**options)
 
 
 def shown(redis: Redis) -> str:
     """Return the server's address without login."""
-    at = redis_address(redis.addr, tls=bool(redis.tls.ca or redis.tls.cert))
-    return at.path or (f"[{at.host}]:{at.port}" if ":" in at.host else f"{at.host}:{at.port}")
+    address = redis_address(redis.addr, tls=bool(redis.tls.ca or redis.tls.cert))
+    if address.path:
+        return address.path
+    host = f"[{address.host}]" if ":" in address.host else address.host
+    return f"{host}:{address.port}"
 
 
 def _files(redis: Redis) -> list[tuple[str, str]]:
@@ -235,26 +239,27 @@ _MEANING: tuple[tuple[type[BaseException], str, str], ...] = (
 
 def meaning(error: BaseException) -> tuple[str, str]:
     """Return what an error means, and which setting to check."""
-    text = (str(error) or type(error).__name__).splitlines()[0][:200]
+    description = str(error) or type(error).__name__
+    text = description.splitlines()[0][:200]
     # The order matters: the driver reports a refused login as a lost connection.
     if "NOAUTH" in text or "WRONGPASS" in text or "invalid username-password" in text.lower():
         return "Redis rejected the login", "check redis.password and redis.username"
     if "DB index" in text or "Invalid Database" in text:
         return "Redis has no database with that number", "check redis.db"
-    for kind, words, hint in _MEANING:
+    for kind, message, hint in _MEANING:
         if isinstance(error, kind):
-            return words, hint
+            return message, hint
     if isinstance(error, ResponseError):
         return f"Redis refuses: {text}", "check the key names in the redis section"
     if isinstance(error, TimeoutError) or "Timeout" in type(error).__name__:
         return "Redis does not answer in time", "check the server, or raise redis.timeout"
-    if "SSL" in text or "certificate" in text.lower() or _has(error, ssl.SSLError):
+    if "SSL" in text or "certificate" in text.lower() or _is_caused_by(error, ssl.SSLError):
         hint = "check redis.tls.ca and the host in redis.addr, and that both sides speak TLS"
         return f"no trusted connection to Redis ({text})", hint
     return f"Redis can't be reached ({text})", "check redis.addr, and that Redis is running"
 
 
-def _has(error: BaseException | None, kind: type[BaseException]) -> bool:
+def _is_caused_by(error: BaseException | None, kind: type[BaseException]) -> bool:
     for _ in range(5):
         if error is None:
             return False
@@ -266,5 +271,7 @@ def _has(error: BaseException | None, kind: type[BaseException]) -> bool:
 
 def translate(error: BaseException, *, sent: bool) -> StoreError:
     """Return our error for a lost connection."""
-    words, hint = meaning(error)
-    return (StoreUnknownOutcome if sent else StoreUnavailable)(words, hint=hint)
+    message, hint = meaning(error)
+    if sent:
+        return StoreUnknownOutcome(message, hint=hint)
+    return StoreUnavailable(message, hint=hint)

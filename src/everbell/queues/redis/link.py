@@ -72,11 +72,11 @@ class Link:
         return await self.execute_on(self._shared, *commands)
 
     async def execute_on(
-        self, line: CommandConnection, *commands: tuple[Word, ...], wait_s: float = 0.0
+        self, connection: CommandConnection, *commands: tuple[Word, ...], wait_s: float = 0.0
     ) -> list[Any]:
         """Run commands on the given connection. Raises StoreError."""
         try:
-            return await line.call(*commands, wait_s=wait_s)
+            return await connection.call(*commands, wait_s=wait_s)
         except StoreError as error:
             self.lost(error)
             raise
@@ -160,11 +160,14 @@ async def end(task: asyncio.Task[None] | None) -> None:
 
 
 def _log_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and (error := task.exception()) is not None:
+    if task.cancelled():
+        return
+    error = task.exception()
+    if error is not None:
         log.error("a background task for Redis failed", exc_info=error)
 
 
 def words(error: ResponseError, where: str) -> str:
     """Return a refusal as one line."""
-    said, hint = meaning(error)
-    return f"{said}: {where}; {hint}"
+    message, hint = meaning(error)
+    return f"{message}: {where}; {hint}"

@@ -61,16 +61,16 @@ class RedisMessages:
         if not self._link.healthy:
             return [self._link.problem] * len(messages)
         groups = _groups(messages)
-        commands = [_command([messages[at] for at in group]) for group in groups]
+        commands = [_command([messages[position] for position in group]) for group in groups]
         try:
             answers = await self._link.execute_on(self._connection, *commands)
         except StoreError as error:
             return [self._lost(error)] * len(messages)
         problems = [""] * len(messages)
         for group, answer in zip(groups, answers, strict=True):
-            texts = self._problems([messages[at] for at in group], answer)
-            for at, text in zip(group, texts, strict=True):
-                problems[at] = text
+            texts = self._problems([messages[position] for position in group], answer)
+            for position, text in zip(group, texts, strict=True):
+                problems[position] = text
         return problems
 
     async def close(self) -> None:
@@ -86,10 +86,10 @@ class RedisMessages:
     def _problems(self, group: Sequence[Message], answer: object) -> list[str]:
         first = group[0]
         if isinstance(answer, ResponseError):
-            said = words(answer, self._link.where)
-            if "WRONGTYPE" in said:
-                said = f"the key does not hold a {first.kind}; see queues.kind and queues.key"
-            return [f"queue {first.key}: {said}"] * len(group)
+            refusal = words(answer, self._link.where)
+            if "WRONGTYPE" in refusal:
+                refusal = f"the key does not hold a {first.kind}; see queues.kind and queues.key"
+            return [f"queue {first.key}: {refusal}"] * len(group)
         stored = answer if isinstance(answer, int) else 0
         full = (
             f"queue {first.key} holds {first.max_length} messages, its maximum; are its "
@@ -101,22 +101,22 @@ class RedisMessages:
 def _groups(messages: Sequence[Message]) -> list[list[int]]:
     """Divide messages, given by position, into groups of limited size with one queue each."""
     groups: list[list[int]] = []
-    newest: dict[tuple[str, str, int], tuple[list[int], int]] = {}
-    for at, one in enumerate(messages):
-        queue = (one.key, one.kind, one.max_length)
-        group, size = newest.get(queue, ([], 0))
+    open_groups: dict[tuple[str, str, int], tuple[list[int], int]] = {}
+    for position, message in enumerate(messages):
+        queue = (message.key, message.kind, message.max_length)
+        group, size = open_groups.get(queue, ([], 0))
         if not group or len(group) >= CHUNK or size >= CHUNK_BYTES:
             group = []
             size = 0
             groups.append(group)
-        group.append(at)
-        newest[queue] = (group, size + len(one.body))
+        group.append(position)
+        open_groups[queue] = (group, size + len(message.body))
     return groups
 
 
 def _command(group: Sequence[Message]) -> tuple[Word, ...]:
     first = group[0]
     words: list[Word] = ["EVAL", _PUT, 1, first.key, first.kind, first.max_length]
-    for one in group:
-        words += (one.id, one.body)
+    for message in group:
+        words += (message.id, message.body)
     return tuple(words)

@@ -86,8 +86,8 @@ class RedisReadyQueue:
         if limit <= 0 or not await self._link.up(wait_s):
             return []
         try:
-            found = await self._abandoned(limit) or await self._new(limit, wait_s)
-            return await self._cut(found, limit)
+            offers = await self._abandoned(limit) or await self._new(limit, wait_s)
+            return await self._cut(offers, limit)
         except StoreError:
             return []
 
@@ -116,10 +116,7 @@ class RedisReadyQueue:
         self._keys = self._keys[KEYS_PER_ENTRY * ENTRIES :]
         ended = self._ended[: KEYS_PER_ENTRY * 10]
         self._ended = self._ended[KEYS_PER_ENTRY * 10 :]
-        commands = [
-            self._entry(keys[at : at + KEYS_PER_ENTRY])
-            for at in range(0, len(keys), KEYS_PER_ENTRY)
-        ]
+        commands = self._entries(keys)
         added = len(commands)
         commands += self._forget(ended)
         try:
@@ -132,6 +129,11 @@ class RedisReadyQueue:
             self._record_refusals("offers", answers[:added])
         return bool(self._keys or self._ended)
 
+    def _entries(self, keys: Sequence[RunKey]) -> list[tuple[Word, ...]]:
+        """Return the commands that offer these keys."""
+        starts = range(0, len(keys), KEYS_PER_ENTRY)
+        return [self._entry(keys[start : start + KEYS_PER_ENTRY]) for start in starts]
+
     def _entry(self, keys: Sequence[RunKey]) -> tuple[Word, ...]:
         text = " ".join([key.id for key in keys])
         return ("XADD", self._stream, "MAXLEN", "~", LENGTH_MAX, "*", "keys", text)
@@ -141,15 +143,18 @@ class RedisReadyQueue:
             return []
         return [("XACK", self._stream, self._group, *ids), ("XDEL", self._stream, *ids)]
 
-    def _record_refusals(self, whom: str, answers: Sequence[Any]) -> None:
+    def _record_refusals(self, side: str, answers: Sequence[Any]) -> None:
         """Note whether the stream accepts offers or readers. The latest refusal is kept."""
-        refused = [one for one in answers if isinstance(one, ResponseError)]
-        now = words(refused[-1], self._link.where) if refused else ""
-        if now and not self._refused[whom]:
-            log.warning("%s are refused (redis.job_store): %s", whom, now)
-        self._refused[whom] = now and f"redis.job_store {self._stream!r}: {now}"
-        if whom == "offers" and not now:
-            self._refused["takers"] = ""
+        errors = [answer for answer in answers if isinstance(answer, ResponseError)]
+        if not errors:
+            self._refused[side] = ""
+            if side == "offers":
+                self._refused["takers"] = ""
+            return
+        refusal = words(errors[-1], self._link.where)
+        if not self._refused[side]:
+            log.warning("%s are refused (redis.job_store): %s", side, refusal)
+        self._refused[side] = f"redis.job_store {self._stream!r}: {refusal}"
 
     # --- taking ----------------------------------------------------------------------------
 
@@ -169,15 +174,19 @@ class RedisReadyQueue:
             if isinstance(answer, ResponseError):
                 return []  # flushed again just now
         self._record_refusals("takers", [])
-        found = await self._read(answer[0][1] if answer else [])
-        if found:
-            self._keys_per_offer = max(1, sum(len(one.keys) for one in found) // len(found))
-        return found
+        if not answer:
+            return []
+        _stream, entries = answer[0]
+        offers = await self._read(entries)
+        if offers:
+            key_count = sum(len(offer.keys) for offer in offers)
+            self._keys_per_offer = max(1, key_count // len(offers))
+        return offers
 
     async def _abandoned(self, limit: int) -> list[Offer]:
         """Take entries that other workers took long ago and didn't finish."""
-        now = self._link.clock.monotonic()
-        if now < self._reclaim_at:
+        now_s = self._link.clock.monotonic()
+        if now_s < self._reclaim_at:
             return []
         count = min(READ, max(1, limit // self._keys_per_offer))
         command = (
@@ -186,87 +195,91 @@ class RedisReadyQueue:
         )  # fmt: skip
         [answer] = await self._link.execute_on(self._connection, command)
         if isinstance(answer, ResponseError):
-            self._reclaim_at = now + self._abandoned_s / 2
+            self._reclaim_at = now_s + self._abandoned_s / 2
             return []  # there is no group yet; reading new entries creates it
-        self._cursor = answer[0]
-        if self._cursor == b"0-0":
-            self._reclaim_at = now + self._abandoned_s / 2
-            await self._tidy(now)
-        return await self._read(answer[1])
+        self._cursor, entries, *_ = answer
+        if self._cursor == b"0-0":  # the search has reached the end
+            self._reclaim_at = now_s + self._abandoned_s / 2
+            await self._tidy(now_s)
+        return await self._read(entries)
 
     async def _make_group(self, error: ResponseError, wait_s: float) -> bool:
         """Create the group if it is missing (a new or flushed server); otherwise wait a little."""
         if str(error).startswith(("NOGROUP", "UNBLOCKED")):
-            make = ("XGROUP", "CREATE", self._stream, self._group, "0", "MKSTREAM")
-            [made] = await self._link.execute_on(self._connection, make)
-            if not isinstance(made, ResponseError) or str(made).startswith("BUSYGROUP"):
+            create = ("XGROUP", "CREATE", self._stream, self._group, "0", "MKSTREAM")
+            [answer] = await self._link.execute_on(self._connection, create)
+            if not isinstance(answer, ResponseError) or str(answer).startswith("BUSYGROUP"):
                 return True
-            error = made
+            error = answer
         self._record_refusals("takers", [error])
         await self._link.clock.sleep(min(wait_s, 1.0))
         return False
 
     async def _read(self, entries: Sequence[Any]) -> list[Offer]:
-        found: list[Offer] = []
-        bad: list[str] = []
+        offers: list[Offer] = []
+        invalid_ids: list[str] = []
         for entry in entries:
             if not entry or entry[1] is None:
                 continue  # dropped because of the maximum length of the stream
-            name = entry[0].decode()
+            entry_id = entry[0].decode()
             fields = entry[1]
             try:
-                text = dict(zip(fields[::2], fields[1::2], strict=True))[b"keys"].decode()
-                keys = tuple(RunKey.parse(one) for one in text.split(" "))
+                text = _as_dict(fields)[b"keys"].decode()
+                keys = tuple(RunKey.parse(run_id) for run_id in text.split(" "))
             except (NotFoundError, KeyError, ValueError):
-                bad.append(name)
+                invalid_ids.append(entry_id)
             else:
-                found.append(Offer(id=name, keys=keys))
-        if bad:
-            log.warning("removed entries of %r that are not offers: %s", self._stream, bad[:3])
-            await self._link.execute_on(self._connection, *self._forget(bad))
-        return found
+                offers.append(Offer(id=entry_id, keys=keys))
+        if invalid_ids:
+            log.warning(
+                "removed entries of %r that are not offers: %s", self._stream, invalid_ids[:3]
+            )
+            await self._link.execute_on(self._connection, *self._forget(invalid_ids))
+        return offers
 
-    async def _cut(self, found: Sequence[Offer], limit: int) -> list[Offer]:
+    async def _cut(self, offers: Sequence[Offer], limit: int) -> list[Offer]:
         """Keep as many keys as needed, and offer the others again."""
-        kept: list[Offer] = []
-        again: list[RunKey] = []
-        over: list[str] = []
-        left = limit
-        for one in found:
-            if len(one.keys) > left:
-                again.extend(islice(one.keys, left, None))
-            if left:
-                kept.append(Offer(id=one.id, keys=one.keys[:left]))
+        taken: list[Offer] = []
+        surplus_keys: list[RunKey] = []
+        unused_ids: list[str] = []
+        room = limit
+        for offer in offers:
+            if len(offer.keys) > room:
+                surplus_keys.extend(islice(offer.keys, room, None))
+            if room:
+                taken.append(Offer(id=offer.id, keys=offer.keys[:room]))
             else:
-                over.append(one.id)
-            left = max(0, left - len(one.keys))
-        if again:
-            packs = [
-                self._entry(again[at : at + KEYS_PER_ENTRY])
-                for at in range(0, len(again), KEYS_PER_ENTRY)
-            ]
-            await self._link.execute_on(self._connection, *packs, *self._forget(over))
-        return kept
+                unused_ids.append(offer.id)
+            room = max(0, room - len(offer.keys))
+        if surplus_keys:
+            commands = self._entries(surplus_keys) + self._forget(unused_ids)
+            await self._link.execute_on(self._connection, *commands)
+        return taken
 
-    async def _tidy(self, now: float) -> None:
+    async def _tidy(self, now_s: float) -> None:
         """Remove consumers of processes that ended long ago."""
-        if now < self._tidy_at:
+        if now_s < self._tidy_at:
             return
-        self._tidy_at = now + TIDY_S
-        [known] = await self._link.execute_on(
+        self._tidy_at = now_s + TIDY_S
+        [consumers] = await self._link.execute_on(
             self._connection, ("XINFO", "CONSUMERS", self._stream, self._group)
         )
-        if isinstance(known, ResponseError):
+        if isinstance(consumers, ResponseError):
             return
-        for one in known:
-            consumer = dict(zip(one[::2], one[1::2], strict=True))
+        for fields in consumers:
+            consumer = _as_dict(fields)
             if consumer[b"pending"] == 0 and consumer[b"idle"] > GONE_MS:
-                gone = ("XGROUP", "DELCONSUMER", self._stream, self._group, consumer[b"name"])
-                await self._link.execute_on(self._connection, gone)
+                remove = ("XGROUP", "DELCONSUMER", self._stream, self._group, consumer[b"name"])
+                await self._link.execute_on(self._connection, remove)
 
     async def _leave(self) -> None:
         pending = ("XPENDING", self._stream, self._group, "-", "+", 1, self._consumer)
-        [left] = await self._link.execute_on(self._connection, pending)
-        if left == []:
-            gone = ("XGROUP", "DELCONSUMER", self._stream, self._group, self._consumer)
-            await self._link.execute_on(self._connection, gone)
+        [pending_entries] = await self._link.execute_on(self._connection, pending)
+        if pending_entries == []:
+            remove = ("XGROUP", "DELCONSUMER", self._stream, self._group, self._consumer)
+            await self._link.execute_on(self._connection, remove)
+
+
+def _as_dict(fields: Sequence[Any]) -> dict[bytes, Any]:
+    """Read a reply in which names and values alternate."""
+    return dict(zip(fields[::2], fields[1::2], strict=True))

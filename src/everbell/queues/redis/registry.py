@@ -42,15 +42,15 @@ class RedisRegistry:
         if not names:
             return []
         answers = await self._link.ask(*(("HGETALL", self._key(name)) for name in names))
-        found = []
+        members = []
         for name, answer in zip(names, answers, strict=True):
             if answer and not isinstance(answer, ResponseError):
                 fields = {
                     key.decode(errors="replace"): value.decode(errors="replace")
                     for key, value in zip(answer[::2], answer[1::2], strict=True)
                 }
-                found.append(_member(name, fields))
-        return found
+                members.append(_member(name, fields))
+        return members
 
     async def close(self) -> None:
         """Stop background tasks."""
@@ -68,7 +68,8 @@ class RedisRegistry:
     async def _send(self) -> bool:
         if self._newest is None:
             return False
-        (member, lease_s), self._newest = self._newest, None
+        member, lease_s = self._newest
+        self._newest = None
         key = self._key(member.name)
         fields = []
         for name, value in msgspec.structs.asdict(member).items():
@@ -86,20 +87,20 @@ class RedisRegistry:
 
     async def _sweep(self, lease_s: float) -> None:
         """Remove names whose hash has expired. A new member adds itself again."""
-        now = self._link.clock.monotonic()
-        if now < self._sweep_at:
+        now_s = self._link.clock.monotonic()
+        if now_s < self._sweep_at:
             return
-        self._sweep_at = now + lease_s
+        self._sweep_at = now_s + lease_s
         names = await self._names()
         answers = await self._link.ask(*(("EXISTS", self._key(name)) for name in names))
-        gone = [name for name, there in zip(names, answers, strict=True) if there == 0]
+        gone = [name for name, exists in zip(names, answers, strict=True) if exists == 0]
         if gone:
             await self._link.ask(("SREM", self._store, *gone))
 
 
 def _member(name: str, fields: dict[str, str]) -> ProcessInfo:
-    kept = {key: fields[key] for key in ProcessInfo.__struct_fields__ if key in fields}
+    known_fields = {key: fields[key] for key in ProcessInfo.__struct_fields__ if key in fields}
     try:
-        return msgspec.convert(kept | {"name": name}, ProcessInfo, strict=False)
+        return msgspec.convert(known_fields | {"name": name}, ProcessInfo, strict=False)
     except msgspec.ValidationError:
         return ProcessInfo(name=name)

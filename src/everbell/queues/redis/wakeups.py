@@ -60,18 +60,18 @@ class RedisWakeUps:
         return self._pending > 0
 
     async def _listen(self) -> None:
-        lost = False
+        was_disconnected = False
         while True:
             if not await self._link.up(self._idle_s):
-                lost = True
+                was_disconnected = True
                 continue
             try:
                 await self._subscribe()
-                if lost:
+                if was_disconnected:
                     self._call()
                 await self._receive()
             except StoreError as error:
-                lost = True
+                was_disconnected = True
                 self._link.lost(error)
                 await self._link.clock.sleep(0.05)
 
@@ -86,9 +86,8 @@ class RedisWakeUps:
     async def _receive(self) -> None:
         pinged = False
         while True:
-            message = await self._connection.receive(
-                self._link.timeout_s if pinged else self._idle_s
-            )
+            wait_s = self._link.timeout_s if pinged else self._idle_s
+            message = await self._connection.receive(wait_s)
             if message is None and pinged:
                 raise StoreUnavailable("Redis does not answer in time", hint="check the server")
             if message is None:
@@ -96,6 +95,7 @@ class RedisWakeUps:
                 pinged = True
                 continue
             pinged = False
+            # A notification is `message`, the channel and the sender; a PING's reply is shorter.
             if message[0] == b"message" and message[2] != self._me:
                 self._call()
 
