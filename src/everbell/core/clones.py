@@ -35,6 +35,8 @@ async def second_instances(store: Store, now_us: int) -> list[ServerProblem]:
     for _, _, value in recent:
         refusal = msgspec.json.decode(value, type=Refusal)
         session = sessions.get(refusal.session_id)
-        if session is not None and (problem := second_instance(refusal, session, now_us)):
+        if session is None:
+            continue
+        if problem := second_instance(refusal, session, now_us):
             problems.append(problem)
     return problems

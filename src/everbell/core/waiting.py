@@ -53,6 +53,7 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
 async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
     """Return whether a limit that a job shares with others has no room for a queued run."""
     limits = await _shared_limits(store, job)
+    # A run that waits for its retry keeps its place, so the limit counts it already.
     own_places = 1 if run.attempt > 1 else 0
     return any(limit.active - own_places >= limit.most for limit in limits)
 
@@ -65,10 +66,10 @@ async def must_queue_again(store: Store, retry: Run, job: Job) -> bool:
     """
     if (retry.claimed_us or 0) >= retry.due_us:
         return False  # it was claimed when it was due, so it has counted as running since then
-    most = job.definition.active_limit
-    if most is not None:
+    active_limit = job.definition.active_limit
+    if active_limit is not None:
         with_place = RunFilter(job_id=job.id, future=None).only_with_place()
-        if len(await store.list_runs(with_place, most + 1)) > most:
+        if len(await store.list_runs(with_place, active_limit + 1)) > active_limit:
             return True
     return any(limit.active > limit.most for limit in await _shared_limits(store, job))
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 _UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
-def count(number: int, one: str, several: str = "") -> str:
+def count(number: int, singular: str, plural: str = "") -> str:
     """Return a number with its noun: ``1 job``, ``1,200 jobs``."""
-    return f"{number:,} {one if number == 1 else several or one + 's'}"
+    plural = plural or f"{singular}s"
+    noun = singular if number == 1 else plural
+    return f"{number:,} {noun}"
 
 
 def span(seconds: float, units: int = 2) -> str:
@@ -16,12 +18,14 @@ def span(seconds: float, units: int = 2) -> str:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 10:
         return f"{round(seconds, 1):g} s"
-    left = round(seconds)
+    rest_s = round(seconds)
     parts = list[str]()
-    for size, name in _UNITS:
-        number, left = divmod(left, size)
-        if number or parts:
-            parts.append(f"{number} {name}" if number else "")
+    for unit_s, name in _UNITS:
+        number, rest_s = divmod(rest_s, unit_s)
+        if number:
+            parts.append(f"{number} {name}")
+        elif parts:
+            parts.append("")  # it counts among the units, so 1 h 0 min 5 s is shown as `1 h`
     return " ".join(filter(None, parts[:units]))
 
 

@@ -42,26 +42,26 @@ class AuditFilter(Record, frozen=True, kw_only=True):
 ALL_ENTRIES = AuditFilter()
 
 
-def digest(thing: object) -> str:
+def digest(record: object) -> str:
     """Return a digest of the fields that users change, without those that the engine writes."""
-    if isinstance(thing, Job):
-        parts: object = (thing.definition, thing.enabled)
-    elif isinstance(thing, Project):
-        parts = (thing.name, thing.description)
-    elif isinstance(thing, Credential):
-        fields = msgspec.structs.asdict(thing) | {"id": 0}
+    if isinstance(record, Job):
+        parts: object = (record.definition, record.enabled)
+    elif isinstance(record, Project):
+        parts = (record.name, record.description)
+    elif isinstance(record, Credential):
+        fields = msgspec.structs.asdict(record) | {"id": 0}
         # The creator never changes, and older nodes must compute the same digest.
         del fields["creator"]
         parts = fields
-    elif isinstance(thing, Limit):
-        parts = (thing.name, thing.most)
-    elif isinstance(thing, Secret):
+    elif isinstance(record, Limit):
+        parts = (record.name, record.most)
+    elif isinstance(record, Secret):
         # Without the value: a digest of a short value would reveal it.
-        parts = (thing.name, thing.hosts, thing.updated_us)
-    elif isinstance(thing, Hold):
-        parts = (thing.scope, thing.target_id, thing.reason)
-        if thing.until_us is not None:
-            parts = (*parts, thing.until_us, thing.then)
+        parts = (record.name, record.hosts, record.updated_us)
+    elif isinstance(record, Hold):
+        parts = (record.scope, record.target_id, record.reason)
+        if record.until_us is not None:
+            parts = (*parts, record.until_us, record.then)
     else:
         return ""
     return hashlib.sha256(msgspec.json.encode(parts)).hexdigest()[:32]
@@ -70,23 +70,23 @@ def digest(thing: object) -> str:
 def targets_of(entry: AuditEntry, answer: object) -> list[AuditEntry]:
     """Return the audit entries of a change from its result: one for each created object."""
     first = answer[0] if isinstance(answer, tuple) and answer else answer
-    things = first if isinstance(first, list) else [first]
-    return [_entry_for(entry, thing) for thing in things]
+    records = first if isinstance(first, list) else [first]
+    return [_entry_for(entry, record) for record in records]
 
 
-def _entry_for(entry: AuditEntry, thing: object) -> AuditEntry:
-    if isinstance(thing, Run):
-        return _named(entry, thing.id, thing.project_id, "")
-    if isinstance(thing, Project):
-        return _named(entry, str(thing.id), thing.id, digest(thing))
-    if isinstance(thing, Job | Credential):
-        return _named(entry, str(thing.id), thing.project_id, digest(thing))
-    if isinstance(thing, Limit | Secret):
-        return _named(entry, thing.name, thing.project_id, digest(thing))
-    if isinstance(thing, Hold):
+def _entry_for(entry: AuditEntry, record: object) -> AuditEntry:
+    if isinstance(record, Run):
+        return _named(entry, record.id, record.project_id, "")
+    if isinstance(record, Project):
+        return _named(entry, str(record.id), record.id, digest(record))
+    if isinstance(record, Job | Credential):
+        return _named(entry, str(record.id), record.project_id, digest(record))
+    if isinstance(record, Limit | Secret):
+        return _named(entry, record.name, record.project_id, digest(record))
+    if isinstance(record, Hold):
         # A released hold is returned in its previous state.
-        after = "" if entry.before else digest(thing)
-        return _named(entry, str(thing.id), entry.project_id, after)
+        after = "" if entry.before else digest(record)
+        return _named(entry, str(record.id), entry.project_id, after)
     return entry
 
 

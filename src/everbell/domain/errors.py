@@ -269,17 +269,17 @@ def invalid_fields_text(count: int) -> str:
     return "1 field is invalid" if count == 1 else f"{count} fields are invalid"
 
 
-def too_many_jobs(count: int, most: int) -> LimitError:
+def too_many_jobs(count: int, max_jobs: int) -> LimitError:
     """Return the error for a project that would have too many jobs."""
     return LimitError(
         f"a project would have {count} jobs",
-        hint=f"at most {most} (setting api.max_jobs); delete some, or use another project",
+        hint=f"at most {max_jobs} (setting api.max_jobs); delete some, or use another project",
     )
 
 
-def too_many_secrets(most: int) -> LimitError:
+def too_many_secrets(max_secrets: int) -> LimitError:
     """Return the error for a project that would have too many secrets."""
-    message = f"a project would have more than {most} secrets"
+    message = f"a project would have more than {max_secrets} secrets"
     return LimitError(message, hint="delete those that no job uses, or use another project")
 
 
@@ -290,8 +290,10 @@ def no_such(kind: str, key: object) -> NotFoundError:
 
 def already_held(scope: str, target_id: int) -> ConflictError:
     """Return the error for a second hold of the same scope."""
-    what = "everything" if scope == "all" else f"{scope} {target_id}"
-    return ConflictError(f"{what} is already on hold", hint="`everbell hold list` shows the hold")
+    subject = "everything" if scope == "all" else f"{scope} {target_id}"
+    return ConflictError(
+        f"{subject} is already on hold", hint="`everbell hold list` shows the hold"
+    )
 
 
 def job_name_taken(name: str) -> ConflictError:

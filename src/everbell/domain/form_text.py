@@ -33,8 +33,10 @@ def form_fields(body: bytes, max_fields: int, *, is_strict: bool = False) -> lis
     """
     if body.count(b"&") >= max_fields:
         raise TooManyFields
+    if not body:
+        return []
     fields = []
-    for pair in body.split(b"&") if body else ():
+    for pair in body.split(b"&"):
         name, equals_sign, value = pair.partition(b"=")
         if is_strict and not equals_sign:
             raise ValueError("a field has no value")

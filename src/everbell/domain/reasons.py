@@ -42,7 +42,9 @@ class Reason(NamedTuple):
     @property
     def stored(self) -> str:
         """The reason as a run stores it."""
-        return _ESCAPE + self.note if not self.code and _is_like_code(self.note) else self.text
+        if not self.code and _is_like_code(self.note):
+            return _ESCAPE + self.note
+        return self.text
 
 
 _NONE = Reason()
@@ -56,7 +58,9 @@ def read_reason(stored: str) -> Reason:
     code, _, note = stored.partition(SEPARATOR)
     if code in CODES:
         return Reason(code, note)
-    return Reason(note=note if _is_like_code(stored) else stored)
+    if _is_like_code(stored):  # an escaped note, whose first part is the escape
+        return Reason(note=note)
+    return Reason(note=stored)
 
 
 def of_function(text: str) -> str:

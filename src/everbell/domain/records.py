@@ -151,8 +151,8 @@ def hold_targets(project_id: int, *job_ids: int, is_alert: bool = False) -> list
 
     An alert is paused only by its own hold.
     """
-    own = [("job", job_id) for job_id in job_ids]
-    return own if is_alert else [("all", 0), ("project", project_id), *own]
+    job_targets = [("job", job_id) for job_id in job_ids]
+    return job_targets if is_alert else [("all", 0), ("project", project_id), *job_targets]
 
 
 LIVING = frozenset({"up", "draining", "throttled"})

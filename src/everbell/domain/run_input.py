@@ -66,15 +66,15 @@ NO_INPUT = RunInput()
 NOTHING = Received(NO_INPUT, None)
 
 
-def encode_input(given: RunInput) -> str:
+def encode_input(run_input: RunInput) -> str:
     """Return the stored form of the input, "" if there is none.
 
     Raises ValidationError (not JSON values), LimitError (too long).
     """
-    if given == NO_INPUT:
+    if run_input == NO_INPUT:
         return ""
     try:
-        data = msgspec.json.encode(given)
+        data = msgspec.json.encode(run_input)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         message = f"the parameters can't be stored: {error}"
         raise ValidationError(message, problems=(FieldProblem("", message),)) from None
@@ -89,41 +89,46 @@ def decode_input(text: str) -> RunInput:
     return msgspec.json.decode(text, type=RunInput) if text else NO_INPUT
 
 
-def with_input(definition: Definition, given: RunInput) -> Definition:
+def with_input(definition: Definition, run_input: RunInput) -> Definition:
     """Return the definition with these parameters. ``input_problems`` checks them."""
-    if given == NO_INPUT:
+    if run_input == NO_INPUT:
         return definition
     action = definition.action
     for name, field in kind_of(action).parameters.items():
-        own = getattr(action, field)
-        more = getattr(given, name)
+        of_job = getattr(action, field)
+        of_run = getattr(run_input, name)
         if field == "argv":
-            merged = shell_arguments.deliver(own, more).argv
+            merged = shell_arguments.deliver(of_job, of_run).argv
+        elif isinstance(of_job, dict):
+            merged = of_job | of_run
         else:
-            merged = own | more if isinstance(own, dict) else own + more
+            merged = of_job + of_run
         action = replace(action, **{field: merged})
-    if given.data is msgspec.UNSET:
+    if run_input.data is msgspec.UNSET:
         return replace(definition, action=action)
     if hasattr(action, "data"):
         action = replace(action, data=None)  # it would override the job's data
-    return replace(definition, action=action, data=given.data)
+    return replace(definition, action=action, data=run_input.data)
 
 
-def delivery_of(definition: Definition, given: RunInput) -> shell_arguments.Delivery:
+def delivery_of(definition: Definition, run_input: RunInput) -> shell_arguments.Delivery:
     """Return how the arguments reach a command. Other actions receive all of them."""
-    return shell_arguments.deliver(getattr(definition.action, "argv", ()), given.args)
+    return shell_arguments.deliver(getattr(definition.action, "argv", ()), run_input.args)
 
 
-def input_warnings(definition: Definition, given: RunInput) -> Iterator[str]:
+def input_warnings(definition: Definition, run_input: RunInput) -> Iterator[str]:
     """Yield a warning if a shell line reads only some of the arguments."""
-    for argument in delivery_of(definition, given).unread[:1]:
+    if unread := delivery_of(definition, run_input).unread:
+        argument = unread[0]
         why = "the job's shell line doesn't read it"
         yield f"the argument `{argument:.80}` has no effect, because {why}; {_HOW_TO_READ}"
 
 
-def data_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
+def data_problems(definition: Definition, run_input: RunInput) -> Iterator[FieldProblem]:
     """Yield a problem if there is data that the job's action would never receive."""
-    if given.data is not msgspec.UNSET and (why := _why_no_data(definition, given.data)):
+    if run_input.data is msgspec.UNSET:
+        return
+    if why := _why_no_data(definition, run_input.data):
         yield FieldProblem("/data", f"would have no effect, because {why}", hint="leave it out")
 
 
@@ -157,27 +162,27 @@ def _fixed_command(definition: Definition) -> str:
     return ""
 
 
-def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
+def input_problems(definition: Definition, run_input: RunInput) -> Iterator[FieldProblem]:
     """Yield the parameters that the job's action doesn't accept, by pointer."""
     kind = kind_of(definition.action)
     for name in ("args", "kwargs", "env"):
-        if getattr(given, name) and name not in kind.parameters:
+        if getattr(run_input, name) and name not in kind.parameters:
             hint = "give " + " or ".join(("data", *kind.parameters))
             yield FieldProblem(f"/{name}", f"can't be used with {kind.name} jobs", hint=hint)
     if fixed := _fixed_command(definition):
         for name in ("args", "env"):
-            if getattr(given, name):
+            if getattr(run_input, name):
                 yield FieldProblem(f"/{name}", f"can't be used with {fixed}", hint="remove them")
-    elif given.args and len(delivery_of(definition, given).unread) == len(given.args):
+    elif run_input.args and len(delivery_of(definition, run_input).unread) == len(run_input.args):
         why = "the job's shell line is more than one plain program, and doesn't read them"
         yield FieldProblem("/args", f"would not reach the program: {why}", hint=_HOW_TO_READ)
-    if given.env:
+    if run_input.env:
         replaced = shell_arguments.replaced_variables(getattr(definition.action, "argv", ()))
-        for name in sorted(replaced.intersection(given.env)):
+        for name in sorted(replaced.intersection(run_input.env)):
             message = f"would have no effect, because the job's line sets {name:.80} itself"
             yield FieldProblem("/env", message, hint="move the variable to the job's `env`")
     if "env" in kind.parameters:  # a process, which only takes text
-        for index, word in enumerate(given.args):
+        for index, word in enumerate(run_input.args):
             if not isinstance(word, str):
                 hint = "put it in quotes"
                 yield FieldProblem(f"/args/{index}", "is not a string", hint=hint)

@@ -13,13 +13,15 @@ from everbell.shapes.times import iso
 _PRIVATE = frozenset({"headers", "env"})
 
 
-def field_out(it: FieldChange) -> FieldOut:
+def field_out(change: FieldChange) -> FieldOut:
     """Show a changed field under its public name, without passwords."""
     # Inside an action, the names are those of variables and headers.
-    ours = it.path[0] not in {"action", "check"}
-    path = [public_name(name) for name in it.path] if ours else list(it.path)
+    is_in_action = change.path[0] in {"action", "check"}
+    path = list(change.path) if is_in_action else [public_name(name) for name in change.path]
     return FieldOut(
-        field=".".join(path), before=_value(it.path, it.before), after=_value(it.path, it.after)
+        field=".".join(path),
+        before=_value(change.path, change.before),
+        after=_value(change.path, change.after),
     )
 
 
@@ -33,7 +35,7 @@ def _value(path: tuple[str, ...], value: Any) -> Any:
     if isinstance(value, dict):
         return {public_name(name): inner for name, inner in value.items()}
     if isinstance(value, list):
-        return [_value(path, one) for one in value]
+        return [_value(path, member) for member in value]
     return value
 
 

@@ -12,7 +12,17 @@ import functools
 import types
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    NamedTuple,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 from msgspec import NODEFAULT, Meta, Struct
@@ -45,6 +55,27 @@ TimeIn = Annotated[
 ]
 
 
+class _Field(NamedTuple):
+    """A field as ``msgspec.defstruct`` takes it; ``options`` has its public name and default."""
+
+    attribute: str
+    hint: Any
+    options: Any
+
+
+class _Plan(Struct, frozen=True, kw_only=True):
+    """How a record becomes a response: the ``names`` of the fields that both have.
+
+    ``values_of`` reads these from a record. Among them, ``times`` are converted to text, and the
+    nested records in ``parts`` to their public forms.
+    """
+
+    names: tuple[str, ...]
+    values_of: Callable[[Any], tuple[Any, ...]]
+    times: list[str]
+    parts: list[tuple[str, type[Struct]]]
+
+
 def public_name(name: str) -> str:
     """Return a field's public name: ``delay`` for ``delay_s``, ``start_at`` for ``start_us``."""
     stem, _, unit = name.rpartition("_")
@@ -67,31 +98,34 @@ def shows(record: type[Struct], *without: str) -> Callable[[type[T]], type[T]]:
     )
 
 
-def _extended(kind: type[T], fields: list[tuple[str, Any, Any]], base: type[Struct]) -> type[T]:
+def _extended(kind: type[T], fields: list[_Field], base: type[Struct]) -> type[T]:
     """Return a class with its own fields and others; ids come first."""
     hints = get_type_hints(kind, include_extras=True)
-    own = [
-        (it.name, hints[it.name], msgspec.field(name=it.encode_name, **_default(it)))
-        for it in msgspec.structs.fields(kind)
-    ]
-    first = ("id", "uuid", "name")
-    ordered = sorted([*own, *fields], key=lambda field: field[0] not in first)
-    made = _struct(base, kind.__name__, kind.__doc__, ordered)
-    made.__module__ = kind.__module__
-    return cast("type[T]", made)
+    own_fields = []
+    for field in msgspec.structs.fields(kind):
+        options = msgspec.field(name=field.encode_name, **_default(field))
+        own_fields.append(_Field(field.name, hints[field.name], options))
+    all_fields = [*own_fields, *fields]
+    id_names = ("id", "uuid", "name")
+    ordered = [field for field in all_fields if field.attribute in id_names]
+    ordered += [field for field in all_fields if field.attribute not in id_names]
+    extended = _struct(base, kind.__name__, kind.__doc__, ordered)
+    extended.__module__ = kind.__module__
+    return cast("type[T]", extended)
 
 
 def show(kind: type[T], *records: Struct, **computed: Any) -> T:
     """Return records as one response; ``computed`` are the values of fields that they lack."""
     values: dict[str, Any] = {}
     for record in records:
-        names, values_of, times, parts = _plan(kind, type(record))
-        values.update(zip(names, values_of(record), strict=True))
-        for name in times:
+        plan = _plan(kind, type(record))
+        values.update(zip(plan.names, plan.values_of(record), strict=True))
+        for name in plan.times:
             values[name] = iso(values[name])
-        for name, form in parts:
-            if isinstance(part := values[name], tuple):
-                values[name] = tuple(form(**msgspec.structs.asdict(one)) for one in part)
+        for name, form in plan.parts:
+            part = values[name]
+            if isinstance(part, tuple):
+                values[name] = tuple(form(**msgspec.structs.asdict(member)) for member in part)
             elif part is not None:
                 values[name] = form(**msgspec.structs.asdict(part))
         for name, default in _omitted(type(record)).items():
@@ -102,20 +136,23 @@ def show(kind: type[T], *records: Struct, **computed: Any) -> T:
 
 
 @functools.cache
-def _plan(
-    kind: type[Struct], record: type[Struct]
-) -> tuple[
-    tuple[str, ...], Callable[[Any], tuple[Any, ...]], list[str], list[tuple[str, type[Struct]]]
-]:
-    """Return the fields that both have, how to read them, and which are times or records."""
+def _plan(kind: type[Struct], record: type[Struct]) -> _Plan:
     hints = get_type_hints(record, include_extras=True)
     shown = [field for field in msgspec.structs.fields(kind) if field.name in hints]
     names = tuple(field.name for field in shown)
     times = [name for name in names if name.endswith("_us")]
-    parts = [(name, form) for name in names if (form := _public_part(hints[name])) is not None]
-    if len(names) > 1:
-        return names, attrgetter(*names), times, parts
-    return names, lambda it: tuple(getattr(it, name) for name in names), times, parts
+    parts = []
+    for name in names:
+        form = _public_part(hints[name])
+        if form is not None:
+            parts.append((name, form))
+    return _Plan(names=names, values_of=_reader(names), times=times, parts=parts)
+
+
+def _reader(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
+    if len(names) > 1:  # only then does `attrgetter` return a tuple
+        return attrgetter(*names)
+    return lambda record: tuple(getattr(record, name) for name in names)
 
 
 def _struct(base: type[Struct], name: str, doc: str | None, fields: list[Any]) -> type[Struct]:
@@ -125,16 +162,14 @@ def _struct(base: type[Struct], name: str, doc: str | None, fields: list[Any]) -
     )
 
 
-def _fields(
-    record: type[Struct], without: Sequence[str], *, answer: bool
-) -> list[tuple[str, Any, Any]]:
-    """Return a record's fields in their public form: attribute, type, and name with default.
+def _fields(record: type[Struct], without: Sequence[str], *, answer: bool) -> list[_Field]:
+    """Return a record's fields in their public form.
 
     A response always has all of its fields, so they need no defaults and bounds. The exception are
     those of ``_omitted``.
     """
     hints = get_type_hints(record, include_extras=True)
-    found = []
+    public_fields = []
     for field in msgspec.structs.fields(record):
         if field.name in without:
             continue
@@ -142,20 +177,22 @@ def _fields(
         kind = _public_type(hint, bounds=not answer)
         if field.name.endswith("_us"):
             kind = Time if answer else TimeIn
-            kind = kind | None if type(None) in get_args(hint) else kind
+            if type(None) in get_args(hint):
+                kind = kind | None
         default = {} if answer else _default(field)
         if answer and field.name in _omitted(record):
             kind = kind | msgspec.UnsetType
             default = {"default": msgspec.UNSET}
-        found.append((field.name, kind, msgspec.field(name=public_name(field.name), **default)))
-    return found
+        options = msgspec.field(name=public_name(field.name), **default)
+        public_fields.append(_Field(field.name, kind, options))
+    return public_fields
 
 
 @functools.cache
 def _omitted(record: type[Struct]) -> dict[str, Any]:
     """Return the defaults of the fields of a job that responses only have if they are in use."""
     fields = fields_of(Definition) if record is Definition else ()
-    return {it.name: it.default for it in fields if it.format > IN_EVERY_ANSWER}
+    return {field.name: field.default for field in fields if field.format > IN_EVERY_ANSWER}
 
 
 def _public_type(hint: Any, *, bounds: bool) -> Any:
@@ -163,10 +200,12 @@ def _public_type(hint: Any, *, bounds: bool) -> Any:
     origin = get_origin(hint)
     if origin is Annotated:
         inner = _public_type(hint.__origin__, bounds=bounds)
-        rules = [one.meta for one in hint.__metadata__ if isinstance(one, Rule)]
+        rules = [
+            annotation.meta for annotation in hint.__metadata__ if isinstance(annotation, Rule)
+        ]
         return Annotated[(inner, *rules)] if bounds and rules else inner
     if origin in {Union, types.UnionType, tuple}:
-        inside = tuple(_public_type(one, bounds=bounds) for one in get_args(hint))
+        inside = tuple(_public_type(argument, bounds=bounds) for argument in get_args(hint))
         outer: Any = tuple if origin is tuple else Union
         return outer[inside]
     return _public_record(hint) if isinstance(hint, type) and issubclass(hint, Record) else hint
@@ -177,10 +216,10 @@ def _public_record(record: type[Struct]) -> type[Struct]:
     """Return the public form of a nested record, or the record itself if they don't differ."""
     hints = get_type_hints(record, include_extras=True)
     names = [(field.name, field.encode_name) for field in msgspec.structs.fields(record)]
-    renamed = any(public_name(name) != encoded for name, encoded in names)
-    if not renamed and all(_public_type(hint, bounds=True) == hint for hint in hints.values()):
+    is_renamed = any(public_name(name) != encoded for name, encoded in names)
+    if not is_renamed and all(_public_type(hint, bounds=True) == hint for hint in hints.values()):
         return record
-    name = f"{record.__name__}In" if renamed else record.__name__
+    name = f"{record.__name__}In" if is_renamed else record.__name__
     return _struct(In, name, record.__doc__, _fields(record, (), answer=False))
 
 
@@ -189,7 +228,7 @@ def _public_part(hint: Any) -> type[Struct] | None:
     if isinstance(hint, type) and issubclass(hint, Record):
         public = _public_record(hint)
         return None if public is hint else public
-    parts = (_public_part(one) for one in get_args(hint))
+    parts = (_public_part(argument) for argument in get_args(hint))
     return next((part for part in parts if part is not None), None)
 
 

@@ -77,7 +77,7 @@ _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]
 READ_ONLY = (
     {field.encode_name for field in msgspec.structs.fields(JobOut)}
     - set(_FIELDS)
-    - {name for name, one in compat.JOB_FIELDS.items() if one.ours}
+    - {name for name, field in compat.JOB_FIELDS.items() if field.ours}
 )
 """Fields that are shown but can't be set. They are ignored, so that a job can be sent back."""
 
@@ -110,8 +110,10 @@ def to_draft(body: Any, pointer: str = "", zone: str = "UTC") -> tuple[Draft, tu
     ``zone`` is the time zone of a job that has none.
     """
     _check_names(body, pointer)
-    own = compat.job_in_own_names(body, pointer)
-    return _checked({"timezone": zone, **own.body}, own.caller_names, pointer), own.notes
+    translated = compat.job_in_own_names(body, pointer)
+    return _checked(
+        {"timezone": zone, **translated.body}, translated.caller_names, pointer
+    ), translated.notes
 
 
 class Fallbacks(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,18 +131,18 @@ def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, fallbacks: Fal
     if isinstance(body, dict):
         body = _without_shown(body, msgspec.to_builtins(shown))
     _check_names(body, "")
-    own = compat.job_in_own_names(body)
-    changed = dict(own.body)
+    translated = compat.job_in_own_names(body)
+    changed = dict(translated.body)
     project = changed.pop("project", None)
     if project is not None and project not in (job.project_id, shown.project_uuid, shown.project):
-        name = own.caller_names.get("project", "project")
+        name = translated.caller_names.get("project", "project")
         problem = FieldProblem(f"/{name}", "can't change", hint="create the job there instead")
         raise ValidationError("a job stays in its project", problems=(problem,))
     if merge:
         changed = patched(job, changed, fallbacks)
     else:
         changed = {"timezone": fallbacks.zone, "enabled": job.enabled, **changed}
-    return _checked(changed, own.caller_names, "")
+    return _checked(changed, translated.caller_names, "")
 
 
 def patched(job: Job | Draft, patch: dict[str, Any], fallbacks: Fallbacks) -> dict[str, Any]:
@@ -168,57 +170,65 @@ def as_body(job: Job | Draft) -> dict[str, Any]:
     return built
 
 
-def _checked(body: dict[str, Any], given: dict[str, str], pointer: str) -> Draft:
+def _checked(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> Draft:
     """Return a draft. Raises ValidationError with all problems."""
     if _is_external(body.get("action")):
         # A run that still waits for its ping must not prevent the next ones.
         body = {"overlap": "allow", **body}
     try:
-        return _draft(body, given, pointer)
+        return _draft(body, caller_names, pointer)
     except ValidationError as error:
-        error.problems += tuple(_other_problems(body, given, pointer, error.problems))
+        error.problems += tuple(_other_problems(body, caller_names, pointer, error.problems))
         raise
 
 
-def _draft(body: dict[str, Any], given: dict[str, str], pointer: str) -> Draft:
-    job: Any = convert(_in_seconds(body, pointer), JobIn, pointer, given)
+def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> Draft:
+    job: Any = convert(_in_seconds(body, pointer), JobIn, pointer, caller_names)
     zone = zone_of(zone_of_weeks(job.schedule or "") or job.timezone)
     problems: list[FieldProblem] = []
     times: dict[str, int | None] = {}
-    for inner, name in _TIMES.items():
-        text = getattr(job, inner)
+    for attribute, name in _TIMES.items():
+        text = getattr(job, attribute)
         try:
-            times[inner] = None if text is None else parse_time(text, None, zone)
+            times[attribute] = None if text is None else parse_time(text, None, zone)
         except ValueError as error:
-            shown = given.get(name, name)
+            shown = caller_names.get(name, name)
             problems.append(FieldProblem(f"{pointer}/{shown}", str(error), hint=TIME_HINT))
     if problems:
         raise ValidationError("a time can't be read", problems=tuple(problems))
     timed = msgspec.structs.replace(job, **times)
     definition = msgspec.convert(timed, Definition, from_attributes=True)
-    if not definition.run_on and (run_on := default_run_on(definition)):
-        definition = msgspec.structs.replace(definition, run_on=run_on)
+    if not definition.run_on:
+        run_on = default_run_on(definition)
+        if run_on:
+            definition = msgspec.structs.replace(definition, run_on=run_on)
     return Draft(
         definition=definition,
         project=job.project,
         enabled=job.enabled,
         pointer=pointer,
-        given=given,
+        given=caller_names,
     )
 
 
 def _other_problems(
-    body: dict[str, Any], given: dict[str, str], pointer: str, found: tuple[FieldProblem, ...]
+    body: dict[str, Any],
+    caller_names: dict[str, str],
+    pointer: str,
+    problems: tuple[FieldProblem, ...],
 ) -> Iterator[FieldProblem]:
     """Yield the other problems of a job that has invalid fields."""
-    refused = {one.pointer.removeprefix(pointer).split("/")[1] for one in found}
-    refused |= {ours.partition("/")[0] for ours, theirs in given.items() if theirs in refused}
-    rest = {name: value for name, value in body.items() if name not in refused}
-    example: dict[str, Any] = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    refused = {problem.pointer.removeprefix(pointer).split("/")[1] for problem in problems}
+    # The pointers have the caller's names, but the body has ours.
+    refused |= {
+        ours.partition("/")[0] for ours, theirs in caller_names.items() if theirs in refused
+    }
+    valid_fields = {name: value for name, value in body.items() if name not in refused}
+    placeholders: dict[str, Any] = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
     if "start_at" in refused:  # some schedules need one
-        example["start_at"] = "1970-01-02T00:00:00Z"
+        placeholders["start_at"] = "1970-01-02T00:00:00Z"
     try:
-        draft = _draft(example | rest, given, pointer)
+        draft = _draft(placeholders | valid_fields, caller_names, pointer)
     except ValidationError:
         return
     for problem in own_problems(draft.definition):
@@ -237,12 +247,12 @@ _TIMES = {
 
 def _durations(kind: type[msgspec.Struct]) -> dict[str, tuple[str, ...]]:
     """Return the names of fields with durations, and the names of durations in them."""
-    found: dict[str, tuple[str, ...]] = {}
+    durations: dict[str, tuple[str, ...]] = {}
     for field in msgspec.structs.fields(kind):
         names = [name for part in structs_in(field.type) for name in _durations(part)]
         if names or field.name.endswith("_s"):
-            found[field.encode_name] = tuple(names)
-    return found
+            durations[field.encode_name] = tuple(names)
+    return durations
 
 
 _DURATIONS = _durations(JobIn)
@@ -261,23 +271,24 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
 
     def inside(at: str, value: Any, names: tuple[str, ...]) -> Any:
         if isinstance(value, list):
-            return [inside(f"{at}/{index}", one, names) for index, one in enumerate(value)]
+            return [inside(f"{at}/{index}", member, names) for index, member in enumerate(value)]
         if not isinstance(value, dict):
             return value
         return {
-            key: seconds(f"{at}/{key}", one) if key in names else one for key, one in value.items()
+            key: seconds(f"{at}/{key}", member) if key in names else member
+            for key, member in value.items()
         }
 
-    found = dict(body)
+    converted = dict(body)
     for name in _DURATIONS.keys() & body.keys():
         at = f"{pointer}/{name}"
         value = body[name]
         names = _DURATIONS[name]
-        found[name] = inside(at, value, names) if names else seconds(at, value)
+        converted[name] = inside(at, value, names) if names else seconds(at, value)
     if problems:
         first = problems[0]
         raise ValidationError(f"{first.pointer} {first.message}", problems=tuple(problems))
-    return found
+    return converted
 
 
 def _is_external(action: Any) -> bool:
@@ -287,14 +298,14 @@ def _is_external(action: Any) -> bool:
 def _without_shown(body: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
     """Remove fields that were only sent back: read-only ones, and copies with another name."""
 
-    def redundant(name: str, value: Any) -> bool:
+    def is_redundant(name: str, value: Any) -> bool:
         if name in READ_ONLY:
             return True
         target = compat.JOB_FIELDS[name].ours if name in compat.JOB_FIELDS else ""
-        same = name in shown and shown[name] == value
-        return same and (target in body or target == "project")
+        is_unchanged = name in shown and shown[name] == value
+        return is_unchanged and (target in body or target == "project")
 
-    return {name: value for name, value in body.items() if not redundant(name, value)}
+    return {name: value for name, value in body.items() if not is_redundant(name, value)}
 
 
 def _check_names(body: Any, pointer: str) -> None:
@@ -302,9 +313,9 @@ def _check_names(body: Any, pointer: str) -> None:
     if not isinstance(body, dict):
         problem = FieldProblem(pointer, "is not a JSON object", hint='a job: {"name": ...}')
         raise ValidationError("a job must be a JSON object", problems=(problem,))
-    known = [*_FIELDS, *compat.JOB_FIELDS]
-    unknown = [name for name in body if name not in known][:20]
+    field_names = [*_FIELDS, *compat.JOB_FIELDS]
+    unknown = [name for name in body if name not in field_names][:20]
     if unknown:
-        problems = tuple(unknown_field(name, known, pointer) for name in unknown)
+        problems = tuple(unknown_field(name, field_names, pointer) for name in unknown)
         message = f"{problems[0].pointer} is unknown"
         raise ValidationError(message, hint=problems[0].hint, problems=problems)

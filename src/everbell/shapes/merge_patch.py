@@ -52,15 +52,15 @@ def _of_new_kind(stored_action: Body, action_patch: Body) -> Whole:
 
 
 def _merged(stored: Mapping[str, Any], patch: Mapping[str, Any]) -> Body:
-    result = dict(stored)
+    merged = dict(stored)
     for name, value in patch.items():
         if value is None:
-            result.pop(name, None)
+            merged.pop(name, None)
         elif isinstance(value, Whole):
-            result[name] = dict(value)
+            merged[name] = dict(value)
         elif name == "data" or not isinstance(value, dict):
-            result[name] = value
+            merged[name] = value
         else:
-            inner = result.get(name)
-            result[name] = _merged(inner if isinstance(inner, dict) else {}, value)
-    return result
+            inner = merged.get(name)
+            merged[name] = _merged(inner if isinstance(inner, dict) else {}, value)
+    return merged

@@ -41,18 +41,20 @@ _JSON_WORDS = {
 MAX_SHOWN = 80
 
 
-def as_given(pointer: str, given: Mapping[str, str]) -> str:
-    """Return a pointer with the caller's names; ``given`` maps our fields to the caller's."""
+def as_given(pointer: str, caller_names: Mapping[str, str]) -> str:
+    """Return a pointer with the caller's names; ``caller_names`` has them by our field names."""
     path = pointer.removeprefix("/")
     # A field with another name is one plain value, even if it becomes an object.
-    shown = given.get(path) or given.get(path.partition("/")[0])
+    shown = caller_names.get(path) or caller_names.get(path.partition("/")[0])
     return f"/{shown}" if shown else pointer
 
 
-def convert(value: Any, kind: type[T], pointer: str = "", given: Mapping[str, str] = {}) -> T:
+def convert(
+    value: Any, kind: type[T], pointer: str = "", caller_names: Mapping[str, str] = {}
+) -> T:
     """Return a JSON value as a struct. Raises ValidationError with every invalid field.
 
-    ``given`` maps our field names to those that the caller used.
+    ``caller_names`` maps our field names to those that the caller used.
     """
     if not isinstance(value, dict):
         problem = FieldProblem(pointer, f"is {_json_name(value)}", hint="a JSON object is needed")
@@ -64,18 +66,18 @@ def convert(value: Any, kind: type[T], pointer: str = "", given: Mapping[str, st
         pass
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     problems, suggestions = _unknown(value, list(fields))
-    good: dict[str, Any] = {}
+    valid_fields: dict[str, Any] = {}
     for name, field in fields.items():
         if name not in value:
             if field.required:
                 problems.append(_missing(f"/{name}", field.type))
             continue
         try:
-            good[field.name] = msgspec.convert(value[name], field.type)
+            valid_fields[field.name] = msgspec.convert(value[name], field.type)
         except msgspec.ValidationError as error:
             problems.append(_problem(str(error), f"/{name}", field.type))
     if problems:
-        problems = [_with_pointer(one, pointer, given) for one in problems]
+        problems = [_with_pointer(problem, pointer, caller_names) for problem in problems]
         detail = invalid_fields_text(len(problems))
         first = problems[0]
         raise ValidationError(
@@ -84,7 +86,7 @@ def convert(value: Any, kind: type[T], pointer: str = "", given: Mapping[str, st
             problems=tuple(problems),
             suggestions=tuple(suggestions),
         )
-    return kind(**good)
+    return kind(**valid_fields)
 
 
 OTHER_WORDS = {
@@ -100,17 +102,18 @@ OTHER_WORDS = {
 """Synonyms of our fields, for which suggestions by spelling would be wrong."""
 
 
-def closest(name: str, known: list[str]) -> tuple[str, ...]:
+def closest(name: str, known_names: list[str]) -> tuple[str, ...]:
     """Return up to three known names with the same meaning as ``name``, or a similar spelling."""
-    if (same := OTHER_WORDS.get(name.lower())) in known:
-        return (str(same),)
-    return tuple(difflib.get_close_matches(name.lower()[:100], known, n=3, cutoff=0.6))
+    synonym = OTHER_WORDS.get(name.lower())
+    if synonym is not None and synonym in known_names:
+        return (synonym,)
+    return tuple(difflib.get_close_matches(name.lower()[:100], known_names, n=3, cutoff=0.6))
 
 
-def unknown_field(name: str, known: list[str], pointer: str) -> FieldProblem:
+def unknown_field(name: str, known_names: list[str], pointer: str) -> FieldProblem:
     """Return the problem for an unknown field, with the closest name as a hint."""
-    near = closest(name, known)
-    hint = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(known)}"
+    similar = closest(name, known_names)
+    hint = f"did you mean {similar[0]!r}?" if similar else f"known: {', '.join(known_names)}"
     return FieldProblem(f"{pointer}/{escape(name)}", "is unknown", hint=hint, code="unknown_field")
 
 
@@ -119,18 +122,20 @@ def escape(name: str) -> str:
     return name[:MAX_SHOWN].replace("~", "~0").replace("/", "~1")
 
 
-def _with_pointer(problem: FieldProblem, prefix: str, given: Mapping[str, str]) -> FieldProblem:
-    pointer = prefix + as_given(problem.pointer, given)
+def _with_pointer(
+    problem: FieldProblem, prefix: str, caller_names: Mapping[str, str]
+) -> FieldProblem:
+    pointer = prefix + as_given(problem.pointer, caller_names)
     return FieldProblem(pointer, problem.message, hint=problem.hint, code=problem.code)
 
 
-def _unknown(value: dict[str, Any], known: list[str]) -> tuple[list[FieldProblem], list[str]]:
+def _unknown(value: dict[str, Any], known_names: list[str]) -> tuple[list[FieldProblem], list[str]]:
     problems: list[FieldProblem] = []
     suggestions: list[str] = []
     for name in value:
-        if name not in known:
-            problems.append(unknown_field(name, known, ""))
-            suggestions += closest(name, known)[:1]
+        if name not in known_names:
+            problems.append(unknown_field(name, known_names, ""))
+            suggestions += closest(name, known_names)[:1]
             if len(problems) >= 20:
                 break
     return problems, suggestions
@@ -138,19 +143,19 @@ def _unknown(value: dict[str, Any], known: list[str]) -> tuple[list[FieldProblem
 
 def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
     steps: list[str] = []
-    found = _PATH.search(message)
-    if found:
-        steps = [a or b for a, b in _STEP.findall(found.group(1))]
-        message = message[: found.start()]
+    path = _PATH.search(message)
+    if path:
+        steps = [name or index for name, index in _STEP.findall(path.group(1))]
+        message = message[: path.start()]
     pointer += "".join(f"/{escape(step)}" for step in steps)
     unknown = _UNKNOWN.match(message)
     if unknown:
         name = unknown.group(1)
-        known = _names_below(kind)
-        if name in known:
+        known_names = _names_below(kind)
+        if name in known_names:
             hint = _KINDS if pointer.startswith(("/action", "/check")) else ""
             return FieldProblem(f"{pointer}/{escape(name)}", "belongs to another kind", hint=hint)
-        return unknown_field(name, known, pointer)
+        return unknown_field(name, known_names, pointer)
     absent = _ABSENT.match(message)
     if absent:
         return _missing(f"{pointer}/{absent.group(1)}")
@@ -160,39 +165,48 @@ def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
         return _out_of_bounds(pointer, bound)
     if message.startswith("Expected `str` matching"):
         return FieldProblem(pointer, "has an invalid format", hint=_pattern_in_words(kind))
-    wanted = _type_at(kind, steps)
-    hint = _choices(wanted) or _words(message)
-    if message.startswith("Expected `object") and len(structs_in(wanted)) == 1:
-        hint = f"an object with the fields {', '.join(_names_below(wanted))}"
+    field_type = _type_at(kind, steps)
+    hint = _choices(field_type) or _words(message)
+    if message.startswith("Expected `object") and len(structs_in(field_type)) == 1:
+        hint = f"an object with the fields {', '.join(_names_below(field_type))}"
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
 
 
-def _out_of_bounds(pointer: str, found: re.Match[str]) -> FieldProblem:
+def _out_of_bounds(pointer: str, match: re.Match[str]) -> FieldProblem:
     """Return the problem of a number, text or list outside its bounds."""
-    kind, is_length, sign, bound = found.groups()
-    above = sign in {"<=", "<"}
-    unit = "" if not is_length else " characters" if kind == "str" else " items"
+    kind, is_length, sign, bound = match.groups()
+    is_above = sign in {"<=", "<"}
     limit = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more than"}[sign]
+    unit = ""
     if is_length:
-        message = "is too long" if above else "is empty" if bound == "1" else "is too short"
+        unit = " characters" if kind == "str" else " items"
+    if not is_length:
+        message = "is too large" if is_above else "is too small"
+    elif is_above:
+        message = "is too long"
+    elif bound == "1":
+        message = "is empty"
     else:
-        message = "is too large" if above else "is too small"
+        message = "is too short"
     return FieldProblem(pointer, message, hint=f"{limit} {float(bound):.12g}{unit}")
 
 
 def _pattern_in_words(kind: Any) -> str:
     """Return the description next to the pattern in a type."""
-    for one in getattr(kind, "__metadata__", ()):
-        if isinstance(one, msgspec.Meta) and one.pattern and one.description:
-            return one.description
-    inner = (found for one in get_args(kind) if (found := _pattern_in_words(one)) != _DESCRIBED)
-    return next(inner, _DESCRIBED)
+    for annotation in getattr(kind, "__metadata__", ()):
+        if isinstance(annotation, msgspec.Meta) and annotation.pattern and annotation.description:
+            return annotation.description
+    for inner in get_args(kind):
+        description = _pattern_in_words(inner)
+        if description != _DESCRIBED:
+            return description
+    return _DESCRIBED
 
 
 def _words(message: str) -> str:
     """Return the types that a message of msgspec expects, in words."""
-    found = _EXPECTED.match(message)
-    names = found.group(1).split(" | ") if found else []
+    expected = _EXPECTED.match(message)
+    names = expected.group(1).split(" | ") if expected else []
     return " or ".join(_JSON_WORDS.get(name, name) for name in names) or _DESCRIBED
 
 
@@ -200,7 +214,10 @@ def _choices(kind: Any) -> str:
     """Return the values that a type allows, if it lists them."""
     if get_origin(kind) is Literal:
         return f"one of {', '.join(map(str, get_args(kind)))}"
-    return next(filter(None, map(_choices, get_args(kind))), "")
+    for inner in get_args(kind):
+        if choices := _choices(inner):
+            return choices
+    return ""
 
 
 def _type_at(kind: Any, steps: list[str]) -> Any:
@@ -208,7 +225,7 @@ def _type_at(kind: Any, steps: list[str]) -> Any:
     for step in steps:
         if step.isdigit() or step == "...":
             continue
-        fields = [field for one in structs_in(kind) for field in msgspec.structs.fields(one)]
+        fields = [field for struct in structs_in(kind) for field in msgspec.structs.fields(struct)]
         kind = next((field.type for field in fields if field.encode_name == step), None)
     return kind
 
@@ -224,12 +241,14 @@ def structs_in(kind: Any) -> list[type[msgspec.Struct]]:
     """Return the structs in a type such as ``Retry | None``."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         return [kind]
-    return [one for inner in get_args(kind) for one in structs_in(inner)]
+    return [struct for inner in get_args(kind) for struct in structs_in(inner)]
 
 
 def _names_below(kind: Any) -> list[str]:
     """Return the field names of all structs in a type, for suggestions."""
-    return [field.encode_name for one in structs_in(kind) for field in msgspec.structs.fields(one)]
+    return [
+        field.encode_name for struct in structs_in(kind) for field in msgspec.structs.fields(struct)
+    ]
 
 
 def _json_name(value: Any) -> str:

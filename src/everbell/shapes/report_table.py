@@ -84,7 +84,7 @@ def _note(partial_names: Sequence[str], job_count: int) -> str:
     if not partial_names:
         return ""
     names = list(partial_names[:NAMED_JOBS])
-    if len(partial_names) == job_count > 1:
+    if job_count > 1 and len(partial_names) == job_count:
         names = ["all of these jobs"]
     elif len(partial_names) > NAMED_JOBS:
         names.append(f"{len(partial_names) - NAMED_JOBS:,} more")

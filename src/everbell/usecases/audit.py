@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, digest
 from everbell.domain.errors import NotFoundError, StoreError
 from everbell.domain.job import US, Rights
-from everbell.domain.remembered import FOREVER_US, topic
+from everbell.domain.remembered import FOREVER_US, Topic, topic
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
@@ -63,18 +63,20 @@ async def list_all(
 ) -> list[AuditEntry]:
     """Return the entries that the actor may see, newest first."""
     actor.require("admin")
-    found = await services.store.list_audit(actor.project_ids, limit, before, where)
+    entries = await services.store.list_audit(actor.project_ids, limit, before, where)
     if actor.rights == Rights.ANY_USER:
-        return found
+        return entries
 
     def keyed(text: str) -> str:
         # With the plain digest of a job, its hidden values could be guessed.
-        return text and hash_secret(services.secret_key, f"audit/{text}")[: len(text)]
+        if not text:
+            return ""
+        return hash_secret(services.secret_key, f"audit/{text}")[: len(text)]
 
-    return [
-        replace(it, before=keyed(it.before), after=keyed(it.after)) if it.kind == "job" else it
-        for it in found
-    ]
+    def with_keyed_digests(entry: AuditEntry) -> AuditEntry:
+        return replace(entry, before=keyed(entry.before), after=keyed(entry.after))
+
+    return [with_keyed_digests(entry) if entry.kind == "job" else entry for entry in entries]
 
 
 def kept_until_us(services: Services) -> int:
@@ -109,17 +111,19 @@ async def names(
     """
     actor.require("admin")
     store = services.store
-    targets = {subject_of(it) for it in entries}
-    topics: dict[str, tuple[str, str]] = {topic("name", *it): it for it in targets}
-    kept = await store.recall([topic("name", *it) for it in targets]) if targets else []
-    found = {topics[scope]: name.decode() for scope, _, name in kept}
-    for kind, target in targets - found.keys():
+    subjects = {subject_of(entry) for entry in entries}
+    subjects_by_topic = {topic("name", *subject): subject for subject in subjects}
+    remembered = await store.recall(list(subjects_by_topic)) if subjects else []
+    names_by_subject = {
+        subjects_by_topic[Topic(scope)]: name.decode() for scope, _, name in remembered
+    }
+    for kind, target in subjects - names_by_subject.keys():
         with suppress(NotFoundError):
             if kind == "project" and target.isdigit():
-                found[kind, target] = (await store.get_project(int(target))).name
+                names_by_subject[kind, target] = (await store.get_project(int(target))).name
             elif kind in {"credential", "person"} and target.isdigit():
-                found[kind, target] = (await store.get_credential(int(target))).name
-    return found
+                names_by_subject[kind, target] = (await store.get_credential(int(target))).name
+    return names_by_subject
 
 
 def subject_of(entry: AuditEntry) -> tuple[str, str]:
@@ -137,10 +141,9 @@ async def deleted_jobs(services: Services, actor: Actor, name: str) -> list[int]
     if actor.project_id is None:
         return ids
     # Only the audit log still knows the project of a deleted job.
-    return [
-        job_id
-        for job_id in ids[-NAMESAKES_MAX:]
-        if await store.list_audit(
-            actor.project_ids, 1, None, AuditFilter(kind="job", target=str(job_id))
-        )
-    ]
+    visible_ids = []
+    for job_id in ids[-NAMESAKES_MAX:]:
+        about_job = AuditFilter(kind="job", target=str(job_id))
+        if await store.list_audit(actor.project_ids, 1, None, about_job):
+            visible_ids.append(job_id)
+    return visible_ids

@@ -196,8 +196,8 @@ def as_key(text: int | str) -> int | str:
     return text if number is None else number
 
 
-def require_on(actor: Actor, scope: Scope, of: Job | Run) -> None:
+def require_on(actor: Actor, scope: Scope, record: Job | Run) -> None:
     """Raise ForbiddenError without the scope, NotFoundError for the records of another project."""
     actor.require(scope)
-    if not actor.sees(of.project_id):
-        raise missing("job" if isinstance(of, Job) else "run", of.id)
+    if not actor.sees(record.project_id):
+        raise missing("job" if isinstance(record, Job) else "run", record.id)

@@ -60,11 +60,12 @@ async def plan(
     ``is_later``: it requests a run for a time.
     Raises UserError for an unusable key, and KeyReused if the key belongs to a different body.
     """
+    new_trigger_id = long_id if is_later else short_id
     fresh = Plan(
         digest="",
         uuids=tuple(uuid7(services.clock, services.entropy) for _ in range(count)),
         slot_us=services.clock.now_us(),
-        trigger_id=(long_id if is_later else short_id)(services.entropy),
+        trigger_id=new_trigger_id(services.entropy),
     )
     key = request.key
     if key is None:
@@ -78,15 +79,15 @@ async def plan(
     earlier = await services.store.remember(scope, key, msgspec.json.encode(fresh), fresh.slot_us)
     if earlier is None:
         return msgspec.structs.replace(fresh, scope=scope, key=key)
-    found = msgspec.json.decode(earlier, type=Plan)
-    if found.digest != fresh.digest:
+    earlier_plan = msgspec.json.decode(earlier, type=Plan)
+    if earlier_plan.digest != fresh.digest:
         problem = FieldProblem("", "the body differs from the first one", code=KeyReused.code)
         raise KeyReused(
             "this Idempotency-Key was used for another request",
             hint="use a new key for every new request",
             problems=(problem,),
         )
-    return msgspec.structs.replace(found, scope=scope, key=key, replayed=True)
+    return msgspec.structs.replace(earlier_plan, scope=scope, key=key, replayed=True)
 
 
 async def answered(services: Services, found: Plan) -> bytes | None:

@@ -13,9 +13,9 @@ def uuid7(clock: Clock, entropy: Entropy) -> str:
     milliseconds = clock.now_us() // 1000
     random = int.from_bytes(entropy.token_bytes(10), "big")
     value = (milliseconds & ((1 << 48) - 1)) << 80
-    value |= 0x7 << 76
+    value |= 0x7 << 76  # the version
     value |= (random >> 68 & 0xFFF) << 64
-    value |= 0b10 << 62
+    value |= 0b10 << 62  # the variant
     value |= random & ((1 << 62) - 1)
     return str(UUID(int=value))
 

@@ -65,7 +65,8 @@ class RequestThreads:
         """Return an executor for the computations of one request."""
         lock = self._callers.get(caller)
         if lock is None:
-            lock = self._callers[caller] = asyncio.Lock()
+            lock = asyncio.Lock()
+            self._callers[caller] = lock
         return _Request(self._pool, self._turns, lock, self._cpu_s)
 
 
@@ -82,9 +83,9 @@ class _Turns:
             if not self._taken:
                 self._taken = True
                 return
-            mine = threading.Event()
-            self._waiting.append(mine)
-        mine.wait()
+            turn = threading.Event()
+            self._waiting.append(turn)
+        turn.wait()
 
     def __exit__(self, *_: object) -> None:
         with self._mutex:

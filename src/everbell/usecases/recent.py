@@ -73,8 +73,10 @@ class Recent:
         entry = self._entries.setdefault(key, _Entry(now_s))
         entry.wanted_s = now_s
         self._entries.move_to_end(key)
-        if len(self._entries) > KEPT and (oldest := self._entries.popitem(last=False)[1].task):
-            oldest.cancel()
+        if len(self._entries) > KEPT:
+            _, oldest = self._entries.popitem(last=False)
+            if oldest.task is not None:
+                oldest.task.cancel()
         is_expired = entry.value is not None and now_s - entry.ended_s > max_age_s
         if entry.task is None and (is_expired or now_s >= entry.fresh_until_s):
             entry.started_s = now_s
@@ -84,10 +86,11 @@ class Recent:
             entry.task.add_done_callback(_log_failure)
         wait_s = EXPIRED_WAIT_S if is_expired else WAIT_S
         left_s = entry.started_s + wait_s - now_s
-        if (task := entry.task) is not None and left_s > 0 and entry.cost_s <= wait_s:
+        task = entry.task
+        if task is not None and left_s > 0 and entry.cost_s <= wait_s:
             await asyncio.wait([task], timeout=left_s)
             if task.done() and not task.cancelled():
-                task.result()
+                task.result()  # raises the error of `compute`
         value: T | None = entry.value
         return value if now_s - entry.ended_s <= max_age_s else None
 
@@ -108,16 +111,20 @@ class Recent:
             now_s = clock.monotonic()
             if now_s - entry.wanted_s > ABANDONED_S:
                 raise asyncio.CancelledError
-            worked_s += now_s - began_s
+            step_s = now_s - began_s
+            worked_s += step_s
             if worked_s > FULL_SPEED_S:
                 pauses = FIRST_PAUSES if entry.value is None else LATER_PAUSES
-                running = sum(it.task is not None for it in self._entries.values())
-                await clock.sleep(((pauses + 1) * running - 1) * (now_s - began_s))
+                running = sum(other.task is not None for other in self._entries.values())
+                # A round has a step and its pause for each computation; this step is over.
+                round_steps = (pauses + 1) * running
+                await clock.sleep((round_steps - 1) * step_s)
             began_s = clock.monotonic()
 
         try:
             entry.value = await compute(pause)
-            entry.ended_s = now_s = clock.monotonic()
+            now_s = clock.monotonic()
+            entry.ended_s = now_s
             entry.cost_s = worked_s + now_s - began_s
             entry.fresh_until_s = now_s + REST * entry.cost_s
         finally:
@@ -125,5 +132,7 @@ class Recent:
 
 
 def _log_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and (error := task.exception()):
+    if task.cancelled():
+        return
+    if error := task.exception():
         log.info("a summary of the ledger could not be computed: %s", error)

@@ -1,4 +1,7 @@
-"""Converts records to their public form, for every interface."""
+"""Converts records to their public form, for every interface.
+
+``everbell.services.views`` publishes these functions, so their parameters keep their names.
+"""
 
 from __future__ import annotations
 
@@ -95,49 +98,50 @@ async def jobs(services: Services, actor: Actor, stored: Sequence[Job]) -> list[
 
     The values of headers and variables are only shown to users who can change the job.
     """
-    owners = await by_ids(services, {one.project_id for one in stored})
-    ids = [one.id for one in stored]
+    owners = await by_ids(services, {job.project_id for job in stored})
+    ids = [job.id for job in stored]
     now_us = services.clock.now_us()
-    last = await services.store.last_runs(ids, now_us) if stored else {}
-    shown = [
-        _job(one, owners.get(one.project_id), *last.get(one.id, (None, None))) for one in stored
-    ]
-    pairs = zip(shown, stored, strict=True)
-    whole = await control.controlled(services, actor, stored)
-    return [
-        _with_urls(services, one, job) if job.id in whole else masked_job(one) for one, job in pairs
-    ]
+    last_runs = await services.store.last_runs(ids, now_us) if stored else {}
+    controlled_ids = await control.controlled(services, actor, stored)
+    shown_jobs = []
+    for job in stored:
+        last_run, last_skipped = last_runs.get(job.id, (None, None))
+        shown = _job(job, owners.get(job.project_id), last_run, last_skipped)
+        if job.id in controlled_ids:
+            shown_jobs.append(_with_urls(services, shown, job))
+        else:
+            shown_jobs.append(masked_job(shown))
+    return shown_jobs
 
 
-def _with_urls(services: Services, shown: JobOut, it: Job) -> JobOut:
+def _with_urls(services: Services, shown: JobOut, job: Job) -> JobOut:
     """Show a job's ping URL or start URL, to callers that can change the job."""
     return msgspec.structs.replace(
         shown,
-        ping_url=url_of(services, it, "ping") or msgspec.UNSET,
-        start_url=url_of(services, it, "start") or msgspec.UNSET,
+        ping_url=url_of(services, job, "ping") or msgspec.UNSET,
+        start_url=url_of(services, job, "start") or msgspec.UNSET,
     )
 
 
 def masked_job(it: JobOut) -> JobOut:
     """Show a job without the values of its headers and variables."""
-    job = it.action, it.check
-    action, check = (None if one is None else masked(one) for one in job)
-    return msgspec.structs.replace(it, action=action, check=check)
+    check = None if it.check is None else masked(it.check)
+    return msgspec.structs.replace(it, action=masked(it.action), check=check)
 
 
-def _job(it: Job, owner: Project | None, last: Run | None, skipped: Run | None) -> JobOut:
+def _job(job: Job, owner: Project | None, last: Run | None, skipped: Run | None) -> JobOut:
     return show(
         JobOut,
-        it.definition,
-        it,
+        job.definition,
+        job,
         project_uuid=owner.uuid if owner else "",
         project=owner.name if owner else "",
-        next_run=iso(it.next_slot_us) if it.enabled else None,
+        next_run=iso(job.next_slot_us) if job.enabled else None,
         last_run=iso(last.started_us or last.key.slot_us) if last else None,
         last_status=last.state if last else None,
-        copy_of=it.copy_of or msgspec.UNSET,
+        copy_of=job.copy_of or msgspec.UNSET,
         last_skipped=iso(skipped.key.slot_us) if skipped else None,
-        **compat.shown_fields(it.definition, iso(it.created_us)),
+        **compat.shown_fields(job.definition, iso(job.created_us)),
     )
 
 
@@ -146,31 +150,32 @@ def _job(it: Job, owner: Project | None, last: Run | None, skipped: Run | None) 
 
 async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:
     """Show runs with the names of their jobs."""
-    ids = sorted({one.key.job_id for one in stored})
+    ids = sorted({row.key.job_id for row in stored})
     owners = {job.id: job for job in await services.store.get_jobs(ids)} if ids else {}
-    return [run(one, owners.get(one.key.job_id)) for one in stored]
+    return [run(row, owners.get(row.key.job_id)) for row in stored]
 
 
 def run(it: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> RunOut:
     """Show a run, with its earlier attempts if they are given."""
-    slot_us = it.key.slot_us
+    row = it
+    shown_attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
+    if attempts is not None:
+        shown_attempts = tuple(show(AttemptOut, attempt) for attempt in attempts)
     return show(
         RunOut,
-        it,
-        id=it.id,
-        job_id=it.key.job_id,
+        row,
+        id=row.id,
+        job_id=row.key.job_id,
         job_uuid=job.uuid if job else "",
         job=job.name if job else "",
         timezone=job.definition.timezone if job else "UTC",
-        slot=iso(slot_us),
-        duration_ms=_milliseconds(it.started_us, it.finished_us),
-        lateness_ms=_milliseconds(planned_us(it), it.started_us),
-        parent=it.parent or None,
-        reason=it.reason_parts.text,
-        why=reason_text(it),
-        attempts=msgspec.UNSET
-        if attempts is None
-        else tuple(show(AttemptOut, one) for one in attempts),
+        slot=iso(row.key.slot_us),
+        duration_ms=_milliseconds(row.started_us, row.finished_us),
+        lateness_ms=_milliseconds(planned_us(row), row.started_us),
+        parent=row.parent or None,
+        reason=row.reason_parts.text,
+        why=reason_text(row),
+        attempts=shown_attempts,
     )
 
 
@@ -207,12 +212,12 @@ def filled(it: Filled, job: Job) -> BackfillOut:
     """Show the runs of a backfill."""
     slots = tuple(
         FilledSlot(
-            at=iso(one.slot_us),
-            local=iso_in(one.slot_us, job.definition.timezone),
-            before=one.before,
-            run=None if one.run is None else run(one.run, job),
+            at=iso(slot.slot_us),
+            local=iso_in(slot.slot_us, job.definition.timezone),
+            before=slot.before,
+            run=None if slot.run is None else run(slot.run, job),
         )
-        for one in it.slots
+        for slot in it.slots
     )
     return show(BackfillOut, it, slots=slots)
 
@@ -227,24 +232,27 @@ def slot(it: Slot, zone: str) -> SlotOut:
 
 def explained(schedule: str, seen: Preview) -> PreviewOut:
     """Show a schedule's explanation."""
-    it = seen.explained
+    explanation = seen.explained
     zone = seen.timezone
     return PreviewOut(
         schedule=schedule,
         timezone=zone,
-        description=it.words,
-        warnings=it.warnings,
-        next=tuple(slot(one, zone) for one in it.slots),
-        excluded=tuple(slot(one, zone) for one in it.excluded),
+        description=explanation.words,
+        warnings=explanation.warnings,
+        next=tuple(slot(planned, zone) for planned in explanation.slots),
+        excluded=tuple(slot(excluded, zone) for excluded in explanation.excluded),
         clock_changes=tuple(
-            show(ClockChangeOut, one, local=iso_in(one.at_us, zone)) for one in it.changes
+            show(ClockChangeOut, change, local=iso_in(change.at_us, zone))
+            for change in explanation.changes
         ),
     )
 
 
 def why(it: Why, job: Job) -> WhyOut:
     """Show why a job ran, or not."""
-    zone = (job.definition if it.version is None else it.version.definition).timezone
+    explanation = it
+    definition = job.definition if explanation.version is None else explanation.version.definition
+    zone = definition.timezone
 
     def outcome(slot: SlotOutcome | None) -> SlotOutcomeOut | None:
         if slot is None:
@@ -256,96 +264,103 @@ def why(it: Why, job: Job) -> WhyOut:
             run=None if slot.run is None else run(slot.run, job),
         )
 
-    compared = (
-        it.comparison.facts(partial(local_text, zone=zone_or_utc(zone))) if it.comparison else []
-    )
+    compared = []
+    if explanation.comparison:
+        compared = explanation.comparison.facts(partial(local_text, zone=zone_or_utc(zone)))
+    shown_wait = None
+    if wait := explanation.wait:
+        shown_wait = WaitOut(code=wait.code, text=wait.text, setting=wait.setting)
     return WhyOut(
         job_id=job.id,
         job=job.name,
         timezone=zone,
-        at=iso(it.at_us),
-        local=iso_in(it.at_us, zone),
-        verdict=it.verdict.text,
-        state=it.verdict.state,
-        detail=it.verdict.detail,
-        blocked=it.blocked,
-        hint=it.hint,
-        facts=(*map(": ".join, compared), *it.facts),
-        version=None if it.version is None else it.version.version,
-        slot=outcome(it.slot),
-        before=outcome(it.before),
-        after=outcome(it.after),
-        beside=tuple(run(one, job) for one in it.beside),
-        wait=it.wait and WaitOut(code=it.wait.code, text=it.wait.text, setting=it.wait.setting),
+        at=iso(explanation.at_us),
+        local=iso_in(explanation.at_us, zone),
+        verdict=explanation.verdict.text,
+        state=explanation.verdict.state,
+        detail=explanation.verdict.detail,
+        blocked=explanation.blocked,
+        hint=explanation.hint,
+        facts=(*map(": ".join, compared), *explanation.facts),
+        version=None if explanation.version is None else explanation.version.version,
+        slot=outcome(explanation.slot),
+        before=outcome(explanation.before),
+        after=outcome(explanation.after),
+        beside=tuple(run(other, job) for other in explanation.beside),
+        wait=shown_wait,
     )
 
 
 def verified(it: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
     """Show a part of a verification."""
+    verification = it
     return show(
         VerifyOut,
-        it,
+        verification,
         stalled=stalled,
-        from_=iso(it.from_us),
-        to=iso(it.to_us),
+        from_=iso(verification.from_us),
+        to=iso(verification.to_us),
         findings=tuple(
             show(
                 FindingOut,
-                one.finding,
-                job_id=one.job.id,
-                job=one.job.name,
-                project_id=one.job.project_id,
-                first=iso(one.finding.first_us),
-                last=iso(one.finding.last_us),
-                run=one.finding.run or None,
+                located.finding,
+                job_id=located.job.id,
+                job=located.job.name,
+                project_id=located.job.project_id,
+                first=iso(located.finding.first_us),
+                last=iso(located.finding.last_us),
+                run=located.finding.run or None,
             )
-            for one in it.findings
+            for located in verification.findings
         ),
-        next=None if it.cursor is None else str(it.cursor),
+        next=None if verification.cursor is None else str(verification.cursor),
     )
 
 
 def simulated(it: Simulated, takes_s: float) -> SimulateOut:
     """Show what an outage would do."""
+    simulation = it
     outages = tuple(
         OutageOut(
-            from_=iso(one.from_us),
-            to=iso(one.to_us),
-            local_from=iso_in(one.from_us, it.zone),
-            local_to=iso_in(one.to_us, it.zone),
+            from_=iso(outage.from_us),
+            to=iso(outage.to_us),
+            local_from=iso_in(outage.from_us, simulation.zone),
+            local_to=iso_in(outage.to_us, simulation.zone),
         )
-        for one in it.outages
+        for outage in simulation.outages
     )
-    jobs = tuple(_simulated_job(one) for one in it.jobs)
-    after = None if it.after is None else str(it.after)
-    return SimulateOut(timezone=it.zone, takes=takes_s, outages=outages, jobs=jobs, next=after)
+    jobs = tuple(_simulated_job(job_result) for job_result in simulation.jobs)
+    after = None if simulation.after is None else str(simulation.after)
+    return SimulateOut(
+        timezone=simulation.zone, takes=takes_s, outages=outages, jobs=jobs, next=after
+    )
 
 
-def _simulated_job(it: JobResult) -> JobFateOut:
-    job = it.job.definition
-    zone = it.job.definition.timezone
+def _simulated_job(job_result: JobResult) -> JobFateOut:
+    definition = job_result.job.definition
+    zone = definition.timezone
     fates = tuple(
         show(
             FateOut,
-            one.outcome,
-            slot=iso(one.outcome.slot_us),
-            local=iso_in(one.outcome.slot_us, zone),
-            at=iso(one.outcome.at_us),
-            local_at=None if one.outcome.at_us is None else iso_in(one.outcome.at_us, zone),
-            until=iso(one.outcome.until_us),
-            note=one.note,
+            fate.outcome,
+            slot=iso(fate.outcome.slot_us),
+            local=iso_in(fate.outcome.slot_us, zone),
+            at=iso(fate.outcome.at_us),
+            local_at=None if fate.outcome.at_us is None else iso_in(fate.outcome.at_us, zone),
+            until=iso(fate.outcome.until_us),
+            note=fate.note,
         )
-        for one in it.outcomes
+        for fate in job_result.outcomes
     )
     return show(
         JobFateOut,
-        it,
-        job_id=it.job.id,
-        job=it.job.name,
-        project_id=it.job.project_id,
+        job_result,
+        job_id=job_result.job.id,
+        job=job_result.job.name,
+        project_id=job_result.job.project_id,
         timezone=zone,
-        misfire=job.misfire.policy,
-        overlap=job.overlap,
+        misfire=definition.misfire.policy,
+        overlap=definition.overlap,
         fates=fates,
     )
 
@@ -360,12 +375,12 @@ def hold(it: Hold, target: str | None = None) -> HoldOut:
 
 async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
     """Show holds with the names of their jobs and projects."""
-    job_ids = sorted({one.target_id for one in found if one.scope == "job"})
+    job_ids = sorted({hold.target_id for hold in found if hold.scope == "job"})
     stored = await services.store.get_jobs(job_ids) if job_ids else []
-    owners = await by_ids(services, {one.target_id for one in found if one.scope == "project"})
+    owners = await by_ids(services, {hold.target_id for hold in found if hold.scope == "project"})
     names = {("job", job.id): job.name for job in stored}
-    names |= {("project", one.id): one.name for one in owners.values()}
-    return [hold(one, names.get((one.scope, one.target_id))) for one in found]
+    names |= {("project", project.id): project.name for project in owners.values()}
+    return [hold(record, names.get((record.scope, record.target_id))) for record in found]
 
 
 def audit(it: AuditEntry) -> AuditOut:
@@ -378,44 +393,49 @@ def node(it: NodeStatus) -> NodeOut:
     return show(NodeOut, it.node, it)
 
 
+def _project_name(projects: dict[int, Project], project_id: int) -> str:
+    return projects[project_id].name if project_id in projects else ""
+
+
 async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongRunOut, ...]:
     """Show runs that take much longer than usual."""
-    stored = await services.store.get_jobs([one.run.key.job_id for one in found]) if found else []
+    job_ids = [long_run.run.key.job_id for long_run in found]
+    stored = await services.store.get_jobs(job_ids) if job_ids else []
     jobs_by_id = {job.id: job for job in stored}
-    projects = await by_ids(services, {one.run.project_id for one in found})
+    projects = await by_ids(services, {long_run.run.project_id for long_run in found})
     return tuple(
         LongRunOut(
-            run=one.run.id,
-            job=jobs_by_id[one.run.key.job_id].name,
-            project=projects[one.run.project_id].name if one.run.project_id in projects else "",
-            node=one.run.node,
-            started_at=iso(one.run.started_us) or "",
-            running_s=round(one.running_s, 1),
-            usual_s=None if one.usual_s is None else round(one.usual_s, 1),
-            blocked=one.blocked,
+            run=long_run.run.id,
+            job=jobs_by_id[long_run.run.key.job_id].name,
+            project=_project_name(projects, long_run.run.project_id),
+            node=long_run.run.node,
+            started_at=iso(long_run.run.started_us) or "",
+            running_s=round(long_run.running_s, 1),
+            usual_s=None if long_run.usual_s is None else round(long_run.usual_s, 1),
+            blocked=long_run.blocked,
         )
-        for one in found
-        if one.run.key.job_id in jobs_by_id
+        for long_run in found
+        if long_run.run.key.job_id in jobs_by_id
     )
 
 
 async def stalls(services: Services, found: Sequence[Problem]) -> tuple[StallOut, ...]:
     """Show why jobs need attention."""
-    projects = await by_ids(services, {one.job.project_id for one in found})
-    lines = [await last_line(services.store, one.run) for one in found]
+    projects = await by_ids(services, {problem.job.project_id for problem in found})
+    lines = [await last_line(services.store, problem.run) for problem in found]
     return tuple(
         StallOut(
-            job_id=one.job.id,
-            job=one.job.name,
-            project=projects[one.job.project_id].name if one.job.project_id in projects else "",
-            timezone=one.job.definition.timezone,
-            since=iso(one.since_us) or "",
-            cause=one.cause,
-            hint=one.hint,
-            code=one.code,
+            job_id=problem.job.id,
+            job=problem.job.name,
+            project=_project_name(projects, problem.job.project_id),
+            timezone=problem.job.definition.timezone,
+            since=iso(problem.since_us) or "",
+            cause=problem.cause,
+            hint=problem.hint,
+            code=problem.code,
             last_line=line,
         )
-        for one, line in zip(found, lines, strict=True)
+        for problem, line in zip(found, lines, strict=True)
     )
 
 
@@ -426,6 +446,7 @@ def cluster(
     copies: Replication | None = None,
 ) -> ClusterOut:
     """Show how the work is spread, which runs take long, and which jobs are stalled."""
+    replication = show(ReplicationOut, copies, may_fail=copies.may_fail) if copies else None
     return show(
         ClusterOut,
         it,
@@ -434,5 +455,5 @@ def cluster(
         load_ratio=it.ratio,
         long_runs=long,
         stalled=stalled,
-        replication=copies and show(ReplicationOut, copies, may_fail=copies.may_fail),
+        replication=replication,
     )
