@@ -19,13 +19,8 @@ SORTED = 20_000
 
 # A join costs one lookup for each row. PostgreSQL drops an outer join that isn't used.
 _JOBS = "jobs LEFT JOIN definitions ON job_id = id"
-# Only definitions that contain the value `{0}` somewhere are parsed, because parsing all takes
-# long. jsonb can't contain the character NUL.
-_MENTIONS_VALUE = "strpos(definition, to_json({0}::text)::text) > 0"
+# jsonb can't contain the character NUL.
 _PARSED = "replace(definition, '\\u0000', '\\u0020')::jsonb"
-_HAS_TAG = (
-    f"CASE WHEN {_MENTIONS_VALUE} THEN coalesce({_PARSED} -> 'tags' ? {{0}}, false) ELSE false END"
-)
 _NEEDS_ATTENTION = "(parked <> '' OR quarantined <> '' OR failures > 0)"
 
 
@@ -36,20 +31,23 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
     of_jobs = job_terms(where, parameters)
     if page.after:
         of_jobs.append(is_after(page.after, where.order, parameters))
-    for_many = " AND ".join(["true", *of_jobs, *of_definitions])
-    for_few = for_many
+    # Two forms of the same condition. The plain one lets PostgreSQL follow an index until the page
+    # is full, which suits many matches. The narrowed one finds the matching definitions first,
+    # because otherwise the plan looks up the definition of every job.
+    plain_condition = " AND ".join(["true", *of_jobs, *of_definitions])
+    narrowed_condition = plain_condition
     if of_definitions and where.order != "id" and not (where.failing or where.running):
-        # Otherwise the plan looks up the definition of every job.
         matching = f"SELECT job_id FROM definitions WHERE {' AND '.join(of_definitions)}"
-        for_few = " AND ".join([f"id = ANY (ARRAY({matching}))", *of_jobs])
+        narrowed_condition = " AND ".join([f"id = ANY (ARRAY({matching}))", *of_jobs])
 
-    counting = count_query(f"{_JOBS} WHERE {for_few}", page.most_counted)
+    counting = count_query(f"{_JOBS} WHERE {narrowed_condition}", page.most_counted)
     total = await sql.value(counting, *parameters.values)
+    # If counting stopped at `most_counted`, there may be more matches than `total`.
     is_past_the_end = page.offset >= total and total != page.most_counted
     if not page.limit or is_past_the_end:
         return [], total
 
-    condition = for_few if total <= SORTED else for_many
+    condition = narrowed_condition if total <= SORTED else plain_condition
     if where.order in {"id", "next"}:
         query = (
             f"SELECT id FROM {_JOBS} WHERE {condition} ORDER BY {order_by(where.order, POSTGRES)}"
@@ -64,26 +62,45 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
 def _definition_terms(where: JobFilter, parameters: Parameters) -> list[str]:
     """Return the conditions of a filter on the table ``definitions``."""
     terms = []
-    for term, value in (
-        ("owner_id = ANY ({}::bigint[])", where.project_ids),
-        ("strpos(folded_name, {}) > 0", where.search.casefold() or None),
-        ("name = {}", where.name),
-        (_HAS_TAG, where.tag),
-        (f"NOT ({_HAS_TAG})", where.without_tag),
-        (_has_field("-> 'action' ->> 'kind'"), where.kind),
-        (_has_field("->> 'owner'"), where.owner),
-        (_has_field("-> 'action' ->> 'of'"), where.of),
-    ):
-        if value is not None:
-            terms.append(term.format(parameters.add(value)))
+    if where.project_ids is not None:
+        terms.append(f"owner_id = ANY ({parameters.add(where.project_ids)}::bigint[])")
+    if where.search:
+        terms.append(f"strpos(folded_name, {parameters.add(where.search.casefold())}) > 0")
+    if where.name is not None:
+        terms.append(f"name = {parameters.add(where.name)}")
+    if where.tag is not None:
+        terms.append(_has_tag(parameters.add(where.tag)))
+    if where.without_tag is not None:
+        terms.append(f"NOT ({_has_tag(parameters.add(where.without_tag))})")
+    if where.kind is not None:
+        terms.append(_has_field("-> 'action' ->> 'kind'", parameters.add(where.kind)))
+    if where.owner is not None:
+        terms.append(_has_field("->> 'owner'", parameters.add(where.owner)))
+    if where.of is not None:
+        terms.append(_has_field("-> 'action' ->> 'of'", parameters.add(where.of)))
     return terms
 
 
-def _has_field(path: str) -> str:
-    """Return the condition that a field has the value ``{0}``. A missing field counts as empty."""
+def _mentions(parameter: str) -> str:
+    """Return the condition that a definition's text contains the value of a parameter (``$1``).
+
+    Only such definitions are parsed, because parsing all takes long.
+    """
+    return f"strpos(definition, to_json({parameter}::text)::text) > 0"
+
+
+def _has_tag(parameter: str) -> str:
     return (
-        f"CASE WHEN {{0}}::text = '' OR {_MENTIONS_VALUE}"
-        f" THEN coalesce({_PARSED} {path}, '') = {{0}} ELSE false END"
+        f"CASE WHEN {_mentions(parameter)}"
+        f" THEN coalesce({_PARSED} -> 'tags' ? {parameter}, false) ELSE false END"
+    )
+
+
+def _has_field(path: str, parameter: str) -> str:
+    """Return the condition that a field equals a parameter. A missing field counts as empty."""
+    return (
+        f"CASE WHEN {parameter}::text = '' OR {_mentions(parameter)}"
+        f" THEN coalesce({_PARSED} {path}, '') = {parameter} ELSE false END"
     )
 
 
@@ -96,6 +113,7 @@ def _by_name(condition: str, order: JobOrder, page: Page, total: int) -> str:
     # As numbers: for a parameter, the plan expects a tenth of all rows, and doesn't use the index.
     of_page = f"LIMIT {page.limit:d} OFFSET {page.offset:d}"
     wanted_order = order_by(order, POSTGRES)
+    # Appending '' keeps the order, but the expression no longer matches the index.
     without_index = wanted_order.replace("folded_name", "(folded_name || '')")
     if total <= SORTED:
         # In the index of names, a few matches might be among the last of all jobs.

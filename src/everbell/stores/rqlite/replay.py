@@ -26,7 +26,7 @@ import apsw
 from everbell.domain.errors import StoreConflict, StoreUnavailable, UserError
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.statements import Result, Statement, statement
-from everbell.stores.sqlite.audit import CHANGES
+from everbell.stores.sqlite.audit import TOTAL_CHANGES
 from everbell.stores.sqlite.errors import translated
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ UNDO: Statement = [GUARD + "1"]
 NEW_BATCH = "INSERT INTO batches (id) VALUES (?)"
 SENT_BEFORE = "batches.id"
 """Part of the error if a batch was stored at an earlier attempt whose reply was lost."""
-CHANGED = ["UPDATE changes SET number = number + 1"]
+_COUNT_CHANGE = ["UPDATE changes SET number = number + 1"]
 
 
 class _Pending(BaseException):
@@ -140,8 +140,11 @@ class Recording:
 
     def execute(self, sql: str, values: Iterable[Any] = ()) -> Rows:
         """Return the rows of a statement. Raises apsw.ConstraintError."""
-        if sql == CHANGES:
-            return Rows([(sum(map(self._changes, self._writes())),)])
+        if sql == TOTAL_CHANGES:
+            # The audit log asks whether the operation has changed a row. rqlite's own total
+            # would include the writes of other operations.
+            total = sum(map(self._changes, self._writes()))
+            return Rows([(total,)])
         if self._place == len(self.steps):
             self.steps.append(_Step(sql, values))
         step = self.steps[self._place]
@@ -150,19 +153,22 @@ class Recording:
         if step.error:
             raise apsw.ConstraintError(step.error)
         if step.is_write and " RETURNING " not in sql:
+            # The operation needs no result, so the write waits for the next transaction.
             return Rows(())
         result = self._result(step)
         if not step.guards:
-            step.guards = _guards_of_rows(step, result)
+            guard = _guard_of_write(step, result) if step.is_write else _guard_of_read(step, result)
+            step.guards = [guard]
         return Rows(result.rows())
 
-    def executemany(self, sql: str, many: Iterable[Iterable[Any]]) -> Rows:
+    def executemany(self, sql: str, value_rows: Iterable[Iterable[Any]]) -> Rows:
         """Run a statement for each of the values."""
-        return Rows([row for values in many for row in self.execute(sql, values)])
+        return Rows([row for values in value_rows for row in self.execute(sql, values)])
 
     def changes(self) -> int:
         """Return how many rows the last write changed."""
-        return self._changes(list(self._writes())[-1])
+        *_, last_write = self._writes()
+        return self._changes(last_write)
 
     def _writes(self) -> Iterator[_Step]:
         return (step for step in self.steps[: self._place] if step.is_write)
@@ -180,32 +186,37 @@ class Recording:
         return step.result
 
 
-def _guards_of_rows(step: _Step, result: Result) -> list[Statement]:
-    """Return conditions that fail if the statement would return other rows now."""
-    if step.is_write:
-        # Other columns were given or read before; see ``everbell.stores.sql``.
-        rows = result.values or []
-        condition = f"changes() <> {len(rows)}"
-        if rows and step.sql.lstrip().startswith("INSERT") and result.columns[0] == "id":
-            condition += f" OR last_insert_rowid() <> {rows[0][0]}"
-        return [[GUARD + condition]]
+def _guard_of_write(step: _Step, result: Result) -> Statement:
+    """Return a guard that fails if a write with RETURNING has another count of rows, or new id."""
+    # Other columns were given or read before; see ``everbell.stores.sql``.
+    rows = result.values or []
+    condition = f"changes() <> {len(rows)}"
+    if rows and step.sql.lstrip().startswith("INSERT") and result.columns[0] == "id":
+        new_id = rows[0][0]
+        condition += f" OR last_insert_rowid() <> {new_id}"
+    return [GUARD + condition]
+
+
+def _guard_of_read(step: _Step, result: Result) -> Statement:
+    """Return a guard that fails if a query would return other rows."""
     # The guard runs the query again, turns all its rows into one text, and compares that text.
     # Each member of the cluster evaluates the guard, and its statistics may give the rows another
     # order. So both sides sort them: Python by code points, SQLite by UTF-8, which is the same.
     names = [f"c{place}" for place in range(len(result.columns))]
     text = " || ',' || ".join(f"quote({name})" for name in names)
     sql, *values = step.statement
-    places = [int(place) for place in re.findall(r"\?(\d+)", sql)]
-    seen = ";".join(sorted(",".join(map(_quoted, row)) for row in result.rows()))
+    parameter_numbers = [int(place) for place in re.findall(r"\?(\d+)", sql)]
+    row_texts = [",".join(map(_quoted, row)) for row in result.rows()]
+    expected = ";".join(sorted(row_texts))
     # An ORDER BY inside group_concat needs SQLite 3.44. It keeps the order of a subquery too.
     sorted_rows = f"SELECT {text} AS row_text FROM current_rows ORDER BY row_text"
     condition = (
         f"(WITH current_rows ({', '.join(names)}) AS ({sql})"
         f" SELECT coalesce(group_concat(row_text, ';'), '') FROM ({sorted_rows})) <> ?"
     )
-    if places:  # the query numbers its parameters, so the last `?` gets the next number
-        condition += str(max(places) + 1)
-    return [statement(GUARD + condition, [*values, seen])]
+    if parameter_numbers:  # the query numbers its parameters, so the last `?` gets the next number
+        condition += str(max(parameter_numbers) + 1)
+    return statement(GUARD + condition, [*values, expected])
 
 
 def _quoted(value: Any) -> str:
@@ -213,8 +224,11 @@ def _quoted(value: Any) -> str:
     if value is None:
         return "NULL"
     if isinstance(value, str):
-        return "'" + value.partition("\0")[0].replace("'", "''") + "'"
-    return f"X'{value.hex().upper()}'" if isinstance(value, bytes) else str(int(value))
+        before_nul, _, _ = value.partition("\0")
+        return "'" + before_nul.replace("'", "''") + "'"
+    if isinstance(value, bytes):
+        return f"X'{value.hex().upper()}'"
+    return str(int(value))
 
 
 class Replay:
@@ -233,6 +247,8 @@ class Replay:
         self._client = client
         self._level = level
         self._counts = counts
+        # Operations set this so that a `Worker` empties its write-ahead log. Here it has no
+        # effect, because the files belong to rqlite.
         self.has_traces = False
 
     async def call(
@@ -293,10 +309,11 @@ class Replay:
             if result.error:
                 recording.fail(step, result.error)
                 return
-            if step is not None and " RETURNING " in step.sql and not result.columns:
+            if step is None:  # a guard
+                continue
+            if " RETURNING " in step.sql and not result.columns:
                 raise apsw.SQLError(f"rqlite returns no rows for this statement: {step.sql}")
-            if step is not None:
-                step.result = result
+            step.result = result
 
     async def _commit(self, recording: Recording) -> bool:
         """Store all writes, if the reads are still true; return whether that worked."""
@@ -305,7 +322,7 @@ class Replay:
         parts = recording.parts()
         batch = [[NEW_BATCH, self._client.new_id()], *(part for part, _ in parts)]
         if self._counts:
-            batch.append(CHANGED)
+            batch.append(_COUNT_CHANGE)
         results = await self._client.execute(batch)
         error = results[-1].error
         if not error or SENT_BEFORE in error:

@@ -12,7 +12,8 @@ from everbell.stores.audit import APPEND, entry_values
 from everbell.stores.sqlite.shared import execute
 
 T = TypeVar("T")
-CHANGES = "SELECT total_changes()"
+TOTAL_CHANGES = "SELECT total_changes()"
+"""How many rows the connection has changed. On rqlite, ``Recording`` answers this statement."""
 
 
 def with_entry(
@@ -23,10 +24,10 @@ def with_entry(
         return operation
 
     def both(sql: apsw.Cursor) -> T:
-        untouched = sql.execute(CHANGES).get
+        untouched = sql.execute(TOTAL_CHANGES).get
         answer = operation(sql)
         # As a statement: this ends the previous one, whose changes are only counted then.
-        if sql.execute(CHANGES).get != untouched:
+        if sql.execute(TOTAL_CHANGES).get != untouched:
             for target_entry in targets_of(entry, answer):
                 execute(sql, APPEND, *entry_values(target_entry))
         return answer

@@ -177,6 +177,7 @@ class Worker:
     def __init__(self, transaction: Transaction, name: str, *, group: bool) -> None:
         self._transaction = transaction
         self._group = GROUP_MAX if group else 1
+        # Whether the write-ahead log may still contain deleted data.
         self.has_traces = False
         self._batches = 0
         # Looked up now: gevent may have replaced the class since this module was imported.
