@@ -104,8 +104,8 @@ def _cluster(loaded: Loaded, url: str) -> tuple[Client, str]:
         hint = "run `everbell start --database-only` on each of its machines"
     else:
         scheme, _, rest = url.partition("://")
-        where = f"{scheme}://{rest.rpartition('@')[2]}"
-        settings = replace(
-            settings, cluster=Cluster(), database=replace(settings.database, url=url)
-        )
+        _, _, without_login = rest.rpartition("@")
+        where = f"{scheme}://{without_login}"
+        database = replace(settings.database, url=url)
+        settings = replace(settings, cluster=Cluster(), database=database)
     return rqlite_client(settings, Path(loaded.directory), hint), where

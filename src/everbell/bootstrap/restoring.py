@@ -72,14 +72,15 @@ async def settle_postgres(loaded: Loaded, secrets: Secrets) -> None:
 async def _refuse_nodes(store: Store) -> None:
     """Wait until all leases have ended, as those in a fresh backup do, unless one is renewed."""
     clock = SystemClock()
-    first = dict[str, int]()
-    while nodes := [
-        node
-        for node in await store.list_nodes()
-        if is_alive(node, clock.now_us()) and not node.is_agent
-    ]:
-        for node in nodes:
-            if first.setdefault(node.id, node.heartbeat_us) != node.heartbeat_us:
+    first_heartbeats: dict[str, int] = {}
+    while True:
+        nodes = await store.list_nodes()
+        alive = [node for node in nodes if is_alive(node, clock.now_us()) and not node.is_agent]
+        if not alive:
+            return
+        for node in alive:
+            first_heartbeat_us = first_heartbeats.setdefault(node.id, node.heartbeat_us)
+            if node.heartbeat_us != first_heartbeat_us:
                 message = f"node {node.name} is using the database"
                 raise ConflictError(message, hint="stop every node with `everbell stop`")
         await clock.sleep(_POLL_S)

@@ -80,19 +80,21 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
         raise UsageError(f"{file} is a directory", hint="name a file in it")
     if not target.parent.is_dir():
         raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
-    needed = (loaded.path, secrets_path(loaded.directory))
-    if target.resolve() in {Path(it).resolve() for it in needed if it}:
+    secrets_file = secrets_path(loaded.directory)
+    needed = (loaded.path, secrets_file)
+    if target.resolve() in {Path(path).resolve() for path in needed if path}:
         raise ConflictError(f"the node needs {target}", hint="name another file")
-    config = secrets = None
+    config_copy = None
+    secrets_copy = None
     copies: dict[Path, Path] = {}
     if loaded.path is not None:
-        config = target.with_name(target.name + Path(loaded.path).suffix)
-        copies[config] = Path(loaded.path)
-    if with_secrets and (own := secrets_path(loaded.directory)).exists():
-        secrets = target.with_name(target.name + own.name)
-        copies[secrets] = own
-    existing = [copy for copy in copies if copy.exists() and not force]
-    if existing:
+        config_copy = target.with_name(target.name + Path(loaded.path).suffix)
+        copies[config_copy] = Path(loaded.path)
+    if with_secrets and secrets_file.exists():
+        secrets_copy = target.with_name(target.name + secrets_file.name)
+        copies[secrets_copy] = secrets_file
+    existing = [copy for copy in copies if copy.exists()]
+    if existing and not force:
         raise ConflictError(f"{existing[0]} exists", hint="--force replaces it")
     now_us = SystemClock().now_us()
     run_id = os.environ.get("EVERBELL_RUN_ID", "")
@@ -118,8 +120,8 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
         "last_slot": iso(content.last_slot_us),
         "schema": content.schema,
         "taken_at": iso(now_us),
-        "config": str(config) if config else None,
-        "secrets": str(secrets) if secrets else None,
+        "config": str(config_copy) if config_copy else None,
+        "secrets": str(secrets_copy) if secrets_copy else None,
     }
     print_record({"data": shown}, BACKUP)
     if content.has_plain_answers:
@@ -128,7 +130,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if not with_secrets:
         note("the backup is useless without .everbell: copy it to a safe place, or add")
         say("      --with-secrets")
-    elif secrets is None:
+    elif secrets_copy is None:
         note("there is no .everbell here: keep the secrets of the environment in a safe place")
 
 
@@ -165,7 +167,9 @@ def restore(
 
     The old database is kept in the same directory. The job that made the backup is skipped.
     """
-    if (file is None) != after_pg_restore:
+    has_both = file is not None and after_pg_restore
+    has_neither = file is None and not after_pg_restore
+    if has_both or has_neither:
         raise UsageError("give either FILE or --after-pg-restore")
     if file is not None:
         _restore_file(file, with_secrets=with_secrets, **options)
@@ -194,7 +198,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     _open_once(loaded, secrets, restarts, skip, held=held)
     if state().form != "table":
         print_record({"data": {"held": held}}, RESTORED[-1:])
-    say("next: everbell start" + (", then `everbell hold list`" if held else ""))
+    _show_next_step(needs_start=True, held=held)
 
 
 def _restore_file(
@@ -212,15 +216,15 @@ def _restore_file(
     with progress("checking the backup"):
         content = database_copies.examine(backup, now_us)
         database_copies.refuse_in_use(backup)
-    secrets = _secrets_for(loaded, backup, content.secret_check, given=with_secrets)
+    secrets = _secrets_for(loaded, backup, content.secret_check, with_secrets=with_secrets)
     on_agents = asyncio.run(restoring.commands_on_agents(loaded)) if database.exists() else []
     released = database.release()
     old = _free_name(target, now_us)
     _show_plan(content, held=held)
     _show_restarts(content.restarts, skip, held=held)
     _show_effects_elsewhere(loaded, content.restarts, on_agents)
-    kept = database.exists()
-    if kept:
+    has_old_database = database.exists()
+    if has_old_database:
         say(f"{database.name} will be kept as {old.name}")
     if dry_run:
         return
@@ -246,54 +250,61 @@ def _restore_file(
     shown: dict[str, Any] = {
         "file": str(backup),
         "database": database.name,
-        "kept": str(old) if kept else None,
+        "kept": str(old) if has_old_database else None,
         "jobs": content.jobs,
         "runs": content.runs,
         "last_slot": iso(content.last_slot_us),
         "held": held,
     }
     print_record({"data": shown}, RESTORED)
-    first = (
-        "the nodes continue with it"
-        if kept and not database.needs_start
-        else "next: everbell start"
-    )
-    say(first + (", then `everbell hold list`" if held else ""))
+    _show_next_step(needs_start=database.needs_start or not has_old_database, held=held)
+
+
+def _show_next_step(*, needs_start: bool, held: bool) -> None:
+    text = "next: everbell start" if needs_start else "the nodes continue with it"
+    if held:
+        text += ", then `everbell hold list`"
+    say(text)
 
 
 def _secrets_of(backup: Path) -> Path:
     return backup.with_name(backup.name + FILE_NAME)
 
 
-def _secrets_for(loaded: Loaded, backup: Path, check: str, *, given: bool) -> Secrets:
+def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool) -> Secrets:
     """Return the secrets that the backup was made with. Raises ConfigError."""
-    own = _secrets_of(backup)
-    if given:
-        if (secrets := read_secrets_file(own)) is None:
+    secrets_copy = _secrets_of(backup)
+    if with_secrets:
+        secrets = read_secrets_file(secrets_copy)
+        if secrets is None:
             hint = "`everbell backup --with-secrets` creates it"
-            raise ConfigError(f"{own} is missing", hint=hint)
+            raise ConfigError(f"{secrets_copy} is missing", hint=hint)
     else:
-        if load_secrets(loaded.directory, os.environ) is None and own.exists():
+        if load_secrets(loaded.directory, os.environ) is None and secrets_copy.exists():
             hint = "add --with-secrets: they are next to the backup"
             raise ConfigError(f"no secrets in {loaded.directory}", hint=hint)
-        if loaded.path is None and (path := installed_config(Path(loaded.directory), os.environ)):
-            hint = f"to replace the database of this machine's service, add --config {path}"
-            raise ConfigError(f"there is no node in {loaded.directory}", hint=hint)
+        if loaded.path is None:
+            path = installed_config(Path(loaded.directory), os.environ)
+            if path:
+                hint = f"to replace the database of this machine's service, add --config {path}"
+                raise ConfigError(f"there is no node in {loaded.directory}", hint=hint)
         secrets = require_secrets(loaded.directory, os.environ, backup)
     if check and check != key_check(secrets.key):
         hint = "restore the .everbell that belongs to it"
-        if own.exists() and not given:
-            hint = f"add --with-secrets to use {own}"
+        if secrets_copy.exists() and not with_secrets:
+            hint = f"add --with-secrets to use {secrets_copy}"
         raise ConfigError(f"{backup} was made with another secret key", hint=hint)
     return secrets
 
 
 def _free_name(target: Path, now_us: int) -> Path:
-    stamp = (iso(now_us) or "")[:19].replace(":", "").replace("-", "")
+    now = iso(now_us) or ""
+    stamp = now.replace(":", "").replace("-", "")[: len("YYYYMMDDTHHMMSS")]
     for number in range(1000):
-        name = f"{target.name}.before-restore-{stamp}" + (f"-{number}" if number else "")
-        if not target.with_name(name).exists():
-            return target.with_name(name)
+        suffix = f"-{number}" if number else ""
+        path = target.with_name(f"{target.name}.before-restore-{stamp}{suffix}")
+        if not path.exists():
+            return path
     raise ConfigError(f"too many old databases next to {target}", hint="remove some")
 
 
@@ -302,8 +313,10 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
     last = local_time(iso(content.last_slot_us) or "", None)
     say(f"its last run is from {last}" if last else "its ledger is empty")
     for policy, jobs in content.waiting.items():
-        then = _POLICIES.get(policy, f"misfire `{policy}` decides")
-        then = "you decide when you release the hold" if held else f"when a node starts, {then}"
+        if held:
+            then = "you decide when you release the hold"
+        else:
+            then = "when a node starts, " + _POLICIES.get(policy, f"misfire `{policy}` decides")
         say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
     if choice := content.ended_hold_choice:
         say(f"  its hold of everything has ended: `{choice}` applies to the runs that this held,")
@@ -317,21 +330,23 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
 
 
 def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> None:
-    def names(jobs: dict[int, str]) -> list[str]:
+    def unskipped_names(jobs: dict[int, str]) -> list[str]:
         skipped = {*skip, *map(str, restarts.makers)}
-        return [
-            f"`{plain(name)}`"
-            for key, name in jobs.items()
-            if not skipped & {name, str(key), *restarts.originals.get(key, ())}
-        ]
+        names = []
+        for job_id, name in jobs.items():
+            job_keys = {name, str(job_id), *restarts.originals.get(job_id, ())}
+            if skipped.isdisjoint(job_keys):
+                names.append(f"`{plain(name)}`")
+        return names
 
     for name in restarts.makers.values():
         say(f"job `{plain(name)}` was making a backup: it won't be repeated or caught up")
-    if active := names(restarts.active):
+    if active := unskipped_names(restarts.active):
         say(f"jobs whose active run is repeated, or lost if `at_most_once`: {', '.join(active)}")
-    if late := names(restarts.late):
+    if late := unskipped_names(restarts.late):
         unnamed = restarts.late_count - len(restarts.late)
-        say(f"jobs that may catch up: {', '.join(late)}" + f" and {unnamed:,} more" * (unnamed > 0))
+        more = f" and {unnamed:,} more" if unnamed > 0 else ""
+        say(f"jobs that may catch up: {', '.join(late)}{more}")
     if active or late:
         say("hint: if one of these jobs would overwrite a newer backup, add --skip JOB")
         if not held:
@@ -371,5 +386,6 @@ def _open_once(
 
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")
-        skipped = {*restarts.makers, *(get_job(api, key, None)["id"] for key in skip)}
-    asyncio.run(restoring.prepare(loaded, secrets, skipped, held=held, warn=note))
+        skipped_ids = {get_job(api, key, None)["id"] for key in skip}
+    skipped_ids.update(restarts.makers)
+    asyncio.run(restoring.prepare(loaded, secrets, skipped_ids, held=held, warn=note))

@@ -62,13 +62,14 @@ def migrate(source: str | None, target: str | None, *, plans: bool) -> int:
     loaded = state().load_here("migrate", own=True)
     if not source and not target:
         raise UsageError("--from or --to is missing", hint=_FORMS)
-    own = loaded.settings.database.url
-    source = _checked("--from", source or own)
-    target = _checked("--to", target or own)
+    configured_url = loaded.settings.database.url
+    source = _checked("--from", source or configured_url)
+    target = _checked("--to", target or configured_url)
     if source == target:
         message = f"--from and --to are the same database: {without_password(source)}"
         raise UsageError(message, hint="name both; the default is the configured database")
-    return asyncio.run((_plan if plans else _move)(loaded, source, target))
+    operation = _plan if plans else _move
+    return asyncio.run(operation(loaded, source, target))
 
 
 def _checked(flag: str, url: str) -> str:
@@ -94,34 +95,35 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     async with open_sides(loaded, source_url, target_url) as (source, target):
         begun_s = clock.monotonic()
         with progress("moving") as report:
-            done = await move(
+            moved = await move(
                 source, target, clock, new_id, partial(_report_rows, report), upgrade=note
             )
         seconds = clock.monotonic() - begun_s
-    found = done.source
-    tables = done.copied.tables
+    source_state = moved.source
+    tables = moved.copied.tables
     counts = {name: digest.rows for name, digest in tables.items()}
     rows = sum(counts.values())
     shown: dict[str, Any] = {
-        **_sides_shown(done.move.source, done.move.target),
-        "state": "done" if not done.already else "already done",
-        "at": iso(done.move.at_us),
-        "id": done.move.id,
+        **_sides_shown(moved.move.source, moved.move.target),
+        "state": "done" if not moved.already else "already done",
+        "at": iso(moved.move.at_us),
+        "id": moved.move.id,
         "jobs": counts.get("jobs"),
         "runs": counts["runs"] + counts["ended_runs"] if counts else None,
-        "rows": rows if not done.already else None,
-        "queued": found.queued if not done.already else None,
-        "active": found.active if not done.already else None,
-        "replaced": done.copied.replaced,
-        "secrets": _secrets(loaded, found.secret_check),
+        "rows": rows if not moved.already else None,
+        "queued": source_state.queued if not moved.already else None,
+        "active": source_state.active if not moved.already else None,
+        "replaced": moved.copied.replaced,
+        "secrets": _secrets(loaded, source_state.secret_check),
         "seconds": round(seconds, 2),
         "rows_per_s": round(rows / seconds) if rows else None,
         "tables": [
-            {"name": name, "rows": one.rows, "digest": one.text} for name, one in tables.items()
+            {"name": name, "rows": digest.rows, "digest": digest.text}
+            for name, digest in tables.items()
         ],
     }
     print_record({"data": shown}, COLUMNS)
-    _show_next(loaded, found, done)
+    _show_next(loaded, source_state, moved)
     return EXIT_OK
 
 
@@ -134,23 +136,23 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
 
     async with open_sides(loaded, source_url, target_url) as (source, target):
         planned = await plan(source, target, SystemClock().now_us())
-    found = planned.source
+    source_state = planned.source
     obstacle = planned.obstacle
-    known = found.move
-    finished = known is not None and known.state == "moved" and obstacle is None
+    mark = source_state.move
+    is_moved = mark is not None and mark.state == "moved" and obstacle is None
     shown: dict[str, Any] = {
-        **_sides_shown(found.where, target.where),
-        "state": "already moved" if finished else "planned",
-        "jobs": found.rows.get("jobs", 0),
-        "runs": found.rows.get("runs", 0),
-        "rows": sum(found.rows.values()),
-        "queued": found.queued,
-        "active": found.active,
-        "schema": _schemas(found, planned.target),
-        "nodes": list(found.nodes),
-        "users": list(found.users or ()),
-        "secrets": _secrets(loaded, found.secret_check),
-        "tables": [{"name": name, "rows": rows} for name, rows in found.rows.items()],
+        **_sides_shown(source_state.where, target.where),
+        "state": "already moved" if is_moved else "planned",
+        "jobs": source_state.rows.get("jobs", 0),
+        "runs": source_state.rows.get("runs", 0),
+        "rows": sum(source_state.rows.values()),
+        "queued": source_state.queued,
+        "active": source_state.active,
+        "schema": _schemas(source_state, planned.target),
+        "nodes": list(source_state.nodes),
+        "users": list(source_state.users or ()),
+        "secrets": _secrets(loaded, source_state.secret_check),
+        "tables": [{"name": name, "rows": rows} for name, rows in source_state.rows.items()],
         "obstacle": obstacle.message if obstacle is not None else None,
         "next": obstacle.hint if obstacle is not None else "run it again without --plan",
     }
@@ -162,10 +164,10 @@ def _sides_shown(source: str, target: str) -> dict[str, Any]:
     return {"from": source, "to": target}
 
 
-def _schemas(found: Source, target_state: TargetState) -> str:
-    source = str(found.schema)
-    if found.schema < found.newest:
-        source += f", upgraded to {found.newest} first"
+def _schemas(source_state: Source, target_state: TargetState) -> str:
+    source = str(source_state.schema)
+    if source_state.schema < source_state.newest:
+        source += f", upgraded to {source_state.newest} first"
     target = str(target_state.schema) if target_state.schema else "none yet"
     if needs_upgrade(target_state.schema, target_state.newest):
         target += f", upgraded to {target_state.newest} first"
@@ -180,17 +182,19 @@ def _secrets(loaded: Loaded, check: str) -> str:
     return "ok" if not check or key_check(secrets.key) == check else "of another database"
 
 
-def _show_next(loaded: Loaded, found: Source, done: Moved) -> None:
-    if done.already:
-        say(f"{done.move.source} was moved before; nothing was copied again")
-    if done.copied.replaced:
-        note(f"replaced characters that PostgreSQL can't store in {done.copied.replaced} texts")
-    if found.active and not done.already:
-        say(f"the first node that starts recovers {count(found.active, 'run')} of a killed node")
-    if (secrets := _secrets(loaded, found.secret_check)) != "ok":
+def _show_next(loaded: Loaded, source_state: Source, moved: Moved) -> None:
+    if moved.already:
+        say(f"{moved.move.source} was moved before; nothing was copied again")
+    if moved.copied.replaced:
+        note(f"replaced characters that PostgreSQL can't store in {moved.copied.replaced} texts")
+    if source_state.active and not moved.already:
+        active_runs = count(source_state.active, "run")
+        say(f"the first node that starts recovers {active_runs} of a killed node")
+    secrets = _secrets(loaded, source_state.secret_check)
+    if secrets != "ok":
         path = secrets_path(loaded.directory)
-        note(f"{path}: {secrets}; nodes need the file that belongs to {done.move.source}")
-    target = done.move.target
+        note(f"{path}: {secrets}; nodes need the file that belongs to {moved.move.source}")
+    target = moved.move.target
     if "://" not in target:
         say("next: on each machine, everbell stop")
     elif loaded.settings.cluster.members:

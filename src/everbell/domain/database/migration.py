@@ -85,17 +85,25 @@ def nodes_running(where: str, names: Sequence[str]) -> ConflictError:
     return ConflictError(f"{where} is in use by {', '.join(names)}", hint=hint)
 
 
+class SourceColumn(NamedTuple):
+    """An expression that reads a value in SQLite, and the column that it accounts for."""
+
+    expression: str
+    table: str
+    column: str
+
+
 class Part(NamedTuple):
     """A table of PostgreSQL. ``source``: the table, or join, with its rows in SQLite.
 
     ``order``: the key in the source. ``renamed``: columns that are read with an expression instead
-    of the column's name, with the (table, column) that each uses.
+    of the column's name.
     """
 
     name: str
     source: str
     order: str
-    renamed: Mapping[str, tuple[str, str, str]] = {}
+    renamed: Mapping[str, SourceColumn] = {}
     where: str = "true"
 
     @property
@@ -115,12 +123,14 @@ _DEFINITIONS = Part(
     "jobs LEFT JOIN definitions ON definitions.job_id = jobs.id",
     "jobs.id",
     {
-        "job_id": ("jobs.id", "definitions", "job_id"),
-        "owner_id": ("jobs.project_id", "jobs", "project_id"),
-        "uuid": ("jobs.uuid", "jobs", "uuid"),
-        "name": ("jobs.name", "jobs", "name"),
-        "folded_name": ("jobs.folded_name", "jobs", "folded_name"),
-        "definition": ("coalesce(definitions.definition, '')", "definitions", "definition"),
+        "job_id": SourceColumn("jobs.id", "definitions", "job_id"),
+        "owner_id": SourceColumn("jobs.project_id", "jobs", "project_id"),
+        "uuid": SourceColumn("jobs.uuid", "jobs", "uuid"),
+        "name": SourceColumn("jobs.name", "jobs", "name"),
+        "folded_name": SourceColumn("jobs.folded_name", "jobs", "folded_name"),
+        "definition": SourceColumn(
+            "coalesce(definitions.definition, '')", "definitions", "definition"
+        ),
     },
 )
 # Referenced tables come first. Runs are copied in the order of their key, so they are appended.
@@ -203,7 +213,7 @@ def shapes(
 
     Return the shapes, and a message for each column or table that would be lost or is missing.
     """
-    found: list[Shape] = []
+    part_shapes: list[Shape] = []
     problems: list[str] = []
     taken = set(UNSET)
     for part in PARTS:
@@ -214,39 +224,39 @@ def shapes(
         for name, kind in columns.items():
             if (part.name, name) in UNSET:
                 continue
-            _, table, column = part.renamed.get(name, ("", part.table, name))
-            taken.add((table, column))
-            if column not in source.get(table, ()):
+            origin = part.renamed.get(name, SourceColumn(name, part.table, name))
+            taken.add((origin.table, origin.column))
+            if origin.column not in source.get(origin.table, ()):
                 problems.append(f"{part.name}.{name} of the target has no source")
             if kind not in KINDS:
                 problems.append(f"{part.name}.{name} of the target is of the kind {kind!r}")
-        kept = [name for name in columns if (part.name, name) not in UNSET]
-        found.append(Shape(part, tuple(kept), tuple(columns[name] for name in kept)))
+        copied = [name for name in columns if (part.name, name) not in UNSET]
+        part_shapes.append(Shape(part, tuple(copied), tuple(columns[name] for name in copied)))
     for table, names in source.items():
         if table not in CARRIED_FROM | RECREATED:
             problems += [
                 f"{table}.{name} would be lost" for name in names if (table, name) not in taken
             ]
-    known = {part.name for part in PARTS} | CARRIED_INTO | RECREATED
-    problems += [f"{name} is neither copied nor refilled" for name in target if name not in known]
-    return found, problems
+    handled = {part.name for part in PARTS} | CARRIED_INTO | RECREATED
+    problems += [f"{name} is neither copied nor refilled" for name in target if name not in handled]
+    return part_shapes, problems
 
 
 def require_shapes(
     source: Mapping[str, Iterable[str]], target: Mapping[str, Mapping[str, str]]
 ) -> list[Shape]:
     """Like ``shapes``, but raises Bug if anything would be lost."""
-    found, problems = shapes(source, target)
+    part_shapes, problems = shapes(source, target)
     if problems:
         raise Bug("the tables of the two databases differ: " + "; ".join(problems))
-    return found
+    return part_shapes
 
 
 def without_initial_rows(rows: Mapping[str, int]) -> dict[str, int]:
     """Return the tables that have rows; {} if there are only those of a new installation."""
-    found = {name: count for name, count in rows.items() if count}
-    is_new = set(found) <= {"meta", "projects"} and found.get("projects", 0) <= 1
-    return {} if is_new else found
+    filled = {name: count for name, count in rows.items() if count}
+    is_new = set(filled) <= {"meta", "projects"} and filled.get("projects", 0) <= 1
+    return {} if is_new else filled
 
 
 Row = Sequence[Any]
@@ -264,7 +274,7 @@ def fitting(shape: Shape) -> Fit:
     ]
 
     def fit(rows: Sequence[Row]) -> tuple[list[Row], int]:
-        made: list[Row] = []
+        fitted: list[Row] = []
         replaced = 0
         for row in rows:
             values = list(row)
@@ -273,10 +283,11 @@ def fitting(shape: Shape) -> Fit:
                 if value is not None:
                     new = change(value)
                     if new is not value:
-                        replaced += type(new) is str
+                        if type(new) is str:
+                            replaced += 1
                         values[index] = new
-            made.append(values)
-        return made, replaced
+            fitted.append(values)
+        return fitted, replaced
 
     return fit
 
@@ -304,7 +315,8 @@ class Digest(NamedTuple):
 def compare(read: Mapping[str, Digest], stored: Mapping[str, Digest], where: str) -> None:
     """Raise StoreCorrupt unless each table has the same digest in its copy."""
     for name, digest in read.items():
-        if (other := stored[name]) != digest:
+        other = stored[name]
+        if other != digest:
             message = (
                 f"the copy of {name} is different: {digest.rows} rows ({digest.text}) read,"
                 f" {other.rows} ({other.text}) stored in {where}"
@@ -318,24 +330,28 @@ def digester(shape: Shape) -> Callable[[Digest, Sequence[Row]], Digest]:
     The text of a row is the ``str`` of its values, joined by UNIT. Bytes are replaced by their MD5,
     floats by their eight bytes, both in hexadecimal. This detects accidents, not attacks.
     """
-    odd = [(index, _IN_TEXT[kind]) for index, kind in enumerate(shape.kinds) if kind in _IN_TEXT]
+    converters = [
+        (index, _IN_TEXT[kind]) for index, kind in enumerate(shape.kinds) if kind in _IN_TEXT
+    ]
     md5 = hashlib.md5
 
-    def add(to: Digest, rows: Sequence[Row]) -> Digest:
-        total = to.total
+    def add(digest: Digest, rows: Sequence[Row]) -> Digest:
+        total = digest.total
         for row in rows:
-            text = UNIT.join(map(str, _with_digests(row, odd) if odd else row)).encode()
-            total += int.from_bytes(md5(text, usedforsecurity=False).digest()[:8], "big") >> 4
-        return Digest(to.rows + len(rows), total)
+            values = _with_digests(row, converters) if converters else row
+            text = UNIT.join(map(str, values)).encode()
+            row_hash = md5(text, usedforsecurity=False).digest()
+            total += int.from_bytes(row_hash[:8], "big") >> 4
+        return Digest(digest.rows + len(rows), total)
 
     return add
 
 
-def _with_digests(row: Row, odd: Iterable[tuple[int, Callable[[Any], str]]]) -> Row:
+def _with_digests(row: Row, converters: Iterable[tuple[int, Callable[[Any], str]]]) -> Row:
     values = list(row)
-    for index, change in odd:
+    for index, convert in converters:
         if values[index] is not None:
-            values[index] = change(values[index])
+            values[index] = convert(values[index])
     return values
 
 

@@ -37,7 +37,9 @@ def _short(record: Record) -> dict[str, Any]:
         if isinstance(value, Record):
             form[key] = _short(value)
         elif isinstance(value, tuple):
-            form[key] = [_short(it) if isinstance(it, Record) else it for it in value]
+            form[key] = [
+                _short(member) if isinstance(member, Record) else member for member in value
+            ]
         else:
             form[key] = value
     return form
@@ -49,7 +51,8 @@ def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[
     config = kind.__struct_config__
     fields = msgspec.structs.fields(kind)
     defaults = (
-        it.default_factory() if callable(it.default_factory) else it.default for it in fields
+        field.default_factory() if callable(field.default_factory) else field.default
+        for field in fields
     )
     tag = {config.tag_field: config.tag} if config.tag_field else {}
     return tag, kind.__struct_encode_fields__, tuple(defaults)
@@ -57,7 +60,8 @@ def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[
 
 def encode_outline(text: str | None, name: str) -> str:
     """Return the stored form of the ``outline`` of a stored definition."""
-    return encode(outline(decode(text, name)[0]))
+    definition, _ = decode(text, name)
+    return encode(outline(definition))
 
 
 def outline(definition: Definition) -> Definition:
@@ -96,10 +100,10 @@ def fitting(items: Iterable[T], size: Callable[[T], int], max_bytes: int | None)
     """
     if max_bytes is None:
         return list(items)
-    found: list[T] = []
+    page: list[T] = []
     for item in items:
         max_bytes -= size(item)
-        if found and max_bytes < 0:
+        if page and max_bytes < 0:
             break
-        found.append(item)
-    return found
+        page.append(item)
+    return page

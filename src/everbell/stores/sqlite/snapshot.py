@@ -78,7 +78,8 @@ class SqliteSnapshot:
         """See Snapshot."""
         part = shape.part
         named = ", ".join(
-            part.renamed[name][0] if name in part.renamed else f'"{name}"' for name in shape.columns
+            part.renamed[name].expression if name in part.renamed else f'"{name}"'
+            for name in shape.columns
         )
         query = f"SELECT {named} FROM {part.source} WHERE {part.where} ORDER BY {part.order}"
         batch: list[Row] = []

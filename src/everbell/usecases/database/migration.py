@@ -40,14 +40,16 @@ class Moved(Record, frozen=True):
 
 async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) -> Plan:
     """Check both databases without changing them. Raises NotFoundError, StoreError."""
-    found = await source.inspect(now_us)
-    state = await target.state(now_us)
-    known = found.move
-    if known is not None and known.state == "moved":
-        obstacle = _moved_elsewhere(known, target, state)
+    source_state = await source.inspect(now_us)
+    target_state = await target.state(now_us)
+    source_mark = source_state.move
+    if source_mark is not None and source_mark.state == "moved":
+        obstacle = _moved_elsewhere(source_mark, target, target_state)
     else:
-        obstacle = _in_use(found) or _not_empty(target, state, _begun_id(found))
-    return Plan(source=found, target=state, obstacle=obstacle)
+        obstacle = _in_use(source_state) or _not_empty(
+            target, target_state, _begun_id(source_state)
+        )
+    return Plan(source=source_state, target=target_state, obstacle=obstacle)
 
 
 async def move(
@@ -66,28 +68,33 @@ async def move(
     before = await plan(source, target, clock.now_us())
     if before.obstacle is not None:
         raise before.obstacle
-    found = before.source
-    there = before.target.move
-    if there is not None and found.move is not None and found.move.state == "moved":
-        made = replace(there, state="done")
-        if there != made:
-            await target.done(made)
-        return Moved(move=made, source=found, already=True, copied=Copied(tables={}))
-    announce_upgrade(upgrade, source.where, found.schema, found.newest)
+    source_state = before.source
+    target_mark = before.target.move
+    if (
+        target_mark is not None
+        and source_state.move is not None
+        and source_state.move.state == "moved"
+    ):
+        mark = replace(target_mark, state="done")
+        if target_mark != mark:
+            await target.done(mark)
+        return Moved(move=mark, source=source_state, already=True, copied=Copied(tables={}))
+    announce_upgrade(upgrade, source.where, source_state.schema, source_state.newest)
     announce_upgrade(upgrade, target.where, before.target.schema, before.target.newest)
-    made = Move(
-        id=_begun_id(found) or new_id,
+    mark = Move(
+        id=_begun_id(source_state) or new_id,
         source=source.where,
         target=target.where,
         at_us=clock.now_us(),
         state="begun",
     )
-    copied = await target.fill(made, await source.begin(made), progress)
-    await target.commit(replace(made, state="copied"))
-    await source.leave(replace(made, state="moved"))
-    made = replace(made, state="done")
-    await target.done(made)
-    return Moved(move=made, source=found, already=False, copied=copied)
+    snapshot = await source.begin(mark)
+    copied = await target.fill(mark, snapshot, progress)
+    await target.commit(replace(mark, state="copied"))
+    await source.leave(replace(mark, state="moved"))
+    mark = replace(mark, state="done")
+    await target.done(mark)
+    return Moved(move=mark, source=source_state, already=False, copied=copied)
 
 
 def _begun_id(source: Source) -> str:
@@ -96,12 +103,12 @@ def _begun_id(source: Source) -> str:
 
 
 def _moved_elsewhere(
-    known: Move, target: MigrationTarget, state: TargetState
+    source_mark: Move, target: MigrationTarget, state: TargetState
 ) -> ConflictError | None:
     # The id is not enough: an earlier attempt may have left an older copy in another database.
-    if state.move in (replace(known, state="copied"), replace(known, state="done")):
+    if state.move in (replace(source_mark, state="copied"), replace(source_mark, state="done")):
         return None
-    message = f"{known.source} was already moved to {known.target}"
+    message = f"{source_mark.source} was already moved to {source_mark.target}"
     return ConflictError(message, hint=f"move that database to {target.where} instead")
 
 
@@ -123,22 +130,23 @@ def _in_use(source: Source) -> ConflictError | None:
 
 def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
     """Return an error if nothing can be moved into this database."""
-    there = state.move
+    mark = state.move
     where = target.where
-    if there is not None and there.state == "copied":
-        if there.id == move_id:
+    if mark is not None and mark.state == "copied":
+        if mark.id == move_id:
             return None
-        message = f"{where} contains an unfinished move from {there.source}"
+        message = f"{where} contains an unfinished move from {mark.source}"
         return ConflictError(message, hint=f"{_FINISH}, or use another database")
-    if there is not None and there.state == "moved":
-        message = f"{where} still contains the data that was moved to {there.target}"
+    if mark is not None and mark.state == "moved":
+        message = f"{where} still contains the data that was moved to {mark.target}"
     elif state.nodes:
         return nodes_running(where, state.nodes)
     elif state.rows:
-        name, rows = max(state.rows.items(), key=lambda item: item[1])
+        name = max(state.rows, key=lambda table: state.rows[table])
+        rows = state.rows[name]
         message = f"{where} is not empty: {name} has {rows} {'row' if rows == 1 else 'rows'}"
-    elif there is not None:
-        message = f"{where} already contains the data of {there.source}"
+    elif mark is not None:
+        message = f"{where} already contains the data of {mark.source}"
     else:
         return None
     return ConflictError(message, hint=target.how_to_empty)

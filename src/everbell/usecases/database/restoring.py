@@ -84,10 +84,11 @@ async def _hold_everything(services: Services) -> None:
         # A release during the next hold decides about no slot, and `each` skips no queued run.
         await store.release(earlier.id, "each", now_us)
         since_us = min(earlier.created_us, now_us - 1)
-        reason = earlier.reason  # if the backup was made under the hold of an earlier restore
-    if earlier is not None and not earlier.reason.startswith(HOLD_REASON):
-        reason = f"{HOLD_REASON}, which had {_hold_text(earlier)}"
-        services.warn(f"the hold continues {_hold_text(earlier)}; releasing it ends both")
+        if earlier.reason.startswith(HOLD_REASON):
+            reason = earlier.reason  # the backup was made under the hold of an earlier restore
+        else:
+            reason = f"{HOLD_REASON}, which had {_hold_text(earlier)}"
+            services.warn(f"the hold continues {_hold_text(earlier)}; releasing it ends both")
     # A retry that waited in the backup may have succeeded since.
     await holds.add(services, LOCAL, "all", reason=reason, pause_retries=True, since_us=since_us)
 
@@ -113,9 +114,12 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
     if job.quarantined:
         return
     schedule = compile_schedule(job.definition, job.uuid, job.created_us)
-    while schedule and (cursor_us := job.next_slot_us) is not None and cursor_us <= now_us:
-        slots = list[int]()
-        next_us = job.next_slot_us
+    if schedule is None:
+        return
+    while job.next_slot_us is not None and job.next_slot_us <= now_us:
+        cursor_us = job.next_slot_us
+        slots: list[int] = []
+        next_us: int | None = cursor_us
         while next_us is not None and next_us <= now_us and len(slots) < _BATCH:
             slots.append(next_us)
             next_us = schedule.next_us(next_us)
@@ -123,6 +127,7 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
         rows = await store.list_runs(
             RunFilter(job_id=job.id, from_us=cursor_us, to_us=slots[-1], future=None), 1
         )
-        undecided = UndecidedSlots(cursor_us, tuple(skip_marks(slots, _REASON, ranges=not rows)))
+        marks = skip_marks(slots, _REASON, ranges=not rows)
+        undecided = UndecidedSlots(cursor_us, tuple(marks))
         moved = replace(job, next_slot_us=next_us, updated_us=now_us)
         job = await store.change_job(moved, job.version, now_us, undecided)

@@ -33,15 +33,16 @@ async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None
     once for a database, and is safe to repeat after a crash, or on several nodes at the same time.
     Raises StoreError.
     """
-    last = await store.meta(JOBS_KEY)
-    if not last or await store.meta(DONE_KEY):
+    last_job_id = await store.meta(JOBS_KEY)
+    if not last_job_id or await store.meta(DONE_KEY):
         return
     count = 0
     async for job in all_jobs(store, JobFilter()):
-        if job.id > int(last):
+        if job.id > int(last_job_id):
             break
         with contextlib.suppress(NotFoundError):
-            count += await _convert(store, clock, job, directory)
+            if await _convert(store, clock, job, directory):
+                count += 1
     await store.meta(DONE_KEY, "1")
     if count:
         log.warning("upgraded jobs of the first release: %d; commands run in %s", count, directory)
