@@ -44,11 +44,11 @@ def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
 
     ``outcome.error`` is logged as it is, so the caller must have hidden the run's secrets in it.
     """
-    why = " ".join(outcome.error[:300].split()) or outcome.state
+    reason = " ".join(outcome.error[:300].split()) or outcome.state
     text = "run %s of job %r failed: %s"
     action = job.definition.action
     if not isinstance(action, PythonAction):
-        log.warning(text, run.id, job.name, why)
+        log.warning(text, run.id, job.name, reason)
         return
     # For a schedule that a program has added to a job at run time, ``of`` names that job.
     name_in_code = action.of or job.name
@@ -57,7 +57,7 @@ def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
         if sentry is not None:
             # Not every setup of Sentry reads the log. One that does drops the second event.
             sentry.capture_exception(error)
-        log.error(text, run.id, job.name, why, exc_info=error)
+        log.error(text, run.id, job.name, reason, exc_info=error)
 
 
 def _error_to_report(outcome: Outcome, job_name: str) -> BaseException:

@@ -313,7 +313,9 @@ class Failure(Exception):
 
 def actual_error(raised: BaseException) -> BaseException:
     """Return the exception that decides how a run ends: ``Failure`` only carries it."""
-    return (raised.__cause__ or raised) if isinstance(raised, Failure) else raised
+    if isinstance(raised, Failure):
+        return raised.__cause__ or raised
+    return raised
 
 
 def error_text(error: BaseException) -> str:

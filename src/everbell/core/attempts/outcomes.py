@@ -74,9 +74,8 @@ def settle_attempt(
             return Settlement(state="cancelled", next_due_us=now_us)
         outcome = Outcome(state="failed", error=CUT_OFF, retryable=False)
     settlement = settle(run, outcome, job.definition, defaults, now_us)
-    if (
-        outcome.reason == NEEDS
-    ):  # the jobs that it needs ended the run; the job itself hasn't failed
+    if outcome.reason == NEEDS:
+        # The jobs that it needs ended the run; the job itself hasn't failed.
         settlement = Settlement(state=outcome.state)
     # A cancelled run isn't retried, whatever its outcome was. But a run that failed by itself just
     # as its node was shutting down keeps its retries.

@@ -92,8 +92,8 @@ class Preparation:
         definition = job.definition
         timeout_s = timeout_of(definition, self._defaults)
         if lost_label := await self._lost_label(job, labels):
-            why = f"its machine no longer has the label `{lost_label}`"
-            return Prepared(definition.action, timeout_s, refusal=refused(why))
+            reason = f"its machine no longer has the label `{lost_label}`"
+            return Prepared(definition.action, timeout_s, refusal=refused(reason))
         # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
         #    marked as running has passed this, before the reply to its agent was lost.
         must_check_needs = definition.needs is not None and run.state != "running"
@@ -119,9 +119,9 @@ class Preparation:
         received = NOTHING
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
-            why = await self._why_outdated(run, job, filled.definition, received.input)
-            if why:
-                return Prepared(definition.action, timeout_s, refusal=refused(why))
+            reason = await self._why_outdated(run, job, filled.definition, received.input)
+            if reason:
+                return Prepared(definition.action, timeout_s, refusal=refused(reason))
         definition = with_input(filled.definition, received.input)
         return Prepared(
             action=definition.action,
@@ -161,9 +161,12 @@ class Preparation:
         if requesters_rights < Rights.ANY_USER:  # with the highest rights, any job is allowed
             needed = await Chains(self._store, job.project_id).rights(job.definition)
             if needed > requesters_rights:
-                scope = "the scope `exec`" + (" for all projects" if needed > Rights.EXEC else "")
-                why = f"parameters for this job now need {scope}, which the run's requester lacked"
-                return f"{why}; {advice}"
+                scope = "the scope `exec`"
+                if needed > Rights.EXEC:
+                    scope += " for all projects"
+                reason = f"parameters for this job now need {scope}"
+                reason += ", which the run's requester lacked"
+                return f"{reason}; {advice}"
         problem = next(iter(input_problems(filled, run_input)), None)
         if problem is None:
             return ""

@@ -50,7 +50,8 @@ def outline_of(function: Any) -> list[str]:
     names = []
     if inspect.ismethod(function):
         owner = function.__self__
-        names.append((owner if isinstance(owner, type) else type(owner)).__qualname__)
+        owner_class = owner if isinstance(owner, type) else type(owner)
+        names.append(owner_class.__qualname__)
     while function is not None and len(names) < MAX_WRAPPERS:
         # Unlike `__qualname__`, the name of the code isn't copied by `functools.wraps`.
         code = getattr(function, "__code__", None)

@@ -65,9 +65,9 @@ def _require_usable(
         )
     for _, action, names_in_action in recipients(definition):
         for name in sorted(names_in_action):
-            why = refusal(secrets[name], action)
-            if why:
-                raise RefusedError(why)
+            reason = refusal(secrets[name], action)
+            if reason:
+                raise RefusedError(reason)
 
 
 class SecretReader:

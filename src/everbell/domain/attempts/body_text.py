@@ -24,10 +24,13 @@ class BodyText:
     def __init__(self, content_type: str, content_encoding: str, limit: int) -> None:
         is_packed = content_encoding.strip().lower() in _PACKED
         self._unpacker = zlib.decompressobj(_GZIP_OR_ZLIB) if is_packed else None
-        self._left = self._limit = limit
+        self._limit = limit
+        self._left = limit
         self._problem = ""
         self._codec = _codec_of(content_type)
-        self._decoder = self._codec and codecs.getincrementaldecoder(self._codec)("replace")
+        self._decoder: codecs.IncrementalDecoder | None = None
+        if self._codec:
+            self._decoder = codecs.getincrementaldecoder(self._codec)("replace")
 
     def feed(self, data: bytes) -> bytes:
         """Return the text for the next part of the body."""
@@ -67,7 +70,7 @@ class BodyText:
             if self._codec not in {"utf_16", "utf_32"}:
                 return data
             # There is no byte order mark. Windows, the usual sender, is little-endian.
-            held = self._decoder.getstate()[0]
+            held, _ = self._decoder.getstate()
             self._codec = f"{self._codec}_le"
             self._decoder = codecs.getincrementaldecoder(self._codec)("replace")
             return self._decode(held + data, final=final)
@@ -75,8 +78,8 @@ class BodyText:
 
 def _codec_of(content_type: str) -> str:
     """Return the codec of a declared charset; empty if it is unknown or needs no decoding."""
-    found = _CHARSET.search(content_type)
-    name = re.sub(r"[:-]", "_", found[1].lower()) if found else ""
+    charset = _CHARSET.search(content_type)
+    name = re.sub(r"[:-]", "_", charset[1].lower()) if charset else ""
     codec = _CODECS.get(name, "")
     if not codec or codec in _UNCHANGED:
         return ""

@@ -76,7 +76,9 @@ def cause_line(lines: Sequence[str]) -> str:
         if not is_detail and (is_exception or _names_error(text)):
             return line
         fallback = fallback or line
-    return fallback or "".join(written[-1:])
+    if fallback:
+        return fallback
+    return written[-1] if written else ""
 
 
 def _is_detail(line: str, following: str) -> bool:

@@ -21,11 +21,15 @@ _PATTERN = re.compile(r"\w\|\w|\.\*")
 
 
 def judge(
-    expect: Expect, action: Action, outcome: Outcome, took_s: float | None, found: Collection[str]
+    expect: Expect,
+    action: Action,
+    outcome: Outcome,
+    took_s: float | None,
+    found_texts: Collection[str],
 ) -> Outcome:
     """Return the outcome of an attempt under the job's rules.
 
-    ``took_s`` None = unknown. ``found``: the texts that were in the output. A broken rule isn't
+    ``took_s`` None = unknown. ``found_texts``: those that were in the output. A broken rule isn't
     retried, because the program may have done its work.
     """
     if outcome.state == "failed" and outcome.code and outcome.code in (expect.codes or ()):
@@ -34,7 +38,7 @@ def judge(
         outcome = replace(outcome, state="succeeded", error="")
     if outcome.state != "succeeded":
         return outcome
-    broken = "; ".join(_broken(expect, outcome.code, took_s, found))
+    broken = "; ".join(_broken(expect, outcome.code, took_s, found_texts))
     if not broken:
         return outcome
     if outcome.code is not None:
@@ -44,21 +48,21 @@ def judge(
 
 
 def _broken(
-    expect: Expect, code: int | None, took_s: float | None, found: Collection[str]
+    expect: Expect, code: int | None, took_s: float | None, found_texts: Collection[str]
 ) -> Iterator[str]:
     if expect.codes and code is not None and code not in expect.codes:
         yield f"the job expects {_either(expect.codes)}"
         return
-    least_s = expect.min_duration_s
-    if least_s is not None and took_s is not None and took_s < least_s:
-        if least_s == int(least_s):
-            yield f"it took {rough_duration(int(took_s))}, less than {rough_duration(least_s)}"
+    minimum_s = expect.min_duration_s
+    if minimum_s is not None and took_s is not None and took_s < minimum_s:
+        if minimum_s == int(minimum_s):
+            yield f"it took {rough_duration(int(took_s))}, less than {rough_duration(minimum_s)}"
         else:
-            yield f"it took {math.floor(took_s * 1000) / 1000:g} s, less than {least_s:g} s"
+            yield f"it took {math.floor(took_s * 1000) / 1000:g} s, less than {minimum_s:g} s"
     # One text of each list keeps the error short.
-    if missing := [text for text in expect.text or () if text not in found]:
+    if missing := [text for text in expect.text or () if text not in found_texts]:
         yield f"the output lacks `{missing[0]}`"
-    if present := [text for text in expect.no_text or () if text in found]:
+    if present := [text for text in expect.no_text or () if text in found_texts]:
         yield f"the output contains `{present[0]}`"
 
 
@@ -104,28 +108,37 @@ def expect_problems(job: Definition) -> Iterator[FieldProblem]:
     for rule, texts in (("text", expect.text), ("no_text", expect.no_text)):
         for index, text in enumerate(texts or ()):
             yield from _text_problems(f"/expect/{rule}/{index}", text)
+    forbidden_texts = [text for text in expect.no_text or () if text]
     for index, text in enumerate(expect.text or ()):
-        if part := next((it for it in expect.no_text or () if it and it in text), ""):
+        part = next((forbidden for forbidden in forbidden_texts if forbidden in text), "")
+        if part:
             message = f"contains the forbidden text {part[:40]!r}, so no run could succeed"
             hint = "make the forbidden text more specific"
             yield FieldProblem(f"/expect/text/{index}", message, hint=hint)
 
 
-def _duration_problems(job: Definition, least_s: float | None) -> Iterator[FieldProblem]:
+def _duration_problems(job: Definition, minimum_s: float | None) -> Iterator[FieldProblem]:
     limit_s = job.timeout_s
     if limit_s is None and isinstance(job.action, ExternalAction):
         limit_s = job.action.grace_s
-    if least_s is not None and limit_s is not None and least_s >= limit_s:
+    if minimum_s is not None and limit_s is not None and minimum_s >= limit_s:
         message = f"is not below the timeout of {duration_text(limit_s)}, so no run could succeed"
         yield FieldProblem("/expect/min_duration", message, hint="lower it, or raise `timeout`")
 
 
+def _is_unprintable(character: str) -> bool:
+    is_control = character < " " and character != "\t"
+    is_surrogate = "\ud800" <= character <= "\udfff"
+    return is_control or is_surrogate
+
+
 def _text_problems(pointer: str, text: str) -> Iterator[FieldProblem]:
-    if (size := len(text.encode(errors="replace"))) > TEXT_BYTES:
+    size = len(text.encode(errors="replace"))
+    if size > TEXT_BYTES:
         yield FieldProblem(pointer, f"is {size} bytes long", hint=f"at most {TEXT_BYTES}")
     elif "\n" in text or "\r" in text:
         yield FieldProblem(pointer, "has a line break", hint="give each line as its own text")
-    elif any((it < " " and it != "\t") or "\ud800" <= it <= "\udfff" for it in text):
+    elif any(map(_is_unprintable, text)):
         yield FieldProblem(pointer, "has characters that can't be printed", hint="remove them")
     elif "${secret." in text:
         hint = "secrets are hidden before the output is searched; use another text"

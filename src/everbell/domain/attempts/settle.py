@@ -41,16 +41,18 @@ NO_LIMIT_S = 10 * 366 * 86_400.0
 
 def timeout_of(definition: Definition, defaults: Defaults) -> float:
     """Return the seconds that one attempt of the job may take; ``NO_LIMIT_S`` without a limit."""
-    usual = kind_of(definition.action).timeout
-    if usual == "grace":
+    kind_timeout = kind_of(definition.action).timeout
+    if kind_timeout == "grace":
         # The time until the first ping, then the time from a reported start to the end.
         grace_s = cast("ExternalAction", definition.action).grace_s
         return grace_s + (definition.timeout_s or grace_s)
     if definition.timeout_s is not None:
         return definition.timeout_s
-    if usual == "http":
+    if kind_timeout == "http":
         return defaults.http_timeout_s
-    return defaults.process_timeout_s or NO_LIMIT_S if usual == "process" else usual
+    if kind_timeout == "process":
+        return defaults.process_timeout_s or NO_LIMIT_S
+    return kind_timeout
 
 
 CHECK_TIMEOUT_S = 60.0
@@ -85,8 +87,8 @@ def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "
 
 def retry_of(definition: Definition, defaults: Defaults) -> Retry:
     """Return how a job's failed runs are retried."""
-    usual = kind_of(definition.action).retry or defaults.retry
-    return definition.retry if definition.retry is not None else usual
+    default_retry = kind_of(definition.action).retry or defaults.retry
+    return definition.retry if definition.retry is not None else default_retry
 
 
 def retry_delay_s(retry: Retry, run: Run) -> float:
@@ -117,14 +119,15 @@ def settle(
     if outcome.state in {"cancelled", "skipped"}:
         return Settlement(state=outcome.state)
     retry = retry_of(definition, defaults)
-    again = outcome.retryable and definition.delivery == "at_least_once"
-    if again and outcome.state in retry.on and run.used_retries < retry.max:
-        delay = own_delay = retry_delay_s(retry, run)
+    may_retry = outcome.retryable and definition.delivery == "at_least_once"
+    if may_retry and outcome.state in retry.on and run.used_retries < retry.max:
+        backoff_s = retry_delay_s(retry, run)
+        delay_s = backoff_s
         if outcome.retry_after_s is not None:
             # The smaller value first: NaN loses every comparison and so has no effect.
-            delay = max(delay, min(outcome.retry_after_s, RETRY_AFTER_MAX_S))
-        due_us = now_us + int(delay * US)
-        return Settlement(state=outcome.state, next_due_us=due_us, is_put_off=delay > own_delay)
+            delay_s = max(delay_s, min(outcome.retry_after_s, RETRY_AFTER_MAX_S))
+        due_us = now_us + int(delay_s * US)
+        return Settlement(state=outcome.state, next_due_us=due_us, is_put_off=delay_s > backoff_s)
     return Settlement(
         state=outcome.state, failures="count", park_after=definition.on_failure.park_after
     )
@@ -166,7 +169,9 @@ def recover(
     if definition is None:
         return "lost", "job_unreadable"
     if definition.delivery == "at_most_once":
-        return "lost" if run.state == "running" else "queued", "node_died"
+        if run.state == "running":
+            return "lost", "node_died"
+        return "queued", "node_died"
     is_early = run.state == "claimed" and run.due_us > now_us
     if is_early or kind_of(definition.action).runs_elsewhere:
         return "queued", "node_died"  # it only waits, so it can't have crashed the node

@@ -27,17 +27,18 @@ class Shebang(NamedTuple):
 
 def read_shebang(script: str) -> Shebang | None:
     """Return the parsed first line of a script; None if it has no ``#!``."""
-    found = _LINE.match(script.removeprefix(BYTE_ORDER_MARK).partition("\n")[0].rstrip())
-    if found is None:
+    first_line = script.removeprefix(BYTE_ORDER_MARK).partition("\n")[0]
+    match = _LINE.match(first_line.rstrip())
+    if match is None:
         return None
-    program, argument = found.groups()
-    words = [program]
-    if program.rpartition("/")[2] == "env":
-        words = [
-            one
-            for one in argument.split(None, _MAX_WORDS)
-            if not one.startswith("-") and "=" not in one
-        ]
-    name = words[0].rpartition("/")[2] if words else "env"
-    name = _NAMES.get(name, "python" if re.fullmatch(r"python3\.\d+", name) else name)
-    return Shebang(program, argument, name)
+    program, argument = match.groups()
+    name = program.rpartition("/")[2]
+    if name == "env":
+        # Its options and assignments come before the interpreter.
+        for word in argument.split(None, _MAX_WORDS):
+            if not word.startswith("-") and "=" not in word:
+                name = word.rpartition("/")[2]
+                break
+    if re.fullmatch(r"python3\.\d+", name):
+        name = "python"
+    return Shebang(program, argument, _NAMES.get(name, name))

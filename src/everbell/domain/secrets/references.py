@@ -97,6 +97,7 @@ def fill(definition: Definition, values: Mapping[str, str]) -> Definition:
 
 def _filled(text: bytes, value_of: Callable[[bytes], bytes]) -> bytes:
     """Replace references and escapes. What looks like an escape in a value stays."""
+    # The odd parts are the names of secrets, and the even ones the text around them.
     parts = _REFERENCE.split(text)
     parts[::2] = [_ESCAPE.sub(rb"\1", part) for part in parts[::2]]
     parts[1::2] = [value_of(name) for name in parts[1::2]]
@@ -113,20 +114,21 @@ def _rewritten(
     def filled(part: Any) -> Any:
         return msgspec.json.decode(in_json(msgspec.json.encode(part)))
 
-    def act(action: Action) -> Action:
-        changed = {name: filled(getattr(action, name)) for name in kind_of(action).secret_fields}
-        changed = {
-            name: tuple(value) if isinstance(getattr(action, name), tuple) else value
-            for name, value in changed.items()
-        }
+    def rewritten_action(action: Action) -> Action:
+        changed: dict[str, Any] = {}
+        for name in kind_of(action).secret_fields:
+            value = getattr(action, name)
+            new_value = filled(value)
+            # JSON has turned a tuple into a list.
+            changed[name] = tuple(new_value) if isinstance(value, tuple) else new_value
         if isinstance(action, HttpAction) and in_url is not None:
             changed["url"] = in_url(action.url)
         return msgspec.structs.replace(action, **changed)
 
     return msgspec.structs.replace(
         definition,
-        action=act(definition.action),
-        check=None if definition.check is None else act(definition.check),
+        action=rewritten_action(definition.action),
+        check=None if definition.check is None else rewritten_action(definition.check),
         data=filled(definition.data),
     )
 
@@ -146,9 +148,10 @@ def reference_problems(definition: Definition) -> Iterator[FieldProblem]:
     for pointer, part in parts:
         text = msgspec.json.encode(part)
         count += len(_REFERENCE.findall(text))
-        for meant in _LIKE_REFERENCE.finditer(text):
-            if not _REFERENCE.fullmatch(meant[0]) and not _ESCAPE.match(meant[0]):
-                message = f"`{meant[0].decode(errors='replace')}` is not a reference to a secret"
+        for lookalike in _LIKE_REFERENCE.finditer(text):
+            if not _REFERENCE.fullmatch(lookalike[0]) and not _ESCAPE.match(lookalike[0]):
+                written = lookalike[0].decode(errors="replace")
+                message = f"`{written}` is not a reference to a secret"
                 hint = "write ${secret.NAME}; names have letters, digits, and . _ -"
                 hint += "; for plain text, put ! after the dot"
                 yield FieldProblem(pointer, message, hint=hint)
@@ -174,8 +177,10 @@ def _names(part: Any) -> frozenset[str]:
 
 def _is_expected_in_text(script: ScriptAction) -> bool:
     """Return whether a reference in a script's text has no other meaning in its language."""
-    line = None if script.interpreter else read_shebang(script.text)
-    language = script.interpreter or (line.name if line else "sh")
+    language = script.interpreter
+    if not language:
+        shebang = read_shebang(script.text)
+        language = shebang.name if shebang else "sh"
     return language != "node" and _REFERENCE.search(script.text.encode()) is not None
 
 
@@ -201,4 +206,5 @@ def _host_of(url: str) -> tuple[str, str]:
     parts = urlsplit(url)
     host = (parts.hostname or "").lower()
     host = f"[{host}]" if ":" in host else host
-    return host, f"{host}:{parts.port or (443 if parts.scheme == 'https' else 80)}"
+    default_port = 443 if parts.scheme == "https" else 80
+    return host, f"{host}:{parts.port or default_port}"

@@ -52,14 +52,14 @@ def key_check(secret_key: bytes) -> str:
     return hmac.new(secret_key, b"everbell/key-check/v1", hashlib.sha256).hexdigest()[:32]
 
 
-def seal(key: bytes, secret: Secret, given: tuple[str, str], nonce: bytes) -> Secret:
+def seal(key: bytes, secret: Secret, project_and_value: tuple[str, str], nonce: bytes) -> Secret:
     """Return the secret with its value encrypted (AES-256-GCM).
 
-    ``given``: the uuid of its project, and the value. ``nonce``: 12 random bytes, new for each
-    call. The ciphertext is bound to project, name and hosts: an attacker who can only write to the
-    database can't move a value to another project, or remove its limit to hosts.
+    ``project_and_value``: the uuid of its project, and the value. ``nonce``: 12 random bytes, new
+    for each call. The ciphertext is bound to project, name and hosts: an attacker who can only
+    write to the database can't move a value to another project, or remove its limit to hosts.
     """
-    project_uuid, value = given
+    project_uuid, value = project_and_value
     sealed = encrypt(key, _label(secret, project_uuid), value, nonce)
     return msgspec.structs.replace(secret, sealed=sealed, key_id=key_id(key))
 
@@ -69,7 +69,7 @@ def unseal(keys: Sequence[bytes], secret: Secret, project_uuid: str) -> str:
 
     Raises RefusedError if it can't be decrypted.
     """
-    key = next((one for one in keys if key_id(one) == secret.key_id), None)
+    key = next((candidate for candidate in keys if key_id(candidate) == secret.key_id), None)
     if key is None:
         raise RefusedError(
             f"secret {secret.name!r} is encrypted with another key ({secret.key_id})",

@@ -24,8 +24,12 @@ def signing_secrets(
     """Return the current secret, and the replaced one while it still signs (otherwise empty)."""
     if salts is None:
         return derive_webhook_secret(secret_key, project_uuid), b""
-    current, old = (
-        derive_webhook_secret(secret_key, f"{project_uuid}/{salt}" if salt else project_uuid)
-        for salt in (salts.salt, salts.old_salt)
-    )
-    return current, old if now_us < salts.old_until_us else b""
+    current = _salted_secret(secret_key, project_uuid, salts.salt)
+    if now_us >= salts.old_until_us:
+        return current, b""
+    return current, _salted_secret(secret_key, project_uuid, salts.old_salt)
+
+
+def _salted_secret(secret_key: bytes, project_uuid: str, salt: int) -> bytes:
+    """Return the secret of a salt; 0 gives that of a project without salts."""
+    return derive_webhook_secret(secret_key, f"{project_uuid}/{salt}" if salt else project_uuid)

@@ -72,7 +72,7 @@ def shell_calls(argv: Sequence[str]) -> Iterator[ShellCall]:
     while at < len(argv):
         word = argv[at]
         name = "" if _ASSIGNMENT.match(word) else _name(word)
-        is_program = has_only_prefixes and not (at and _may_take_value(argv[at - 1]))
+        is_program = has_only_prefixes and (at == 0 or not _may_take_value(argv[at - 1]))
         call = None
         if _is_shell(name):
             call, at = _after_shell(argv, at)
@@ -81,7 +81,8 @@ def shell_calls(argv: Sequence[str]) -> Iterator[ShellCall]:
         elif is_program and name in _TAKE_NO_COMMAND:
             return
         else:
-            are_words_joined |= is_program and name in _JOIN_WORDS
+            if is_program and name in _JOIN_WORDS:
+                are_words_joined = True
             at += 1
         is_prefix = not name or word.startswith("-") or _PREFIX.fullmatch(name)
         if is_program and not is_prefix:
@@ -105,7 +106,8 @@ def _after_shell(argv: Sequence[str], shell_at: int) -> _Step:
         if argv[at].startswith(_LINE_IN_OPTION):
             line = argv[at].partition("=")[2]
             return _Step(ShellCall(line, at, argv[shell_at], len(argv) - at - 1), at + 1)
-        has_line = has_line or bool(_LINE_OPTION.fullmatch(argv[at]))
+        if _LINE_OPTION.fullmatch(argv[at]):
+            has_line = True
         at += 2 if _SHELL_OPTION_WITH_VALUE.fullmatch(argv[at]) else 1
     if not has_line or at >= len(argv):
         return _Step(None, at)
@@ -145,7 +147,7 @@ def _after_program(argv: Sequence[str], program_at: int) -> _Step:
         if starts_program or user_at >= len(argv):
             return _Step(None, at)
         call, next_at = _after_shell(argv, user_at)
-        return _Step(call and call._replace(shell=shell), next_at)
+        return _Step(None if call is None else call._replace(shell=shell), next_at)
     operand_count += len(argv[at + 1 :])
     # `su` passes on the operands after the user. Without one, a further word would be the user.
     parameter_count = operand_count - 1 if operand_count else None

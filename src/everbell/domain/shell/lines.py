@@ -261,7 +261,7 @@ class _LineReader(WordReader):
                 assignments.append(word)
             else:
                 words.append(word)
-                if word.text == "[[" and all(earlier.text == "!" for earlier in words[-2:-1]):
+                if word.text == "[[" and (len(words) == 1 or words[-2].text == "!"):
                     words += self._read_test()
             self._skip_blanks()
             opened_block = self._block_after(words)
@@ -357,6 +357,8 @@ class _LineReader(WordReader):
             line_end = self.text.find("\n", line_start)
             self.position = len(self.text) if line_end < 0 else line_end + 1
             line = self.text[line_start : self.position].removesuffix("\n")
-            if (line.lstrip("\t") if document.strips_tabs else line) == document.delimiter.value:
+            if document.strips_tabs:
+                line = line.lstrip("\t")
+            if line == document.delimiter.value:
                 return self.text[start:line_start]
         return self.text[start:]

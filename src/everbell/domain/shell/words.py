@@ -84,10 +84,13 @@ def split_words(text: str) -> list[str]:
     Quotes, backslashes and continued lines work as in a shell. Nothing else is special.
     """
     reader = WordReader(text, _WITHOUT_SHELL, _IN_QUOTES_WITHOUT_SHELL)
-    words = []
-    while reader.take(_SPACES_WITHOUT_SHELL) and (word := reader.read_word()):
+    words: list[str] = []
+    while True:
+        reader.take(_SPACES_WITHOUT_SHELL)
+        word = reader.read_word()
+        if word is None:
+            return words
         words.append(word.value)
-    return words
 
 
 class WordReader:
@@ -232,7 +235,10 @@ class WordReader:
     def _read_parentheses(self, parts: _Parts, open_count: int) -> None:
         while open_count:
             bracket = self._next_bracket(_IN_BRACKETS, parts, is_quoted=False)
-            open_count += {"(": 1, ")": -1}.get(bracket, 0)
+            if bracket == "(":
+                open_count += 1
+            elif bracket == ")":
+                open_count -= 1
 
     def _next_bracket(self, pieces: re.Pattern[str], parts: _Parts, *, is_quoted: bool) -> str:
         """Read up to the next bracket inside an expansion, and return it."""
