@@ -72,12 +72,12 @@ class EngineApi:
                 connection = on_error.enter_context(await self._connect())
                 await loop.sock_sendall(connection, request.encode() + content)
                 while b"\r\n\r\n" not in received:
-                    more = await loop.sock_recv(connection, _CHUNK)
-                    if not more or len(received) > _CHUNK:
+                    chunk = await loop.sock_recv(connection, _CHUNK)
+                    if not chunk or len(received) > _CHUNK:
                         raise ConnectionResetError
-                    received += more
+                    received += chunk
                 head, _, rest = received.partition(b"\r\n\r\n")
-                status = int(head[9:12])
+                status = int(head[9:12])  # after `HTTP/1.1 `
             if status not in {HTTPStatus.SWITCHING_PROTOCOLS, HTTPStatus.OK}:
                 raise self._refusal("POST", path, status, rest)
             on_error.pop_all()
@@ -85,7 +85,8 @@ class EngineApi:
 
     async def _target(self, path: str, query: Mapping[str, str]) -> str:
         version = self._version or await self.version()
-        return f"/v{version}{quote(path, safe='/:')}" + (f"?{urlencode(query)}" if query else "")
+        target = f"/v{version}{quote(path, safe='/:')}"
+        return f"{target}?{urlencode(query)}" if query else target
 
     async def _send(self, method: str, path: str, target: str, body: Any) -> Any:
         # Imported here: it takes long, and most agents and commands never call an engine.
@@ -136,22 +137,25 @@ class EngineApi:
         except (OSError, ValueError, msgspec.DecodeError, other) as error:
             self._version = ""  # the engine may come back in another version
             number = getattr(error, "errno", None) or 0
-            why = os.strerror(number).lower() if number > 0 else "no valid reply"
             if isinstance(error, TimeoutError):
-                why = f"no reply within {CALL_S:g} s"
-            elif number < 0:
-                why = "unknown host"
-            hint = _NO_ACCESS if why == "permission denied" else ""
-            message = f"can't reach the container engine at {self._address}: {why}"
+                reason = f"no reply within {CALL_S:g} s"
+            elif number > 0:
+                reason = os.strerror(number).lower()
+            elif number < 0:  # an error of getaddrinfo
+                reason = "unknown host"
+            else:
+                reason = "no valid reply"
+            hint = _NO_ACCESS if reason == "permission denied" else ""
+            message = f"can't reach the container engine at {self._address}: {reason}"
             raise EngineError(message, hint=hint) from None
 
     def _refusal(self, method: str, path: str, status: int, content: bytes) -> EngineError:
-        said = ""
+        explanation = ""
         with contextlib.suppress(ValueError, msgspec.DecodeError, KeyError, TypeError):
-            said = f": {msgspec.json.decode(content)['message']!s:.500}"
+            explanation = f": {msgspec.json.decode(content)['message']!s:.500}"
         if status == HTTPStatus.BAD_REQUEST:
             self._version = ""
-        message = f"the container engine answered {method} {path} with {status}{said}"
+        message = f"the container engine answered {method} {path} with {status}{explanation}"
         hint = "allow this call in the socket's proxy" if status == HTTPStatus.FORBIDDEN else ""
         return EngineError(message, hint=hint, http_status=status)
 
@@ -186,21 +190,25 @@ class Stream:
         sending = asyncio.ensure_future(self._send(stdin))
         try:
             data = self._received
-            name = "out"
-            left = 0
+            stream_name = "out"
+            frame_left = 0
             while True:
-                while data and (is_tty or left or len(data) >= _FRAME_HEAD):
-                    if not is_tty and not left:
-                        name = "out" if data[0] == 1 else "err"
-                        left = int.from_bytes(data[4:8])
+                if is_tty and data:
+                    sink.write("out", data)
+                    data = b""
+                while data and (frame_left or len(data) >= _FRAME_HEAD):
+                    if not frame_left:
+                        stream_name = "out" if data[0] == 1 else "err"
+                        frame_left = int.from_bytes(data[4:8])
                         data = data[_FRAME_HEAD:]
-                    part = data if is_tty else data[:left]
-                    sink.write(name, part)
+                    part = data[:frame_left]
+                    sink.write(stream_name, part)
                     data = data[len(part) :]
-                    left = 0 if is_tty else left - len(part)
-                if not (more := await self._receive()):
-                    return not (data or left)
-                data += more
+                    frame_left -= len(part)
+                chunk = await self._receive()
+                if not chunk:
+                    return not (data or frame_left)
+                data += chunk
         finally:
             sending.cancel()
             await asyncio.wait([sending])

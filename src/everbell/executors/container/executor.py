@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import MissingOnNode
@@ -11,7 +12,7 @@ from everbell.domain.jobs.kinds import action_problems, check_action
 from everbell.domain.machines.containers import OWNER_PREFIX, EngineError
 from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
-from everbell.executors.container.finding import Finder, Found
+from everbell.executors.container.finding import Finder, Target
 from everbell.executors.container.programs import Command, Setting, Start
 from everbell.executors.container.stopping import stop
 from everbell.executors.deadline import NOT_STARTED, Deadline
@@ -24,6 +25,14 @@ from everbell.ports.executor import (
 
 _OFF = "containers are switched off on this machine"
 _OFF_HINT = "set containers.socket, such as /var/run/docker.sock"
+
+
+class _Started(NamedTuple):
+    """A program, and the task that reads its output until it ends."""
+
+    program: Command | Start
+    running: asyncio.Task[Outcome]
+    container_name: str
 
 
 class ContainerExecutor:
@@ -57,13 +66,14 @@ class ContainerExecutor:
             return Outcome(state="failed", error=error, retryable=False)
         if cancel.is_set():
             return Outcome(state="cancelled", error=NOT_STARTED)
-        started: list[tuple[Command | Start, asyncio.Task[Outcome], str]] = []
+        started: list[_Started] = []  # at most one
 
         async def perform() -> Outcome:
-            found = await self._find(action, work.owner)
-            if not found.containers:
-                return Outcome(state="failed", error=f"there is no {found.what} on this machine")
-            setting = Setting(self._api, work, action, found, sink, self._grace_s)
+            target = await self._find(action, work.owner)
+            if not target.containers:
+                error = f"there is no {target.description} on this machine"
+                return Outcome(state="failed", error=error)
+            setting = Setting(self._api, work, action, target, sink, self._grace_s)
             program = Command(setting) if action.argv else Start(setting)
             if (refusal := await program.prepare()) is not None:
                 return refusal
@@ -71,44 +81,34 @@ class ContainerExecutor:
                 raise LeaseInDoubt
             # In a task that outlasts the deadline: it reads the output while the program stops.
             running = asyncio.ensure_future(program.run())
-            started.append((program, running, found.containers[0].name))
+            started.append(_Started(program, running, target.containers[0].name))
             return await asyncio.shield(running)
 
         deadline = Deadline(cancel, work.timeout_s)
         outcome = None
-        left = ""
+        doubt = ""
         try:
             outcome = await deadline.run(perform())
         except EngineError as error:
             outcome = Outcome(state="failed", error=error.text)
         finally:  # also after a cancellation of the task
             if outcome is None and started:
-                left = await self._stop(*started[0], work.kill, sink)
+                doubt = await self._stop(started[0], work.kill, sink)
         if outcome is not None:
             return outcome
-        end = f"but {left}" if left else "stopped"
-        if not deadline.timed_out:
-            return Outcome(state="cancelled", error=f"cancelled, {end}" if started else NOT_STARTED)
-        late = f"still running after {work.timeout_s:g} s, {end}"
-        late = late if started else f"not started within {work.timeout_s:g} s"
-        return Outcome(state="timed_out", error=late, retryable=not left)
+        return _interrupted(deadline, work.timeout_s, doubt, has_started=bool(started))
 
-    async def _find(self, action: ContainerAction, owner: str) -> Found:
-        found = await self._finder.find(action)
+    async def _find(self, action: ContainerAction, owner: str) -> Target:
+        target = await self._finder.find(action)
         # Any container can claim to be part of a service, so its label must stay inside it.
         if self._settings.labels and owner.startswith(OWNER_PREFIX):
-            return await self._finder.asking_for(found, action, self._settings.ofelia)
-        return found
+            return await self._finder.asking_for(target, action, self._settings.ofelia)
+        return target
 
-    async def _stop(
-        self,
-        program: Command | Start,
-        running: asyncio.Task[Outcome],
-        name: str,
-        kill: asyncio.Event,
-        sink: OutputSink,
-    ) -> str:
+    async def _stop(self, started: _Started, kill: asyncio.Event, sink: OutputSink) -> str:
         """Stop a program; return "", or that it may be left. A cancellation kills it at once."""
+        program = started.program
+        running = started.running
         stopping = asyncio.ensure_future(
             stop(self._clock, program.send, self._grace_s, kill, running.done)
         )
@@ -122,9 +122,23 @@ class ContainerExecutor:
                 kill.set()
         if not running.cancelled():
             running.exception()  # the stop decides the outcome
-        if left := stopping.result():
-            left = f"it may still be running in container {name}: {left}"
-            sink.write("err", f"everbell: {left}\n".encode())
+        doubt = ""
+        if obstacle := stopping.result():
+            doubt = f"it may still be running in container {started.container_name}: {obstacle}"
+            sink.write("err", f"everbell: {doubt}\n".encode())
         if cancellation is not None:
             raise cancellation
-        return left
+        return doubt
+
+
+def _interrupted(deadline: Deadline, timeout_s: float, doubt: str, *, has_started: bool) -> Outcome:
+    """Return the outcome of a cancellation or a timeout. ``doubt``: why a process may be left."""
+    if not has_started:
+        if deadline.timed_out:
+            return Outcome(state="timed_out", error=f"not started within {timeout_s:g} s")
+        return Outcome(state="cancelled", error=NOT_STARTED)
+    ending = f"but {doubt}" if doubt else "stopped"
+    if deadline.timed_out:
+        error = f"still running after {timeout_s:g} s, {ending}"
+        return Outcome(state="timed_out", error=error, retryable=not doubt)
+    return Outcome(state="cancelled", error=f"cancelled, {ending}")

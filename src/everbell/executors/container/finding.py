@@ -44,8 +44,8 @@ class Listed(msgspec.Struct, rename="pascal"):
     @property
     def name(self) -> str:
         """Its own name. Docker also lists the names of links to it, like ``/web/db``."""
-        names = (it.removeprefix("/") for it in self.names or ())
-        return next((it for it in names if "/" not in it), self.id)
+        names = (name.removeprefix("/") for name in self.names or ())
+        return next((name for name in names if "/" not in name), self.id)
 
     @property
     def is_running(self) -> bool:
@@ -53,18 +53,22 @@ class Listed(msgspec.Struct, rename="pascal"):
         return self.state == "running"
 
 
-class Found(NamedTuple):
+class Target(NamedTuple):
     """The containers that an action names: running ones first, then by name."""
 
     containers: list[Listed]
-    what: str
+    description: str
 
 
 def _newest(members: list[tuple[Listed, Container]]) -> Container:
     """Return the last container of a service: while Compose replaces one, it has the new labels."""
-    last = members[-1][1]
-    others = (own.name for it, own in members if it.is_running and own.labels != last.labels)
-    return replace(last, overruled=tuple(others))
+    _, newest = members[-1]
+    overruled = [
+        container.name
+        for row, container in members
+        if row.is_running and container.labels != newest.labels
+    ]
+    return replace(newest, overruled=tuple(overruled))
 
 
 class Finder:
@@ -74,7 +78,7 @@ class Finder:
         self._api = api
         self._images: dict[str, dict[str, str] | None] = {}
 
-    async def find(self, action: ContainerAction) -> Found:
+    async def find(self, action: ContainerAction) -> Target:
         """Return the containers of an action.
 
         It uses the list, because the engine would take a name like ``db`` for the start of an id.
@@ -82,62 +86,66 @@ class Finder:
         """
         if action.container:
             listed = await self._list(name=[action.container])
-            found = [it for it in listed if it.name == action.container]
-            return Found(found, f"container {action.container}")
+            rows = [row for row in listed if row.name == action.container]
+            return Target(rows, f"container {action.container}")
         project, _, service = action.service.partition("/")
         labels = [f"{COMPOSE}project={project}", f"{COMPOSE}service={service}"]
-        found = [
-            it
-            for it in await self._list(label=labels)
-            if not is_one_off(it.labels or {})
-            if service_of(it.labels or {}, await self._image_labels(it) or {}) == action.service
-        ]
-        found.sort(key=lambda it: (not it.is_running, len(it.name), it.name))
-        return Found(found, f"service {action.service}")
+        rows = []
+        for row in await self._list(label=labels):
+            row_labels = row.labels or {}
+            if is_one_off(row_labels):
+                continue
+            image_labels = await self._image_labels(row) or {}
+            if service_of(row_labels, image_labels) == action.service:
+                rows.append(row)
+        # By length first, so that `web-2` comes before `web-10`.
+        rows.sort(key=lambda row: (not row.is_running, len(row.name), row.name))
+        return Target(rows, f"service {action.service}")
 
     async def asking_for(
-        self, found: Found, action: ContainerAction, ofelia: OfeliaVersion
-    ) -> Found:
+        self, target: Target, action: ContainerAction, ofelia: OfeliaVersion
+    ) -> Target:
         """Return those containers whose own labels ask for an action. Raises EngineError."""
-        kept = [
-            it
-            for it in found.containers
-            if (own := await self._with_own_labels(it)) and asks_for(own, action, ofelia)
-        ]
-        return Found(kept, f"{found.what} with the labels of this job")
+        rows = []
+        for row in target.containers:
+            container = await self._with_own_labels(row)
+            if container and asks_for(container, action, ofelia):
+                rows.append(row)
+        return Target(rows, f"{target.description} with the labels of this job")
 
     async def labeled(self, ofelia: OfeliaVersion) -> ContainerList:
         """See ``core.machines.ReadList``. Stopped containers count too."""
         members = defaultdict[str, list[tuple[Listed, Container]]](list)
         try:
             listed = await self._list()
-            for it in sorted(listed, key=lambda it: (it.created, it.is_running, it.name)):
-                if own := await self._with_own_labels(it):
-                    key = f"Swarm {own.swarm_service}" if own.swarm_service else own.target
-                    members[key].append((it, own))
+            for row in sorted(listed, key=lambda row: (row.created, row.is_running, row.name)):
+                if container := await self._with_own_labels(row):
+                    swarm_service = container.swarm_service
+                    key = f"Swarm {swarm_service}" if swarm_service else container.target
+                    members[key].append((row, container))
         except EngineError as error:
             return ContainerList(problem=error.text)
-        whole = ContainerList(
+        container_list = ContainerList(
             containers=tuple(_newest(members[key]) for key in sorted(members)),
             ofelia=ofelia,
-            is_ofelia_running=any(it.is_running and _OFELIA.search(it.image) for it in listed),
+            is_ofelia_running=any(row.is_running and _OFELIA.search(row.image) for row in listed),
         )
-        return within_limits(whole)
+        return within_limits(container_list)
 
     async def _with_own_labels(self, listed: Listed) -> Container | None:
-        every = listed.labels or {}
-        labels = {key: value for key, value in every.items() if key.startswith(PREFIXES)}
-        if not labels or is_one_off(every):
+        all_labels = listed.labels or {}
+        labels = {key: value for key, value in all_labels.items() if key.startswith(PREFIXES)}
+        if not labels or is_one_off(all_labels):
             return None
         image = await self._image_labels(listed)
         inherited = {key for key, value in labels.items() if (image or {}).get(key) == value}
         return Container(
             name=listed.name[:300],
-            service=service_of(every, image or {})[:500],
+            service=service_of(all_labels, image or {})[:500],
             labels={key: value for key, value in labels.items() if key not in inherited},
             inherited=tuple(sorted(inherited)),
             has_image=image is not None,
-            swarm_service=every.get(SWARM_SERVICE, "")[:300],
+            swarm_service=all_labels.get(SWARM_SERVICE, "")[:300],
         )
 
     async def _list(self, **filters: list[str]) -> list[Listed]:
@@ -150,7 +158,8 @@ class Finder:
 
     async def _image_labels(self, container: Listed) -> dict[str, str] | None:
         """Return the labels of a container's image, which never change; None if it is gone."""
-        if (key := container.image_id) not in self._images:
+        key = container.image_id
+        if key not in self._images:
             if len(self._images) >= MAX_IMAGES:
                 self._images.clear()
             try:

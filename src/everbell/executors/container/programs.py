@@ -13,7 +13,7 @@ from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import EngineError
 from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
-from everbell.executors.container.finding import Found
+from everbell.executors.container.finding import Listed, Target
 from everbell.executors.container.stopping import (
     MARK,
     MarkedProcesses,
@@ -40,14 +40,26 @@ _NO_UPGRADE = "the socket's proxy doesn't pass on input; it must keep the header
 
 
 class Setting(NamedTuple):
-    """What a program needs. ``found`` has at least one container, and the first is used."""
+    """What a program needs. ``target`` has at least one container."""
 
     api: EngineApi
     work: AttemptRequest
     action: ContainerAction
-    found: Found
+    target: Target
     sink: OutputSink
     grace_s: float
+
+    @property
+    def container(self) -> Listed:
+        """The container that is used."""
+        return self.target.containers[0]
+
+
+class _Ending(NamedTuple):
+    """How a program has ended. ``is_whole``: its stream lasted until then."""
+
+    outcome: Outcome
+    is_whole: bool
 
 
 class Command:
@@ -55,52 +67,62 @@ class Command:
 
     def __init__(self, setting: Setting) -> None:
         self._setting = setting
-        self._processes = self._marked(setting.found.containers[0].id)
+        self._processes = self._marked(setting.container.id)
 
     def _marked(self, container_id: str) -> MarkedProcesses:
-        api, work, action, *_ = self._setting
-        return MarkedProcesses(api, container_id, action.user, mark_of(work))
+        setting = self._setting
+        mark = mark_of(setting.work)
+        return MarkedProcesses(setting.api, container_id, setting.action.user, mark)
 
     async def prepare(self) -> Outcome | None:
         """Stop what earlier attempts have left. Return an outcome if the command can't start."""
-        api, work, _, found, sink, grace_s = self._setting
-        if not (first := found.containers[0]).is_running:
-            return Outcome(state="failed", error=f"{found.what} is not running ({first.state})")
+        setting = self._setting
+        api = setting.api
+        work = setting.work
+        if not setting.container.is_running:
+            error = f"{setting.target.description} is not running ({setting.container.state})"
+            return Outcome(state="failed", error=error)
         if api.is_remote and standard_input(work) is not None and await self._drops_input():
             return Outcome(state="failed", error=f"not started: {_NO_UPGRADE}", retryable=False)
         if work.run.attempt == 1:
             return None
-        note = "an earlier attempt on another machine may still be running there"
-        note = note if work.run.crashes else ""
-        for it in (it for it in found.containers if it.is_running):
-            processes = self._marked(it.id)
-            obstacle = await stop(api.clock, processes.send, grace_s, work.kill)
-            doubt = f"an earlier attempt may still be running in container {it.name}"
-            has_twin = await self._has_twin(it.id)
+        note = ""
+        if work.run.crashes:
+            note = "an earlier attempt on another machine may still be running there"
+        for container in setting.target.containers:
+            if not container.is_running:
+                continue
+            processes = self._marked(container.id)
+            obstacle = await stop(api.clock, processes.send, setting.grace_s, work.kill)
+            doubt = f"an earlier attempt may still be running in container {container.name}"
+            has_twin = await self._has_twin(container.id)
             if obstacle and (has_twin or processes.were_found):
                 return Outcome(state="failed", error=f"{doubt}: {obstacle}", retryable=False)
             if processes.were_found:
-                note = f"stopped what an earlier attempt left running in container {it.name}"
+                note = f"stopped what an earlier attempt left running in container {container.name}"
             elif has_twin or (obstacle and work.run.crashes):
                 note = doubt
         if note:
-            sink.write("err", f"everbell: {note}\n".encode())
+            setting.sink.write("err", f"everbell: {note}\n".encode())
         return None
 
     async def _drops_input(self) -> bool:
         """Try a stream with a command that does nothing: the real one would already be running."""
-        api, _, action, found, *_ = self._setting
-        body = {"Cmd": ["sh", "-c", ":"], "User": action.user or "", "AttachStdout": True}
+        setting = self._setting
+        api = setting.api
+        body = {"Cmd": ["sh", "-c", ":"], "User": setting.action.user or "", "AttachStdout": True}
         try:
-            made = await api.call("POST", f"/containers/{found.containers[0].id}/exec", body)
-            with contextlib.closing(await api.stream(f"/exec/{made['Id']}/start", {})) as stream:
+            created = await api.call("POST", f"/containers/{setting.container.id}/exec", body)
+            stream = await api.stream(f"/exec/{created['Id']}/start", {})
+            with contextlib.closing(stream):
                 return not stream.takes_input
         except EngineError:
             return False  # as without `sh`; the real stream is checked too
 
     async def _has_twin(self, container_id: str) -> bool:
         """Return whether the engine is running the same command in a container."""
-        api, _, action, *_ = self._setting
+        api = self._setting.api
+        action = self._setting.action
         container = await api.call("GET", f"/containers/{container_id}/json")
         for exec_id in (container.get("ExecIDs") or [])[-100:]:
             with contextlib.suppress(EngineError):  # it has just ended
@@ -113,7 +135,10 @@ class Command:
 
     async def run(self) -> Outcome:
         """Start the command, and return how it has ended."""
-        api, work, action, found, *_ = self._setting
+        api = self._setting.api
+        work = self._setting.work
+        action = self._setting.action
+        container = self._setting.container
         stdin = standard_input(work)
         env = action.env | run_variables(work) | {MARK: mark_of(work)}
         body = {
@@ -125,20 +150,23 @@ class Command:
             "AttachStdout": True,
             "AttachStderr": True,
         }
-        made = await api.call("POST", f"/containers/{found.containers[0].id}/exec", body)
-        path = f"/exec/{made['Id']}"
+        created = await api.call("POST", f"/containers/{container.id}/exec", body)
+        path = f"/exec/{created['Id']}"
         try:
             stream = await api.stream(f"{path}/start", {})
         except EngineError as error:
             return _unanswered(self._setting, error)
         with contextlib.closing(stream):
             is_whole = await stream.copy(self._setting.sink, stdin)
-        outcome, is_whole = await _ending(self._setting, path, lambda it: it, is_whole=is_whole)
+        outcome, is_whole = await _ending(
+            self._setting, path, lambda reply: reply, is_whole=is_whole
+        )
         if outcome.code and (outcome.code == _BROKEN_STREAM or not is_whole):
-            is_left = await self._is_left()
-            if is_left or not is_whole:
-                left = f"; it may still be running in container {found.containers[0].name}"
-                return _unknown(f"{_BROKE}, so the result is unknown{left * is_left}")
+            message = f"{_BROKE}, so the result is unknown"
+            if await self._is_left():
+                return _unknown(f"{message}; it may still be running in container {container.name}")
+            if not is_whole:
+                return _unknown(message)
         if stdin is not None and not stream.takes_input:
             return _unknown(f"it ran without its input: {_NO_UPGRADE}")
         if stdin is not None and not is_whole and outcome.code is not None:
@@ -160,13 +188,13 @@ class Start:
 
     def __init__(self, setting: Setting) -> None:
         self._setting = setting
-        self._path = f"/containers/{setting.found.containers[0].id}"
+        self._path = f"/containers/{setting.container.id}"
         self._config: dict[str, Any] = {}
         self._is_ours = False
 
     async def prepare(self) -> Outcome | None:
         """Return an outcome if the container must not be started."""
-        api, work, _, found, sink, _ = self._setting
+        api = self._setting.api
         container = await api.call("GET", f"{self._path}/json")
         # Podman is still cleaning up after the last exit, which would cut off the new output.
         give_up_s = api.clock.monotonic() + CLEANUP_S
@@ -178,16 +206,18 @@ class Start:
             return self._already_running()
         policy = (container["HostConfig"].get("RestartPolicy") or {}).get("Name")
         if policy in {"always", "unless-stopped"}:
-            error = f'{found.what} would never end, with `restart: {policy}`; set it to "no"'
+            subject = self._setting.target.description
+            error = f'{subject} would never end, with `restart: {policy}`; set it to "no"'
             return Outcome(state="failed", error=error, retryable=False)
-        if work.data is not None:
-            sink.write("err", b"everbell: a container that is started doesn't receive the data\n")
+        if self._setting.work.data is not None:
+            note = b"everbell: a container that is started doesn't receive the data\n"
+            self._setting.sink.write("err", note)
         return None
 
     def _already_running(self) -> Outcome:
-        _, work, _, found, *_ = self._setting
-        whose = ", perhaps for an earlier attempt" if work.run.attempt > 1 else ""
-        error = f"{found.what} is already running{whose}, and was left alone"
+        setting = self._setting
+        whose = ", perhaps for an earlier attempt" if setting.work.run.attempt > 1 else ""
+        error = f"{setting.target.description} is already running{whose}, and was left alone"
         return Outcome(state="failed", error=error)
 
     async def run(self) -> Outcome:
@@ -204,8 +234,10 @@ class Start:
             self._is_ours = True
             is_tty = bool(self._config.get("Tty"))
             is_whole = await stream.copy(self._setting.sink, None, is_tty=is_tty)
-        ending = _ending(self._setting, self._path, lambda it: it["State"], is_whole=is_whole)
-        return (await ending)[0]
+        ending = await _ending(
+            self._setting, self._path, lambda reply: reply["State"], is_whole=is_whole
+        )
+        return ending.outcome
 
     async def send(self, signal: Signal) -> bool:
         """See ``stopping.Send``. Instead of SIGTERM, the container gets its own stop signal."""
@@ -213,7 +245,9 @@ class Start:
         if not self._is_ours or not await is_running(api, self._path):
             return False
         if signal != "0":
-            name = (self._config.get("StopSignal") or signal) if signal == "TERM" else signal
+            name: str = signal
+            if signal == "TERM":
+                name = self._config.get("StopSignal") or signal
             try:
                 await api.call("POST", f"{self._path}/kill", signal=str(name))
             except EngineError:
@@ -231,21 +265,22 @@ def _unanswered(setting: Setting, error: EngineError) -> Outcome:
     """Return the outcome of a start that the engine has refused, or may have carried out."""
     if error.http_status not in _NO_REPLY:
         return Outcome(state="failed", error=error.text)
-    name = setting.found.containers[0].name
+    name = setting.container.name
     return _unknown(f"it may still be running in container {name}: {error.text}")
 
 
 async def _ending(
     setting: Setting, path: str, state_of: Callable[[Any], Any], *, is_whole: bool
-) -> tuple[Outcome, bool]:
-    """Ask the engine until a program has ended. Also return whether its stream was whole.
+) -> _Ending:
+    """Ask the engine until a program has ended.
 
     A proxy ends a stream just as the engine does. But the engine records the exit first, so a
     program that outlasts its stream has lost it.
     """
     clock = setting.api.clock
-    name = setting.found.containers[0].name
-    begun_s = heard_s = clock.monotonic()
+    name = setting.container.name
+    begun_s = clock.monotonic()
+    heard_s = begun_s
     lag_s = PODMAN_LAG_S if setting.api.is_podman else 0.0
     while True:
         asked_s = clock.monotonic()
@@ -254,20 +289,27 @@ async def _ending(
         except EngineError as error:
             if error.http_status == HTTPStatus.NOT_FOUND:
                 message = f"container {name} was removed or restarted, so the result is unknown"
-                return Outcome(state="failed", error=message, retryable=is_whole), False
+                outcome = Outcome(state="failed", error=message, retryable=is_whole)
+                return _Ending(outcome, is_whole=False)
             is_whole = False
             if clock.monotonic() - heard_s > LOST_S:
-                return _unknown(f"it may still be running in container {name}: {error.text}"), False
+                outcome = _unknown(f"it may still be running in container {name}: {error.text}")
+                return _Ending(outcome, is_whole=False)
         else:
             heard_s = clock.monotonic()
             if state["Running"]:
-                is_whole = is_whole and asked_s - begun_s < lag_s
+                if asked_s - begun_s >= lag_s:
+                    is_whole = False
             elif state.get("ExitCode") is not None:
                 outcome = _outcome(state["ExitCode"], is_out_of_memory=bool(state.get("OOMKilled")))
-                return outcome if is_whole else _with_lost_output(setting, outcome), is_whole
+                if not is_whole:
+                    outcome = _with_lost_output(setting, outcome)
+                return _Ending(outcome, is_whole)
             elif heard_s - begun_s > LOST_S:
-                return Outcome(state="failed", error="the container engine didn't start it"), True
-        await clock.sleep(min(0.01 + (clock.monotonic() - begun_s) / 4, 1.0))
+                outcome = Outcome(state="failed", error="the container engine didn't start it")
+                return _Ending(outcome, is_whole=True)
+        waited_s = clock.monotonic() - begun_s
+        await clock.sleep(min(0.01 + waited_s / 4, 1.0))
 
 
 def _with_lost_output(setting: Setting, outcome: Outcome) -> Outcome:

@@ -85,22 +85,28 @@ class MarkedProcesses:
     async def _send(self, signal: Signal) -> bool:
         argv = ["sh", "-c", _SCRIPT, "everbell-stop", self._mark, signal, self._sessions]
         body = {"Cmd": argv, "User": self._user, "AttachStdout": True, "AttachStderr": True}
-        made = await self._api.call("POST", f"{self._path}/exec", body)
+        created = await self._api.call("POST", f"{self._path}/exec", body)
         sink = BoundedSink(1_000_000)
-        with contextlib.closing(await self._api.stream(f"/exec/{made['Id']}/start", {})) as stream:
+        stream = await self._api.stream(f"/exec/{created['Id']}/start", {})
+        with contextlib.closing(stream):
             await stream.copy(sink, None)
-        found = _FOUND.search(b"".join(data for _, data in sink.finish()))
-        if found is None:
+        output = b"".join(data for _, data in sink.finish())
+        report = _FOUND.search(output)
+        if report is None:
             raise EngineError("stopping it needs `sh` in the container")
-        self._sessions = found[2].decode().strip()
-        self.were_found |= bool(found[1].strip())
-        return bool(found[1].strip())
+        pids, sessions = report.groups()
+        self._sessions = sessions.decode().strip()
+        if not pids.strip():
+            return False
+        self.were_found = True
+        return True
 
 
 async def is_running(api: EngineApi, path: str) -> bool:
     """Return whether the container at this path of the API has processes. Raises EngineError."""
     try:
-        return bool((await api.call("GET", f"{path}/json"))["State"]["Running"])
+        container = await api.call("GET", f"{path}/json")
+        return bool(container["State"]["Running"])
     except EngineError as error:
         if error.http_status == 404:
             return False
@@ -119,19 +125,22 @@ async def stop(
     Return "" when no process is left and ``has_ended``; otherwise why one may be left.
     """
     pause_s = 0.02
-    was_told = False
+    has_sent_term = False
     kill_s = clock.monotonic() + grace_s
     try:
         async with asyncio.timeout(grace_s + KILLING_S + SLOW_ENGINE_S):
             while clock.monotonic() < kill_s and not hurry.is_set():
-                is_alive = await send("0" if was_told else "TERM")
+                is_alive = await send("0" if has_sent_term else "TERM")
                 if not is_alive and has_ended():
                     return ""
-                was_told = was_told or is_alive
+                has_sent_term = has_sent_term or is_alive
                 pause_s = min(pause_s * 2, 0.5)
                 await clock.sleep(pause_s)
             give_up_s = clock.monotonic() + KILLING_S
-            while (is_alive := await send("KILL")) or not has_ended():
+            while True:
+                is_alive = await send("KILL")
+                if not is_alive and has_ended():
+                    return ""
                 if clock.monotonic() > give_up_s:
                     hidden = "it has changed its user or its environment; use the field `user`"
                     return "it didn't end after SIGKILL" if is_alive else hidden
@@ -140,4 +149,3 @@ async def stop(
         return "the container engine doesn't respond"
     except EngineError as error:
         return error.text
-    return ""
