@@ -33,7 +33,8 @@ def marks_of(work: AttemptRequest) -> range:
     """Return the marks for the programs of a run. They are the same on every node and release."""
     run_name = f"{work.job_uuid} {work.run.id}"
     number = int.from_bytes(hashlib.sha256(run_name.encode()).digest())
-    first = number % (len(messages.MARKS) // RUN_MARKS) * RUN_MARKS
+    range_count = len(messages.MARKS) // RUN_MARKS
+    first = (number % range_count) * RUN_MARKS
     return messages.MARKS[first : first + RUN_MARKS]
 
 
@@ -60,15 +61,15 @@ class _Connection:
     def __init__(self) -> None:
         """Start the process. Raises OSError."""
         self._loop = asyncio.get_running_loop()
-        self._socket, theirs = socket.socketpair()
+        self._socket, launcher_socket = socket.socketpair()
         psutil = find_spec("psutil")  # the launcher needs it on other systems than Linux
         assert psutil is not None
         paths = (str(Path(__file__).parents[3]), str(Path(str(psutil.origin)).parents[1]))
         try:
-            with theirs, linux.passing_capabilities():
+            with launcher_socket, linux.passing_capabilities():
                 self._process = subprocess.Popen(
                     (python_program(), *PYTHON_OPTIONS, PROGRAM, *paths),
-                    stdin=theirs.fileno(),
+                    stdin=launcher_socket.fileno(),
                     stdout=subprocess.DEVNULL,
                     cwd="/",
                     start_new_session=True,  # signals for the node's group must not reach it
@@ -112,14 +113,15 @@ class _Connection:
             log.error("the launcher of programs ended with code %d", code)
             kill_leftovers(self.launches, {launch.ids for launch in self.launches.values()})
         while self.launches:
-            launch = self.launches.popitem()[1]
+            _, launch = self.launches.popitem()
             launch.is_lost = True
             launch.ended.set()
 
     def _write(self) -> bool:
         """Send as much as fits; return whether nothing is left."""
         try:
-            del self._unsent[: self._socket.send(self._unsent)]
+            sent_bytes = self._socket.send(self._unsent)
+            del self._unsent[:sent_bytes]
         except BlockingIOError:
             pass
         except OSError:  # the launcher has died, which `_read` handles
@@ -147,7 +149,9 @@ class _Connection:
                 launch = self.launches.pop(mark)
                 if kind == messages.ENDED:
                     size = len(Report._fields)
-                    launch.report, launch.used = Report(*value[:size]), value[size:] or launch.used
+                    launch.report = Report(*value[:size])
+                    # The fields of `Used` follow only if the program was measured.
+                    launch.used = value[size:] or launch.used
                 launch.ended.set()
 
 

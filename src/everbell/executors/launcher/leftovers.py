@@ -17,7 +17,14 @@ import sys
 from collections.abc import Collection
 
 from everbell.executors.launcher import linux
-from everbell.executors.launcher.members import Descendants, Member
+from everbell.executors.launcher.members import (
+    FLAGS,
+    PARENT,
+    START_TIME,
+    STATE,
+    Descendants,
+    Member,
+)
 from everbell.executors.launcher.messages import Ids
 
 KILL_ROUNDS = 5
@@ -27,11 +34,6 @@ PYTHON_OPTIONS = ("-I", "-S", "-c")
 recognize the launchers of other releases by that, so neither may change."""
 _PACKAGE = "from everbell.executors.launcher"
 
-# Positions among the fields of proc_pid_stat(5) that follow the name of the process.
-_STATE = 0
-_PARENT = 1
-_FLAGS = 6
-_START_TIME = 19
 _FORKED_WITHOUT_EXEC = 0x40
 """The kernel's flag ``PF_FORKNOEXEC``."""
 
@@ -67,10 +69,10 @@ class _Search(Descendants):
         leftovers = []
         for pid in self._visible_pids():
             name, stat = self._stat(pid)
-            if not stat or stat[_STATE] == b"Z" or self._mark_of(pid) not in marks:
+            if not stat or stat[STATE] == b"Z" or self._mark_of(pid) not in marks:
                 continue
             if not any(map(self._is_launcher, self._stable_lineage(pid))):
-                born = int(stat[_START_TIME])
+                born = int(stat[START_TIME])
                 leftovers.append(Member(pid, born, name, group=0, cpu_s=0, is_runnable=False))
         return leftovers
 
@@ -94,14 +96,14 @@ class _Search(Descendants):
         while pid:
             lineage.append(pid)
             _, stat = self._stat(pid)
-            pid = int(stat[_PARENT]) if stat else 0
+            pid = int(stat[PARENT]) if stat else 0
         return lineage
 
     def _is_launcher(self, pid: int) -> bool:
         """Return whether a process is a living launcher. A dead process has no command."""
         _, stat = self._stat(pid)
         # A launcher's child has the same command until it has become its program.
-        if not stat or int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
+        if not stat or int(stat[FLAGS]) & _FORKED_WITHOUT_EXEC:
             return False
         _, *arguments = os.fsdecode(self.read(f"/proc/{pid}/cmdline")).split("\0")
         count = len(PYTHON_OPTIONS)

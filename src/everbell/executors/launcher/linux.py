@@ -20,7 +20,8 @@ _CAPABILITIES = range(64)
 def _prctl(*arguments: int) -> int:
     if not hasattr(_LIBC, "prctl"):
         return -1
-    return int(_LIBC.prctl(*map(ctypes.c_ulong, (*arguments, 0, 0, 0, 0)[:5])))
+    padded = (*arguments, 0, 0, 0, 0)[:5]  # it takes five, and unused ones must be 0
+    return int(_LIBC.prctl(*map(ctypes.c_ulong, padded)))
 
 
 def adopt_orphans() -> bool:
@@ -41,13 +42,13 @@ def keep_capabilities() -> None:
 @contextlib.contextmanager
 def passing_capabilities() -> Iterator[None]:
     """Suspend ``keep_capabilities`` for the processes that this thread starts."""
-    unset = [one for one in _CAPABILITIES if _prctl(_PR_CAP_AMBIENT, _IS_SET, one) == 0]
-    raised = [one for one in unset if _prctl(_PR_CAP_AMBIENT, _RAISE, one) == 0]
+    unset = [number for number in _CAPABILITIES if _prctl(_PR_CAP_AMBIENT, _IS_SET, number) == 0]
+    raised = [number for number in unset if _prctl(_PR_CAP_AMBIENT, _RAISE, number) == 0]
     try:
         yield
     finally:
-        for one in raised:
-            _prctl(_PR_CAP_AMBIENT, _LOWER, one)
+        for number in raised:
+            _prctl(_PR_CAP_AMBIENT, _LOWER, number)
 
 
 @contextlib.contextmanager

@@ -86,11 +86,7 @@ class Launcher:
         self._selector.register(signals, selectors.EVENT_READ)
         try:
             while os.getppid() == self._parent:
-                usual_s = PARENT_POLL_S if self._runs else IDLE_POLL_S
-                wait_s = 0 if self._orders else POLL_S if self._ending else usual_s
-                if wait_s and self._runs:
-                    wait_s = min(wait_s, self._meter.step())
-                for key, _ in self._selector.select(wait_s):
+                for key, _ in self._selector.select(self._next_wait_s()):
                     if key.fd == NODE:
                         self._receive()
                     elif key.fd == signals:
@@ -108,8 +104,18 @@ class Launcher:
         finally:
             self._shut_down()
 
+    def _next_wait_s(self) -> float:
+        """Return how long to wait for events. If no order waits, first take a due sample."""
+        if self._orders:
+            return 0
+        if not self._runs:
+            return IDLE_POLL_S
+        poll_s = POLL_S if self._ending else PARENT_POLL_S
+        return min(poll_s, self._meter.step())
+
     def _receive(self) -> None:
-        if not (data := os.read(NODE, READ_SIZE)):
+        data = os.read(NODE, READ_SIZE)
+        if not data:
             raise EOFError
         self._received += data
         for kind, mark, value in messages.take_messages(self._received):
@@ -118,16 +124,24 @@ class Launcher:
             elif run := self._runs.get(mark):
                 self._reap()  # its program may have exited in time
                 self._interrupt(run, kill=kind == messages.KILL)
-            elif waiting := [one for one in self._orders if one[0] == mark]:
-                self._orders.remove(waiting[0])
+            else:
+                self._withdraw(mark)
+
+    def _withdraw(self, mark: int) -> None:
+        """Drop an order that hasn't started, if there is one with this mark."""
+        for index, (waiting_mark, _) in enumerate(self._orders):
+            if waiting_mark == mark:
+                del self._orders[index]
                 self._replies.append(encode(messages.LATE, mark))
+                return
 
     def _send(self) -> None:
         """Write to the node. If it reads slowly, this blocks, and so do programs that write."""
         data = memoryview(b"".join(self._replies))
         self._replies.clear()
         while data:
-            data = data[os.write(NODE, data) :]
+            written_bytes = os.write(NODE, data)
+            data = data[written_bytes:]
 
     def _start(self, mark: int, order: Order) -> None:
         if now_s() > order.expires_s:
@@ -139,7 +153,9 @@ class Launcher:
         except spawning.StartError as error:
             self._replies.append(encode(messages.ENDED, mark, Report(0, *error.args)))
             return
-        self._runs[mark] = self._by_pid[child.pid] = run = Run(mark, order, child)
+        run = Run(mark, order, child)
+        self._runs[mark] = run
+        self._by_pid[child.pid] = run
         self._processes.on_started(mark, child.pid, order.ids)
         if order.measures:
             self._meter.begin(mark)
@@ -216,21 +232,22 @@ class Launcher:
         """Return the processes that end with a run."""
         members = self._processes.members(run.mark)
         if run.leftovers == "stop_group":
-            return [one for one in members if one.group == run.child.pid]
+            return [member for member in members if member.group == run.child.pid]
         return members
 
     def _wait_or_stop(self, run: Run, *, may_wait: bool) -> None:
         """Give the processes that a program left more time if they are working, or stop them."""
         members = self._members(run)
         before_s = run.cpu_s
-        run.cpu_s = sum(one.cpu_s for one in members)
-        is_working = any(one.is_runnable for one in members)
-        is_working |= before_s is not None and abs(run.cpu_s - before_s) > WORKING_CPU_S
-        if may_wait and (is_working or before_s is None):
+        run.cpu_s = sum(member.cpu_s for member in members)
+        is_first_check = before_s is None
+        has_used_cpu = before_s is not None and abs(run.cpu_s - before_s) > WORKING_CPU_S
+        is_working = has_used_cpu or any(member.is_runnable for member in members)
+        if may_wait and (is_working or is_first_check):
             self._enter(run, "finishing", run.grace_s)
             return
-        is_working &= bool(members)
-        run.report = run.report._replace(stopped=_names(members), were_working=is_working)
+        were_working = is_working and bool(members)
+        run.report = run.report._replace(stopped=_names(members), were_working=were_working)
         self._terminate(run)
 
     def _interrupt(self, run: Run, *, kill: bool) -> None:
@@ -242,8 +259,10 @@ class Launcher:
             return
         elif run.phase == "finishing" and run.leftovers == "wait":
             self._wait_or_stop(run, may_wait=False)
+        elif run.phase == "finishing" and run.leftovers == "stop":
+            self._terminate(run)
         elif run.phase == "finishing":
-            (self._terminate if run.leftovers == "stop" else self._kill)(run)
+            self._kill(run)
         if kill:
             self._kill(run)
 
@@ -276,7 +295,8 @@ class Launcher:
                     break
         self._kept_pipes.update(run.pipes)
         self._processes.forget(run.mark)
-        del self._runs[run.mark], self._ending[run.mark]
+        del self._runs[run.mark]
+        del self._ending[run.mark]
         used = self._meter.end(run.mark) or ()
         self._replies.append(encode(messages.ENDED, run.mark, (*run.report, *used)))
 
@@ -297,10 +317,11 @@ class Launcher:
 
 
 def _names(members: list[Member]) -> tuple[str, ...]:
-    return tuple(one.name for one in members)
+    return tuple(member.name for member in members)
 
 
 def main() -> None:
     """Run the launcher."""
     linux.keep_capabilities()
-    Launcher(Descendants() if linux.adopt_orphans() else Sessions()).serve()
+    processes = Descendants() if linux.adopt_orphans() else Sessions()
+    Launcher(processes).serve()

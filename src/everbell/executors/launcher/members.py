@@ -17,6 +17,16 @@ _RLIMIT_LOCKS = 10
 even with another session, user or environment."""
 _LIMIT_NAME = b"Max file locks"
 
+# Positions among the fields of proc_pid_stat(5) that follow the name of the process.
+STATE = 0
+PARENT = 1
+GROUP = 2
+SESSION = 3
+FLAGS = 6
+CPU_TICKS = slice(11, 15)  # user and system time, of the process and of its reaped children
+THREADS = 17
+START_TIME = 19
+
 
 Reaped = tuple[int, int, resource.struct_rusage, int]
 """The id of a process, its wait status, what it has used, and the mark of its run."""
@@ -59,7 +69,9 @@ class Sessions:
 
     def forget(self, mark: int) -> None:
         """Forget a run that has ended."""
-        self._sessions = {one: of for one, of in self._sessions.items() if of != mark}
+        self._sessions = {
+            session: owner for session, owner in self._sessions.items() if owner != mark
+        }
 
     def occupied(self, marks: Collection[int]) -> set[int]:
         """Return those of the runs that still have a process."""
@@ -69,31 +81,36 @@ class Sessions:
         """Return the living processes of a run."""
         import psutil  # imported here, because Linux doesn't need it
 
-        found: dict[int, Member] = {}
+        members: dict[int, Member] = {}
         pending = [pid for pid in psutil.pids() if self._owner_by_session(pid) == mark]
         # The id of an empty session is free for any process of the machine.
         self.forget(mark)
         while pending:
             pid = pending.pop()
             with contextlib.suppress(psutil.Error, OSError):
-                one = psutil.Process(pid)
-                if pid not in found and (status := one.status()) != psutil.STATUS_ZOMBIE:
-                    self._add_session(os.getsid(pid), mark)
-                    cpu_s = sum(one.cpu_times()[:4])
-                    runs = status == psutil.STATUS_RUNNING
-                    born = one.create_time()
-                    group = os.getpgid(pid)
-                    found[pid] = Member(pid, born, one.name(), group, cpu_s, runs)
-                    pending += [child.pid for child in one.children()]
-        return list(found.values())
+                process = psutil.Process(pid)
+                if pid in members:
+                    continue
+                status = process.status()
+                if status == psutil.STATUS_ZOMBIE:
+                    continue
+                self._add_session(os.getsid(pid), mark)
+                cpu_s = sum(process.cpu_times()[:4])  # the same four times as CPU_TICKS
+                is_runnable = status == psutil.STATUS_RUNNING
+                born = process.create_time()
+                group = os.getpgid(pid)
+                members[pid] = Member(pid, born, process.name(), group, cpu_s, is_runnable)
+                pending += [child.pid for child in process.children()]
+        return list(members.values())
 
     def send(self, member: Member, number: int) -> None:
         """Send a signal to a process, unless it has ended or belongs to a protected user."""
         import psutil
 
         with contextlib.suppress(psutil.Error):
-            if (one := psutil.Process(member.pid)).create_time() == member.born:
-                one.send_signal(number)
+            process = psutil.Process(member.pid)
+            if process.create_time() == member.born:
+                process.send_signal(number)
 
     def _owner_by_session(self, pid: int) -> int:
         try:
@@ -117,7 +134,7 @@ class Descendants(Sessions):
         super().__init__()
         self._owners: dict[int, int] = {}
         self._users: dict[int, tuple[int, int]] = {}
-        self._own_limits = resource.getrlimit(_RLIMIT_LOCKS)
+        self._soft_limit, self._hard_limit = resource.getrlimit(_RLIMIT_LOCKS)
 
     @contextlib.contextmanager
     def marking(self, mark: int) -> Iterator[None]:
@@ -126,29 +143,32 @@ class Descendants(Sessions):
         try:
             yield
         finally:
-            self._set_soft_limit(self._own_limits[0])
+            self._set_soft_limit(self._soft_limit)
 
     def _set_soft_limit(self, value: int) -> None:
         """Set the limit that holds the mark. If that is impossible, only sessions count."""
-        _, hard_limit = self._own_limits
-        if hard_limit == resource.RLIM_INFINITY:
+        if self._hard_limit == resource.RLIM_INFINITY:
             with contextlib.suppress(OSError, OverflowError, ValueError):
-                resource.setrlimit(_RLIMIT_LOCKS, (value, hard_limit))
+                resource.setrlimit(_RLIMIT_LOCKS, (value, self._hard_limit))
 
     def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:
         """Note the program of a run, and its user."""
         super().on_started(mark, pid, ids)
         self._owners[pid] = mark
         if ids is not None:
-            self._users[mark] = ids[:2]
+            uid, gid, _ = ids
+            self._users[mark] = (uid, gid)
 
     def reap(self) -> Reaped | None:
         """Remove a child that has ended. The run of an orphan can only be found before that."""
-        if (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is None:
+        ended = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if ended is None:
             return None
         if ended.si_pid not in self._owners:
             self._find_orphans()
-        return *os.wait4(ended.si_pid, 0), self._owners.pop(ended.si_pid, 0)
+        pid, status, used = os.wait4(ended.si_pid, 0)
+        mark = self._owners.pop(pid, 0)
+        return pid, status, used, mark
 
     def forget(self, mark: int) -> None:
         """Forget a run that has ended."""
@@ -164,21 +184,22 @@ class Descendants(Sessions):
         """Return the living processes of a run."""
         self._find_orphans()
         pending = [(pid, os.getpid()) for pid, owner in self._owners.items() if owner == mark]
-        found = []
+        members = []
         while pending:
             pid, parent = pending.pop()
             name, stat = self._stat(pid)
             if not stat and parent == os.getpid():  # hidden, but certainly ours
-                found.append(Member(pid, 0, f"process {pid}", 0, 0, is_runnable=False))
-            if not stat or int(stat[1]) not in {parent, os.getpid()}:
+                members.append(Member(pid, 0, f"process {pid}", 0, 0, is_runnable=False))
+            if not stat or int(stat[PARENT]) not in {parent, os.getpid()}:
                 continue
-            self._add_session(int(stat[3]), mark)
-            if stat[0] != b"Z" or int(stat[17]) > 1:  # its other threads may still run
-                cpu_s = sum(map(int, stat[11:15])) / os.sysconf("SC_CLK_TCK")
-                runs = stat[0] in b"RD"
-                found.append(Member(pid, int(stat[19]), name, int(stat[2]), cpu_s, runs))
+            self._add_session(int(stat[SESSION]), mark)
+            if stat[STATE] != b"Z" or int(stat[THREADS]) > 1:  # its other threads may still run
+                cpu_s = sum(map(int, stat[CPU_TICKS])) / os.sysconf("SC_CLK_TCK")
+                is_runnable = stat[STATE] in b"RD"  # running, or waiting for a disk
+                born = int(stat[START_TIME])
+                members.append(Member(pid, born, name, int(stat[GROUP]), cpu_s, is_runnable))
             pending += [(child, pid) for child in self._children(pid)]
-        return found
+        return members
 
     def send(self, member: Member, number: int) -> None:
         """Send a signal to a process, unless it has ended or belongs to a protected user."""
@@ -191,8 +212,8 @@ class Descendants(Sessions):
                 if hasattr(signal, "pidfd_send_signal"):
                     handle = os.pidfd_open(member.pid)
                     stack.callback(os.close, handle)
-            stat = self._stat(member.pid)[1]
-            if not stat or int(stat[19]) != member.born:
+            _, stat = self._stat(member.pid)
+            if not stat or int(stat[START_TIME]) != member.born:
                 return
             if handle is None:
                 os.kill(member.pid, number)
@@ -200,15 +221,19 @@ class Descendants(Sessions):
                 signal.pidfd_send_signal(handle, number)
 
     def _find_orphans(self) -> None:
-        own = os.getpid()
-        for pid in map(int, _read(f"/proc/{own}/task/{own}/children").split()):
+        launcher_pid = os.getpid()
+        for pid in map(int, _read(f"/proc/{launcher_pid}/task/{launcher_pid}/children").split()):
             if pid not in self._owners:
                 # `su` and `sudo` may reset the limits.
                 self._owners[pid] = self._mark_of(pid) or self._owner_by_session(pid)
 
     def _mark_of(self, pid: int) -> int:
-        words = self.read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)[2].split(maxsplit=1)
-        return int(words[0]) if words and words[0].isdigit() and int(words[0]) in MARKS else 0
+        _, _, after_name = self.read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)
+        words = after_name.split(maxsplit=1)
+        if not words or not words[0].isdigit():
+            return 0
+        soft_limit = int(words[0])
+        return soft_limit if soft_limit in MARKS else 0
 
     def _stat(self, pid: int) -> tuple[str, list[bytes]]:
         """Return the name of a process, and the fields after it in proc_pid_stat(5)."""
@@ -228,12 +253,13 @@ class Descendants(Sessions):
 
     def read(self, path: str) -> bytes:
         """Return a file of ``/proc``, as any user of the runs; empty if it can't be read."""
-        data = _read(path)
-        for user in () if data else set(self._users.values()):
+        if data := _read(path):
+            return data
+        for user in set(self._users.values()):
             with linux.reading_as(*user):
                 if data := _read(path):
-                    break
-        return data
+                    return data
+        return b""
 
 
 def _read(path: str) -> bytes:

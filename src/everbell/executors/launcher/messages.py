@@ -91,7 +91,10 @@ def encode(kind: str, mark: int, value: object = None) -> bytes:
 
 def take_messages(buffer: bytearray) -> Iterator[tuple[str, int, Any]]:
     """Remove the complete messages from a buffer, and yield them."""
-    while len(buffer) >= (end := 4 + int.from_bytes(buffer[:4])):
+    while True:
+        end = 4 + int.from_bytes(buffer[:4])
+        if len(buffer) < end:
+            return
         message = marshal.loads(buffer[4:end])  # noqa: S302 - from our own process
         del buffer[:end]
         yield message

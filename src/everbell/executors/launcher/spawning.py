@@ -17,7 +17,7 @@ CAUGHT = (signal.SIGCHLD, signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 """The launcher survives these signals: it ends when its node does."""
 CAUSE_MAX = 200
 """Characters of the description of an unexpected error."""
-_IGNORED = tuple(one for one in signal.Signals if signal.getsignal(one) == signal.SIG_IGN)
+_IGNORED = tuple(number for number in signal.Signals if signal.getsignal(number) == signal.SIG_IGN)
 """Programs would inherit these: Python ignores SIGPIPE, a shell's ``&`` SIGQUIT, nohup SIGHUP."""
 
 
@@ -36,25 +36,27 @@ class Child(NamedTuple):
 
 def start(order: Order) -> Child:
     """Start a program. Raises StartError."""
-    ours: list[int] = []
-    theirs: list[int] = []
+    readers: list[int] = []
+    child_files: list[int] = []
     is_direct = order.ids is None and _can_spawn()
     umask = os.umask(order.umask) if order.umask >= 0 else None
     try:
-        theirs.append(_standard_input(order.stdin))
-        for _ in range(2 if is_direct else 3):
+        child_files.append(_standard_input(order.stdin))
+        # For output and errors. A forked child gets a third, to say why its program didn't start.
+        pipe_count = 2 if is_direct else 3
+        for _ in range(pipe_count):
             reader, writer = os.pipe()
-            ours.append(reader)
-            theirs.append(writer)
+            readers.append(reader)
+            child_files.append(writer)
             os.set_blocking(reader, False)
             if sys.platform == "linux":
                 # Opening /dev/stdout checks the mode. Only /proc of its holders leads to a pipe.
                 os.fchmod(writer, 0o622)
         if is_direct:
-            return Child(_spawn(order, theirs), ours[0], ours[1], None)
-        return Child(_fork(order, theirs), *ours)
+            return Child(_spawn(order, child_files), readers[0], readers[1], None)
+        return Child(_fork(order, child_files), *readers)
     except Exception as error:
-        for fd in ours:
+        for fd in readers:
             os.close(fd)
         if isinstance(error, StartError):
             raise
@@ -62,7 +64,7 @@ def start(order: Order) -> Child:
     finally:
         if umask is not None:
             os.umask(umask)
-        for fd in theirs:
+        for fd in child_files:
             os.close(fd)
 
 
@@ -73,7 +75,9 @@ def read_failure(child: Child) -> tuple[str, int]:
     number = "0"
     step = ""
     with contextlib.suppress(OSError, ValueError):
-        number, step = os.read(child.failure, 4 * CAUSE_MAX + 10).decode().split(" ", 1)
+        # A character has up to four bytes, and the error number comes first.
+        message = os.read(child.failure, 4 * CAUSE_MAX + 10).decode()
+        number, step = message.split(" ", 1)
     os.close(child.failure)
     return step, int(number)
 
@@ -165,7 +169,10 @@ def _fork(order: Order, files: list[int]) -> int:
     # Blocked, so that the launcher's handlers don't swallow a signal for the child.
     signal.pthread_sigmask(signal.SIG_BLOCK, CAUGHT)
     try:
-        return os.fork() or _become(order, files)
+        pid = os.fork()
+        if pid == 0:
+            _become(order, files)
+        return pid
     finally:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, CAUGHT)
 
@@ -182,9 +189,10 @@ def _become(order: Order, files: list[int]) -> NoReturn:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         if order.ids is not None:
-            os.setgroups(order.ids[2])
-            os.setgid(order.ids[1])
-            os.setuid(order.ids[0])
+            uid, gid, groups = order.ids
+            os.setgroups(groups)
+            os.setgid(gid)
+            os.setuid(uid)
         step = "enter"  # as the job's user: root may enter any directory
         os.chdir(order.cwd)
         step = "start"

@@ -32,7 +32,8 @@ class _Tally:
         self.started_s = started_s
         self.next_s = started_s + SHORTEST_S
         self.cpu_s = 0.0
-        self.largest = self.sampled = 0
+        self.largest = 0
+        self.sampled = 0
         self.is_hidden = False
 
 
@@ -51,7 +52,8 @@ class Meter:
 
     def begin(self, mark: int) -> None:
         """Begin to measure a run."""
-        tally = self._tallies[mark] = _Tally(now_s())
+        tally = _Tally(now_s())
+        self._tallies[mark] = tally
         if tally.next_s < self.next_s and self._proc is not None:
             self.next_s = max(tally.next_s, self._rested_s)
 
@@ -63,7 +65,8 @@ class Meter:
 
     def end(self, mark: int) -> Used | None:
         """Return what a run has used; None = it wasn't measured."""
-        if (tally := self._tallies.pop(mark, None)) is None:
+        tally = self._tallies.pop(mark, None)
+        if tally is None:
             return None
         if not self._tallies:
             self.next_s = math.inf
@@ -71,8 +74,13 @@ class Meter:
         # A child starts with its parent's peak, so a figure near that says nothing about it.
         if tally.largest > self._floor:
             self._floor = self._own_peak() + 2 * MIB
-        peak = max(tally.sampled, tally.largest if tally.largest > self._floor else 0)
-        return math.ceil(tally.cpu_s * 1000) or None, None if tally.is_hidden else peak or None
+        peak = tally.sampled
+        if tally.largest > self._floor:
+            peak = max(peak, tally.largest)
+        cpu_ms = math.ceil(tally.cpu_s * 1000) or None
+        if tally.is_hidden or not peak:
+            return cpu_ms, None
+        return cpu_ms, peak
 
     def _own_peak(self) -> int:
         if self._proc is None:
@@ -81,11 +89,14 @@ class Meter:
 
     def step(self) -> float:
         """Read a little, if a sample is due; return the seconds until the next call."""
-        if (at_s := now_s()) < self.next_s or self._proc is None:
+        at_s = now_s()
+        if at_s < self.next_s or self._proc is None:
             return self.next_s - at_s
-        mark, tally = min(self._tallies.items(), key=lambda pair: pair[1].next_s)
+        mark = min(self._tallies, key=lambda mark: self._tallies[mark].next_s)
+        tally = self._tallies[mark]
         if self._sample is None and tally.next_s <= at_s:
-            tally.next_s = at_s + min(max((at_s - tally.started_s) / 4, SHORTEST_S), LONGEST_S)
+            age_s = at_s - tally.started_s
+            tally.next_s = at_s + min(max(age_s / 4, SHORTEST_S), LONGEST_S)
             self._sample = _sample(self._proc, mark, tally)
             self._rested_s = at_s
         if self._sample is None:
@@ -95,7 +106,8 @@ class Meter:
         has_more = next(self._sample, False)
         self._rested_s += REST * (time.process_time() - before_s)
         if not has_more:
-            self._sample, self.next_s = None, self._rested_s
+            self._sample = None
+            self.next_s = self._rested_s
         return 0.0
 
 
@@ -110,7 +122,9 @@ def _sample(proc: Descendants, mark: int, tally: _Tally) -> Iterator[bool]:
     if sum(resident.values()) <= 1.1 * tally.sampled + 4 * MIB:
         return
     total = 0
-    for pid in (pid for pid, size in resident.items() if 0 < size <= SHARED_MAX):
+    for pid, size in resident.items():
+        if not 0 < size <= SHARED_MAX:
+            continue
         yield True
         share = _size(proc.read(f"/proc/{pid}/smaps_rollup"), b"\nPss:")
         total += share

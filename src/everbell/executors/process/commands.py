@@ -49,10 +49,8 @@ class CommandExecutor:
                 check_account(user)
             program = program_of(self._settings, action)
             has_daemons = action.keep_background or work.leftovers == "stop_group"
-            async with self._directories.use(action, sink, is_reusable=not has_daemons) as (
-                cwd,
-                output,
-            ):
+            directory = self._directories.use(action, sink, is_reusable=not has_daemons)
+            async with directory as (cwd, output):
                 with _arguments(action, program, user) as argv:
                     spawn = Spawn(
                         argv=(*program.argv, *argv),
@@ -95,7 +93,8 @@ def _arguments(
         file.write_text(text, encoding="utf-8", errors="surrogateescape", newline="")
         file.chmod(0o600)
         if user is not None and user.ids is not None:
-            os.chown(file, user.ids[0], user.ids[1])
+            uid, gid, _ = user.ids
+            os.chown(file, uid, gid)
             directory.chmod(0o711)
         yield (str(file), *action.args)
 

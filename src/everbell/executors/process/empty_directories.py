@@ -41,8 +41,10 @@ class _LastErrors:
         self._sink.write(stream, data)
 
     def has_refused_write(self, directory: str) -> bool:
-        lines = _DENIED.findall(self._text) if b"denied" in self._text.lower() else ()
-        return any(os.fsencode(directory) in it or not _FULL_PATH.search(it) for it in lines)
+        if b"denied" not in self._text.lower():
+            return False
+        lines = _DENIED.findall(self._text)
+        return any(os.fsencode(directory) in line or not _FULL_PATH.search(line) for line in lines)
 
 
 class EmptyDirectories:
@@ -81,7 +83,8 @@ class EmptyDirectories:
     def close(self) -> None:
         """Remove the directories that are not in use."""
         while self._free:
-            _remove_if_empty(self._free.pop()[0])
+            path, _ = self._free.pop()
+            _remove_if_empty(path)
 
     def _take(self) -> tuple[str, _Stamp]:
         while self._free:
@@ -98,10 +101,10 @@ class EmptyDirectories:
 def _stamp(path: str) -> _Stamp:
     """Return values that change when a directory or its content does."""
     try:
-        found = os.lstat(path)
+        status = os.lstat(path)
     except OSError:
         return ()
-    return found.st_ino, found.st_mode, found.st_uid, found.st_mtime_ns, found.st_ctime_ns
+    return status.st_ino, status.st_mode, status.st_uid, status.st_mtime_ns, status.st_ctime_ns
 
 
 def _remove_if_empty(path: str) -> bool:

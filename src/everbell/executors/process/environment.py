@@ -55,7 +55,7 @@ def run_variables(work: AttemptRequest) -> dict[str, str]:
 
 def _of_parent(parent: Parent) -> dict[str, str]:
     """Return variables that describe the previous run in a chain, without NUL characters."""
-    known = {
+    variables = {
         "EVERBELL_PARENT_JOB": parent.job,
         "EVERBELL_PARENT_RUN_ID": parent.id,
         "EVERBELL_PARENT_STATE": parent.state or "",
@@ -63,15 +63,15 @@ def _of_parent(parent: Parent) -> dict[str, str]:
         "EVERBELL_PARENT_ERROR": parent.error,
         "EVERBELL_PARENT_OUTPUT": parent.output,
     }
-    return {name: value.replace("\0", "") for name, value in known.items()}
+    return {name: value.replace("\0", "") for name, value in variables.items()}
 
 
 @cache
 def _with_everbell(path: str) -> str:
     """Return a PATH in which a job finds ``everbell``, such as one that backs up the database."""
-    own = Path(sys.executable).with_name("everbell")
-    is_needed = own.exists() and shutil.which(own.name, path=path) is None
-    return f"{path}{os.pathsep}{own.parent}" if is_needed else path
+    program = Path(sys.executable).with_name("everbell")
+    is_needed = program.exists() and shutil.which(program.name, path=path) is None
+    return f"{path}{os.pathsep}{program.parent}" if is_needed else path
 
 
 def base_environment(
@@ -141,5 +141,5 @@ def remove_leftovers() -> None:
 
 def standard_input(work: AttemptRequest) -> bytes | None:
     """Return the job's data as JSON, or the previous run in the chain, or None."""
-    given = work.parent if work.data is None else work.data
-    return None if given is None else msgspec.json.encode(given)
+    payload = work.parent if work.data is None else work.data
+    return None if payload is None else msgspec.json.encode(payload)

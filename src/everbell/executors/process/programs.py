@@ -173,13 +173,15 @@ def _interpreter(settings: Execution, script: ScriptAction) -> Program:
     name = settings.interpreters.get(interpreter)
     if name is None:
         raise _unknown(settings, interpreter)
-    is_default_python = interpreter == "python" and name == "python3"
+    fallback = ""
+    if interpreter == "python" and name == "python3":  # the default of the setting
+        fallback = sys.executable or ""
     return Program(
         name=name,
         file=_from_node(name),  # a job's `cwd` must not change what a path in the settings means
         argv=(interpreter,),
         interpreter=interpreter,
-        fallback=(sys.executable or "") if is_default_python else "",
+        fallback=fallback,
     )
 
 
@@ -248,11 +250,13 @@ def _file_refusal(
 
 
 def _unknown(settings: Execution, name: str) -> ValidationError:
-    known = tuple(sorted(settings.interpreters))
-    close = difflib.get_close_matches(name, known, n=3)
-    hint = f"allowed: {', '.join(known)}" if known else "execution.interpreters is empty"
-    if close:
-        hint = f"did you mean {close[0]}? {hint}"
+    interpreters = tuple(sorted(settings.interpreters))
+    similar = difflib.get_close_matches(name, interpreters, n=3)
+    hint = (
+        f"allowed: {', '.join(interpreters)}" if interpreters else "execution.interpreters is empty"
+    )
+    if similar:
+        hint = f"did you mean {similar[0]}? {hint}"
     message = f"unknown interpreter {name!r}"
     problem = FieldProblem("/action/interpreter", message, hint=hint, code="unknown")
-    return ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
+    return ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(similar))

@@ -75,10 +75,8 @@ class ProcessRunner:
         timeout_s = work.timeout_s
         marks = marks_of(work)
         if work.run.crashes:
-            ids = spawn.user.ids if spawn.user else None
-            if await asyncio.to_thread(kill_leftovers, marks, [ids]):
-                sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
-        while True:
+            await _kill_earlier_attempt(spawn, marks, sink)
+        while True:  # repeats only if the launcher didn't get to the order
             if cancel.is_set():
                 return Outcome(state="cancelled", error=NOT_STARTED)
             if not work.holds():
@@ -98,14 +96,20 @@ class ProcessRunner:
             if launch.is_lost:
                 await _wait(cancel, LOST_PAUSE_S)
                 return Outcome(state="failed", error="the node's launcher of programs was killed")
-            if launch.report is not None:
-                _write_notes(launch.report, sink)
-                why = {"cancelled": cancel.is_set(), "timed_out": deadline.timed_out}
-                outcome = _outcome(spawn, launch.report, timeout_s, **why)
-                cpu_ms, memory_bytes = (None, None) if launch.report.failed_step else launch.used
-                return replace(outcome, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
-            if deadline.timed_out:
-                return Outcome(state="timed_out", error=f"not started within {timeout_s:g} s")
+            report = launch.report
+            if report is None:
+                # Nothing has started: the order was withdrawn, or has expired (ORDER_VALID_S).
+                if deadline.timed_out:
+                    return Outcome(state="timed_out", error=f"not started within {timeout_s:g} s")
+                continue
+            _write_notes(report, sink)
+            if report.failed_step:
+                return _not_started(spawn, report.failed_step, report.errno)
+            outcome = _outcome(
+                report, timeout_s, cancelled=cancel.is_set(), timed_out=deadline.timed_out
+            )
+            cpu_ms, memory_bytes = launch.used
+            return replace(outcome, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
 
     async def close(self) -> None:
         """End the launcher. May be called twice."""
@@ -148,6 +152,12 @@ class ProcessRunner:
             raise cancellation
 
 
+async def _kill_earlier_attempt(spawn: Spawn, marks: range, sink: OutputSink) -> None:
+    ids = spawn.user.ids if spawn.user else None
+    if await asyncio.to_thread(kill_leftovers, marks, [ids]):
+        sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
+
+
 async def _wait(event: asyncio.Event, seconds: float) -> None:
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(event.wait(), seconds)
@@ -164,15 +174,13 @@ def _write_notes(report: Report, sink: OutputSink) -> None:
 
 def _list(names: tuple[str, ...]) -> str:
     counts = Counter(names)
-    shown = [name if n == 1 else f"{name} ({n})" for name, n in counts.most_common(NAMED_MAX)]
-    return ", ".join(shown) + (" and others" if len(counts) > NAMED_MAX else "")
+    most_common = counts.most_common(NAMED_MAX)
+    text = ", ".join(name if count == 1 else f"{name} ({count})" for name, count in most_common)
+    return f"{text} and others" if len(counts) > NAMED_MAX else text
 
 
-def _outcome(
-    spawn: Spawn, report: Report, timeout_s: float, *, cancelled: bool, timed_out: bool
-) -> Outcome:
-    if report.failed_step:
-        return _not_started(spawn, report.failed_step, report.errno)
+def _outcome(report: Report, timeout_s: float, *, cancelled: bool, timed_out: bool) -> Outcome:
+    """Return the outcome of a program that has started."""
     code = report.code if report.code >= 0 and not report.survivors else None
     if (report.interrupted or report.were_working) and timed_out:
         error = f"still running after {timeout_s:g} s, stopped"
@@ -201,10 +209,11 @@ def _signal_name(number: int) -> str:
 
 def _not_requested(spawn: Spawn, error: OSError) -> Outcome:
     """Return the outcome if the node itself failed, before the launcher got the order."""
-    if spawn.cwd is None and (problem := _own_directory_problem()):
+    problem = _own_directory_problem() if spawn.cwd is None else ""
+    if problem:
         return Outcome(state="failed", error=problem, retryable=False)
-    own = f"the node's {error.filename}" if error.filename else ""
-    return _not_started(spawn, "start", error.errno or errno.EINVAL, own)
+    culprit = f"the node's {error.filename}" if error.filename else ""
+    return _not_started(spawn, "start", error.errno or errno.EINVAL, culprit)
 
 
 def _own_directory_problem() -> str:
@@ -232,6 +241,6 @@ def _not_started(spawn: Spawn, step: str, number: int, program: str = "") -> Out
         reason += "; if the file exists, check its #! line, and that it has no Windows line ends"
     error = f"{program or spawn.argv[0]} can't be started: {reason}"
     if step == "enter":
-        why = f" as {spawn.user.name}" if spawn.user else f": {reason}"
-        error = f"can't enter the working directory {spawn.cwd}{why}"
+        detail = f" as {spawn.user.name}" if spawn.user else f": {reason}"
+        error = f"can't enter the working directory {spawn.cwd}{detail}"
     return Outcome(state="failed", error=error, retryable=number in _SHORTAGES)

@@ -75,8 +75,8 @@ def check_account(user: User | None) -> None:
     with as_root, contextlib.suppress(OSError):
         shadow = SHADOW.read_text(errors="replace")
     now_us = time.time_ns() // 1000  # noqa: TID251 - PAM uses this machine's clock too
-    if why := expired_accounts(shadow, now_us).get(name):
-        raise RefusedError(why, hint="renew the account, or delete the job")
+    if reason := expired_accounts(shadow, now_us).get(name):
+        raise RefusedError(reason, hint="renew the account, or delete the job")
 
 
 def _project_user(uid: int, project_id: int) -> User:
@@ -124,23 +124,28 @@ def _has_capabilities(wanted: int) -> bool:
         status = Path("/proc/self/status").read_text(encoding="ascii", errors="replace")
     except OSError:
         return False
-    found = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
-    return found is not None and int(found[1], 16) & wanted == wanted
+    match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
+    if match is None:
+        return False
+    effective = int(match[1], 16)
+    return (effective & wanted) == wanted
 
 
 def user_labels(settings: Execution) -> tuple[str, ...]:
     """Return labels with the user of this node, and the user of its commands if it is different."""
     uid = os.geteuid()
-    own = f"{USER_LABEL}={_name_of(uid)}"
+    node_label = f"{USER_LABEL}={_name_of(uid)}"
     if settings.project_uids:
-        return own, f"{COMMANDS_LABEL}=per-project"
+        return node_label, f"{COMMANDS_LABEL}=per-project"
     if not settings.user:
-        return (own,)
+        return (node_label,)
     try:
-        commands = pwd.getpwnam(settings.user).pw_uid
+        commands_uid = pwd.getpwnam(settings.user).pw_uid
     except KeyError:
-        return own, f"{COMMANDS_LABEL}={settings.user}"
-    return (own,) if commands == uid else (own, f"{COMMANDS_LABEL}={_name_of(commands)}")
+        return node_label, f"{COMMANDS_LABEL}={settings.user}"
+    if commands_uid == uid:
+        return (node_label,)
+    return node_label, f"{COMMANDS_LABEL}={_name_of(commands_uid)}"
 
 
 def _name_of(uid: int) -> str:
