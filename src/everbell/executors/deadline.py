@@ -48,7 +48,8 @@ class Deadline:
     async def run(self, work: Awaitable[T]) -> T | None:
         """Return the result of ``work``, or None if it was interrupted."""
         loop = asyncio.get_running_loop()
-        self._task = task = asyncio.current_task(loop)
+        task = asyncio.current_task(loop)
+        self._task = task
         assert task is not None
         cancelling = task.cancelling()
         self._end_s = loop.time() + self._timeout_s
@@ -115,7 +116,9 @@ class WatchLater:
         for deadline, is_older in self._waiting.items():
             if is_older:
                 deadline.watch(loop)
-        self._waiting = {it: True for it, is_older in self._waiting.items() if not is_older}
+        self._waiting = {
+            deadline: True for deadline, is_older in self._waiting.items() if not is_older
+        }
         self._has_timer = bool(self._waiting)
         if self._has_timer:
             loop.call_later(WATCH_AFTER_S / 2, self._watch_older, loop)

@@ -72,13 +72,13 @@ class ExternalExecutor:
         late_us = self._clock.now_us() + int(min(grace_s, LATE_START_S) * US)
         until_us = max(work.run.key.slot_us + int(grace_s * US), late_us)
         started_us: int | None = None
-        count = 0
+        handled_count = 0
         try:
             while not cancel.is_set():
                 inbox.changed.clear()
-                new = inbox.pings[count:]
-                count = len(inbox.pings)
-                for ping in new:
+                new_pings = inbox.pings[handled_count:]
+                handled_count = len(inbox.pings)
+                for ping in new_pings:
                     if ping.text:
                         sink.write("out", ping.text)
                     if ping.kind in ENDS:
@@ -91,7 +91,9 @@ class ExternalExecutor:
                 left_s = (until_us - self._clock.now_us()) / US
                 if left_s > 0:
                     await Deadline(cancel, left_s).run(inbox.changed.wait())
-                elif (end := await self._close(scope)) is None:
+                    continue
+                end = await self._close(scope)
+                if end is None:
                     await self._clock.sleep(POLL_S)
                 elif end not in inbox.pings:
                     inbox.pings.append(end)
@@ -106,20 +108,26 @@ class ExternalExecutor:
         """
         assert self._store is not None
         now_us = self._clock.now_us()
-        none = Ping(kind="none", at_us=now_us)
+        no_ping = Ping(kind="none", at_us=now_us)
         try:
-            earlier = await self._store.remember(scope, name_of(none), encode_ping(none), now_us)
+            earlier = await self._store.remember(
+                scope, name_of(no_ping), encode_ping(no_ping), now_us
+            )
         except StoreError as error:
             log.warning("database unavailable, reading pings again soon: %s", error)
             return None
-        return none if earlier is None else decode_pings([(scope, "", earlier)])[scope][0]
+        if earlier is None:
+            return no_ping
+        pings_by_scope = decode_pings([(scope, "", earlier)])
+        return pings_by_scope[scope][0]
 
     async def _poll(self) -> None:
         """Read the pings of all waiting runs, until no run waits."""
         while self._inboxes:
             self._wakeup.clear()
             try:
-                await self._read([it for it, box in self._inboxes.items() if not box.has_read], 0)
+                unread = [scope for scope, inbox in self._inboxes.items() if not inbox.has_read]
+                await self._read(unread, since_us=0)
                 await self._read(list(self._inboxes), self._clock.now_us() - OVERLAP_US)
             except StoreError as error:
                 log.warning("database unavailable, reading pings again soon: %s", error)
@@ -135,14 +143,15 @@ class ExternalExecutor:
         if not scopes:
             return
         assert self._store is not None
-        found = decode_pings(await self._store.recall(scopes, since_us))
+        pings_by_scope = decode_pings(await self._store.recall(scopes, since_us))
         for scope in scopes:
             inbox = self._inboxes.get(scope)
             if inbox is None:
                 continue
             inbox.has_read = True
-            if new := [ping for ping in found.get(scope, ()) if ping not in inbox.pings]:
-                inbox.pings += new
+            new_pings = [ping for ping in pings_by_scope.get(scope, ()) if ping not in inbox.pings]
+            if new_pings:
+                inbox.pings += new_pings
                 inbox.changed.set()
 
     async def close(self) -> None:
@@ -155,7 +164,10 @@ class ExternalExecutor:
 
 def _took_s(pings: list[Ping], end: Ping) -> float | None:
     """Return the time between the reported start and the end; None = no start was reported."""
-    return next((max(end.at_us - it.at_us, 0) / US for it in pings if it.kind == "start"), None)
+    for ping in pings:
+        if ping.kind == "start":
+            return max(end.at_us - ping.at_us, 0) / US
+    return None
 
 
 def _outcome(work: AttemptRequest, end: Ping, started_us: int | None) -> Outcome:

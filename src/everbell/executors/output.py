@@ -36,15 +36,15 @@ class ProjectSinks:
 
     def open(self, project_id: int) -> BoundedSink:
         """Return the sink of a run that starts now."""
-        if kept := self._far_below_limit.get(project_id):
-            return BoundedSink(self._max_bytes, "", kept)
-        kept = partial(self.count, project_id)
+        if on_kept := self._far_below_limit.get(project_id):
+            return BoundedSink(self._max_bytes, "", on_kept)
+        on_kept = partial(self.count, project_id)
         limit = self.limit(project_id)
         if limit < self._max_bytes:
-            why = ": the project stores too much output (setting engine.max_project_output)"
-            return BoundedSink(limit, why, kept)
-        self._far_below_limit[project_id] = kept
-        return BoundedSink(self._max_bytes, "", kept)
+            reason = ": the project stores too much output (setting engine.max_project_output)"
+            return BoundedSink(limit, reason, on_kept)
+        self._far_below_limit[project_id] = on_kept
+        return BoundedSink(self._max_bytes, "", on_kept)
 
     def count(self, project_id: int, size: int) -> None:
         """See OutputBudget."""
@@ -54,8 +54,8 @@ class ProjectSinks:
 
     def limit(self, project_id: int) -> int:
         """See OutputBudget."""
-        left = max(1.0 - self._usage.used(project_id, self._monotonic()), 0.0)
-        return int(min(left * self._per_day / PROJECT_PART, self._max_bytes))
+        free_share = max(1.0 - self._usage.used(project_id, self._monotonic()), 0.0)
+        return int(min(free_share * self._per_day / PROJECT_PART, self._max_bytes))
 
 
 class BoundedSink:
@@ -118,7 +118,9 @@ class BoundedSink:
         """
         chunks = self.drain()
         if not self._finished and self.dropped_bytes:
-            stream = self._tail[0][0] if self._tail else "out"
+            stream = "out"
+            if self._tail:
+                stream, _ = self._tail[0]
             marker = f"\n... {self.dropped_bytes} bytes dropped{self._reason} ...\n".encode()
             chunks.append((stream, marker))
         if self._tail:
@@ -152,7 +154,7 @@ class BoundedSink:
             self._drop_oldest()
 
     def _drop_oldest(self) -> None:
-        oldest = self._tail[0][1]
+        _, oldest = self._tail[0]
         excess = self._tail_size - self._tail_limit
         if 0 < excess < len(oldest):
             del oldest[:excess]

@@ -66,13 +66,14 @@ class QueueExecutor:
         """Raise ValidationError for a driver that isn't in the settings."""
         if not isinstance(action, QueueAction):
             raise Bug(f"a queue executor was given {type(action).__name__}")
-        known = self._settings.drivers
-        if action.driver in known:
+        drivers = self._settings.drivers
+        if action.driver in drivers:
             return
-        close = difflib.get_close_matches(action.driver, known, n=3)
-        hint = f"add it to `queues.drivers` (also `drivers`); known: {', '.join(known) or 'none'}"
-        if close:
-            hint = f"did you mean {' or '.join(close)}? Otherwise {hint}"
+        similar = difflib.get_close_matches(action.driver, drivers, n=3)
+        listed = ", ".join(drivers) or "none"
+        hint = f"add it to `queues.drivers` (also `drivers`); known: {listed}"
+        if similar:
+            hint = f"did you mean {' or '.join(similar)}? Otherwise {hint}"
         message = f"driver {action.driver[:80]!r} is not listed in `queues.drivers`"
         problem = FieldProblem("/action/driver", message, hint=hint)
         raise ValidationError(message, hint=hint, problems=(problem,))
@@ -150,7 +151,8 @@ class QueueExecutor:
                     del self._waiting[doubtful]
                     if not doubtful.error.done():
                         doubtful.error.set_exception(LeaseInDoubt())
-                if not (sending := list(islice(self._waiting, MAX_MESSAGES))):
+                sending = list(islice(self._waiting, MAX_MESSAGES))
+                if not sending:
                     break
                 for pending in sending:
                     del self._waiting[pending]

@@ -29,6 +29,8 @@ BATCH_KEEP = 4 * 1024
 """Bytes of the response that each run of a chunk stores."""
 ABSENT_POLL_S = 0.005
 """About the time of one write to the database, for which a run that is absent usually waits."""
+_PARTS = 4
+"""A chunk checks this often in ``callbacks.batch_window`` whether runs still arrive."""
 
 Key = tuple[object, ...]
 
@@ -76,15 +78,15 @@ class Chunk:
             timeout_s=first.timeout_s,
         )
         self.members: dict[BatchedRun, None] = {}
-        self.size = 2
+        self.size = 2  # the brackets of the array; each element after the first adds a comma
         self.closed = asyncio.Event()
         self.sent = 0
         self.timed_out = False
         self.task: asyncio.Task[Outcome] | None = None
 
-    def fits(self, element: bytes, most: int, limit: int) -> bool:
+    def fits(self, element: bytes, max_runs: int, max_bytes: int) -> bool:
         """Return whether there is room for one more element."""
-        return len(self.members) < most and self.size + len(element) + 1 <= limit
+        return len(self.members) < max_runs and self.size + len(element) + 1 <= max_bytes
 
     def add(self, member: BatchedRun) -> None:
         """Add a run."""
@@ -109,7 +111,7 @@ class Chunk:
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
         # An interrupted run has stopped waiting a turn before it leaves the chunk.
-        members = [one for one in self.members if not one.ended.done()]
+        members = [member for member in self.members if not member.ended.done()]
         self.members = {}
         closing = Outcome(state="cancelled", error="the node is shutting down")
         for member in members:
@@ -166,20 +168,20 @@ class Batcher:
     def _join(self, work: AttemptRequest, shared: Shared, member: BatchedRun) -> Chunk:
         key = _key(work, shared)
         chunk = self._open.get(key)
-        if chunk is not None and not chunk.fits(
-            member.element, self._callbacks.batch_max, self._limit
-        ):
+        max_runs = self._callbacks.batch_max
+        if chunk is not None and not chunk.fits(member.element, max_runs, self._limit):
             self._close(key, chunk)
             chunk = None
         if chunk is None:
-            chunk = self._open[key] = Chunk(shared, self._sign, work)
+            chunk = Chunk(shared, self._sign, work)
+            self._open[key] = chunk
             self._chunks.add(chunk)
             chunk.task = asyncio.ensure_future(self._drive(key, chunk))
             chunk.task.add_done_callback(chunk.end)
         chunk.add(member)
         if work.ticket is not None:
             work.ticket.absent.discard(work.run.key)
-        if len(chunk.members) >= self._callbacks.batch_max:
+        if len(chunk.members) >= max_runs:
             self._close(key, chunk)
         return chunk
 
@@ -207,13 +209,13 @@ class Batcher:
             await self._clock.sleep(0)
             return
         for _ in range(_PARTS):
-            here = len(chunk.members)
+            count_before = len(chunk.members)
             try:
                 async with asyncio.timeout(window_s / _PARTS):
                     await chunk.closed.wait()
                 return
             except TimeoutError:
-                if len(chunk.members) == here:
+                if len(chunk.members) == count_before:
                     return
 
     async def _wait_for_absent_runs(self, request: Request) -> None:
@@ -236,9 +238,6 @@ class Batcher:
             name, shared.action.headers, shared.secret, body, now_s, old=shared.old_secret
         )
         return Signed(headers, body)
-
-
-_PARTS = 4
 
 
 def _key(work: AttemptRequest, shared: Shared) -> Key:

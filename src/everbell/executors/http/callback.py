@@ -79,10 +79,10 @@ def headers_of(
     run = work.run
     name = run.id
     if work.traceparent:
-        own = {key: value for key, value in headers.items() if key.lower() != "traceparent"}
-        headers = own | {"traceparent": work.traceparent}
-    is_text = isinstance(work.action, HttpAction) and work.action.body is not None
-    is_text = is_text and not body.lstrip().startswith((b"{", b"["))
+        job_headers = {key: value for key, value in headers.items() if key.lower() != "traceparent"}
+        headers = job_headers | {"traceparent": work.traceparent}
+    has_custom_body = isinstance(work.action, HttpAction) and work.action.body is not None
+    is_text = has_custom_body and not body.lstrip().startswith((b"{", b"["))
     return _typed(headers, TEXT if is_text else JSON) | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
@@ -120,9 +120,9 @@ def _typed(headers: dict[str, str], content_type: str) -> dict[str, str]:
     return headers | {"content-type": content_type}
 
 
-def too_large(size: int, most_mb: float) -> RefusedError:
+def too_large(size: int, max_mb: float) -> RefusedError:
     """Return the error for a body of ``size`` bytes."""
     return RefusedError(
-        f"the request body has {size} bytes, more than {most_mb:g} MiB",
+        f"the request body has {size} bytes, more than {max_mb:g} MiB",
         hint="shorten the job's data, or raise callbacks.payload_max_mb",
     )

@@ -57,7 +57,10 @@ class AnswerReader(ResponseHandler):
         super().__init__(loop)
         self._book = book
         self.requests = 0
-        self._interim = self._received = self._head = self._content_at = 0
+        self._interim = 0  # responses with a status below 200
+        self._received = 0  # bytes since the request
+        self._head = 0  # `_received` when the latest head was complete
+        self._content_at = 0  # `_received` when the body last grew
         self._body: StreamReader | None = None
         self._unparsed = b""
         self._pause: asyncio.TimerHandle | None = None
@@ -71,7 +74,10 @@ class AnswerReader(ResponseHandler):
     def set_response_params(self, **params: Any) -> None:
         """Prepare for the next response."""
         self.requests += 1
-        self._interim = self._received = self._head = self._content_at = 0
+        self._interim = 0
+        self._received = 0
+        self._head = 0
+        self._content_at = 0
         self._body = None
         super().set_response_params(**params)
 
@@ -86,12 +92,12 @@ class AnswerReader(ResponseHandler):
 
     def feed_data(self, data: tuple[RawResponseMessage, StreamReader], size: int = 0) -> None:
         """Record the head of a response, interim or final."""
-        if data[0].code < 200:
+        head, body = data
+        self._head = self._received
+        if head.code < 200:
             self._interim += 1
-            self._head = self._received
         else:
-            self._head = self._received
-            self._body = data[1]
+            self._body = body
         super().feed_data(data, size)
 
     def resume_reading(self, *args: Any, **named: Any) -> None:
@@ -115,10 +121,10 @@ class AnswerReader(ResponseHandler):
         for start in range(0, len(data), PIECE):
             piece = data[start : start + PIECE]
             body = self._body
-            content = 0 if body is None else body.total_bytes
+            content_before = 0 if body is None else body.total_bytes
             self._received += len(piece)
             super().data_received(piece)
-            if body is not None and body.total_bytes > content:
+            if body is not None and body.total_bytes > content_before:
                 self._content_at = self._received
             if self._interim > INTERIM_MAX or self._received - self._content_at > LARGE:
                 self._abort(EndlessAnswer())

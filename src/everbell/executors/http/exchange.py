@@ -119,7 +119,7 @@ class Exchange:
         if ticket is not None:
             ticket.on_sent(self._clock.monotonic())
         sending = Sending(request.holds, request.timeout_s)
-        before = SENDING.set(sending)
+        context_token = SENDING.set(sending)
         proxy = proxy_for(self._callbacks, request.target) if self._callbacks.proxy else None
         try:
             if proxy is not None:
@@ -134,18 +134,18 @@ class Exchange:
                 allow_redirects=False,
                 proxy=proxy,
             )
-        except BaseException as error:
-            failed = isinstance(error, Exception) or request.timed_out()
-            ours = isinstance(error, RefusedError | LeaseInDoubt)  # the target was not called
-            if ticket is not None and failed and not ours:
-                ticket.on_result(self._clock.monotonic(), has_failed=True)
-            if ours or not isinstance(error, Exception):
-                raise
-            if proxy is not None and (text := proxy_error_text(error, request.target, proxy)):
-                return Outcome(state="failed", error=text)
-            return _failure(error, request.target)
+        except (RefusedError, LeaseInDoubt):
+            raise  # the target was not called, so it hasn't failed
+        except Exception as error:  # noqa: BLE001 - the executor boundary
+            self._count_failure(request)
+            return _unanswered(error, request.target, proxy)
+        except BaseException:
+            # A cancellation counts against the target only if its reason is the timeout.
+            if request.timed_out():
+                self._count_failure(request)
+            raise
         finally:
-            SENDING.reset(before)
+            SENDING.reset(context_token)
         if ticket is not None:
             ticket.on_result(self._clock.monotonic(), has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
@@ -162,6 +162,10 @@ class Exchange:
             else:
                 response.close()
         return outcome
+
+    def _count_failure(self, request: Request) -> None:
+        if request.ticket is not None:
+            request.ticket.on_result(self._clock.monotonic(), has_failed=True)
 
     def _outcome(self, request: Request, response: aiohttp.ClientResponse) -> Outcome:
         status = response.status
@@ -188,10 +192,10 @@ class Exchange:
         if text.isascii() and text.isdigit():
             return min(float(text[:12]), MAX_RETRY_AFTER_S)
         try:
-            at = email.utils.parsedate_to_datetime(text)
-            if at.tzinfo is None:
-                at = at.replace(tzinfo=UTC)
-            wait_s = at.timestamp() - self._clock.now_us() / US
+            retry_time = email.utils.parsedate_to_datetime(text)
+            if retry_time.tzinfo is None:
+                retry_time = retry_time.replace(tzinfo=UTC)
+            wait_s = retry_time.timestamp() - self._clock.now_us() / US
         except (ValueError, OverflowError):
             return None
         return min(max(wait_s, 0.0), MAX_RETRY_AFTER_S)
@@ -243,6 +247,14 @@ class Exchange:
         return self._sessions[to_proxy, is_fresh]
 
 
+def _unanswered(error: Exception, target: URL, proxy: URL | None) -> Outcome:
+    """Return the outcome of a request without a response, which may be the proxy's fault."""
+    proxy_error = "" if proxy is None else proxy_error_text(error, target, proxy)
+    if proxy_error:
+        return Outcome(state="failed", error=proxy_error)
+    return _failure(error, target)
+
+
 def _failure(error: Exception, target: URL) -> Outcome:
     if isinstance(error, aiohttp.ClientError | OSError):
         return Outcome(state="failed", error=error_text(error, target))
@@ -268,17 +280,21 @@ async def _read_response(
     # A short body arrives with the status. One write is cheaper, above all for a batch's many runs.
     data = content.read_nowait(limit) if content.is_eof() and not content.exception() else b""
     sink.write("out", f"HTTP {status_text(response.status)}\n".encode() + text.feed(data))
-    left = limit - len(data)
+    bytes_to_keep = limit - len(data)
     try:
         while not content.at_eof():
-            if left <= 0 or (sending.reader is not None and sending.reader.has_tiny_chunks):
+            reader = sending.reader
+            has_enough = bytes_to_keep <= 0 or (reader is not None and reader.has_tiny_chunks)
+            if has_enough:
                 if outcome.state != "succeeded" or response.content_type.startswith(STREAMS):
                     break
                 if response.content_type == EVENTS:
                     request.settled = outcome
-            if data := (await content.readany())[:left]:
+            data = await content.readany()
+            data = data[:bytes_to_keep]
+            if data:
                 sink.write("out", text.feed(data))
-                left -= len(data)
+                bytes_to_keep -= len(data)
     finally:
         if rest := text.finish():
             sink.write("out", rest)

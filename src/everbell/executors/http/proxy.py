@@ -23,4 +23,5 @@ def _matches(host: str, entry: str) -> bool:
     try:
         return ipaddress.ip_address(host) in parse_network(entry)
     except ValueError:
-        return f".{host}".endswith("." + entry.strip().lower().lstrip("*").strip("."))
+        domain = entry.strip().lower().lstrip("*").strip(".")
+        return f".{host}".endswith(f".{domain}")

@@ -29,17 +29,17 @@ class SystemResolver(AbstractResolver):
     ) -> list[ResolveResult]:
         """Return all answers. Raises OSError for an unknown name."""
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(self._threads, _lookup, host, port, family)
+        answers = await loop.run_in_executor(self._threads, _lookup, host, port, family)
         return [
             ResolveResult(
                 hostname=host,
-                host=str(answer[4][0]),
+                host=str(address),
                 port=port,
-                family=answer[0],
-                proto=answer[2],
+                family=address_family,
+                proto=protocol,
                 flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
             )
-            for answer in found
+            for address_family, _kind, protocol, _name, (address, *_) in answers
         ]
 
     async def close(self) -> None:

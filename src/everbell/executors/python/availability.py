@@ -28,12 +28,15 @@ class Availability:
         """Return whether this process has the job's function and that of its check."""
         action = job.definition.action
         name = job.name.rpartition("@")[0] if job.copy_of else job.name
-        name = (action.of or name) if isinstance(action, PythonAction) else name
+        if isinstance(action, PythonAction) and action.of:
+            name = action.of
         for called in (action, job.definition.check):
-            if isinstance(called, PythonAction) and (why := await self._why_not(called, name)):
-                if why not in self._logged:
-                    self._logged.add(why)
-                    log.warning("this node leaves job %s to other nodes: %s", name, why)
+            if not isinstance(called, PythonAction):
+                continue
+            if reason := await self._why_not(called, name):
+                if reason not in self._logged:
+                    self._logged.add(reason)
+                    log.warning("this node leaves job %s to other nodes: %s", name, reason)
                 return False
         return True
 
@@ -50,8 +53,10 @@ class Availability:
             search = self._searches.get(target)
         except (LookupError, TypeError):
             return ""  # no node can use these arguments, and the run shows why
+        # A search that has found a problem is repeated.
         if search is None or (search.done() and search.result()):
-            search = self._searches[target] = asyncio.create_task(_search(target))
+            search = asyncio.create_task(_search(target))
+            self._searches[target] = search
             await asyncio.wait([search], timeout=IMPORT_S)
         return search.result() if search.done() else f"it is still importing {target.name}"
 

@@ -115,19 +115,19 @@ class _StartedCoroutine:
         self._waits_for = waits_for
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        step = self._coroutine
+        coroutine = self._coroutine
         waits_for = self._waits_for
         try:
             while True:
                 try:
                     sent = yield waits_for
                 except GeneratorExit:
-                    step.close()
+                    coroutine.close()
                     raise
                 except BaseException as error:  # noqa: BLE001  (passed on, not handled)
-                    waits_for = step.throw(error)
+                    waits_for = coroutine.throw(error)
                 else:
-                    waits_for = step.send(sent)
+                    waits_for = coroutine.send(sent)
         except StopIteration as end:
             return end.value
 
@@ -188,28 +188,30 @@ async def _guarded(call: Call, begun: Awaitable[Any], task: asyncio.Task[Any]) -
 
 async def in_thread(threads: Threads, call: Call) -> Result:
     """Call a function in a thread. Stop waiting if it doesn't end within the grace period."""
-    space = copy_context()
-    job = threads.submit(partial(space.run, inline, call), call.holds)
+    context = copy_context()
+    submitted = threads.submit(partial(context.run, inline, call), call.holds)
 
     def give_up() -> None:
-        if not job.end.done():
-            job.end.set_result(None)
+        if not submitted.end.done():
+            submitted.end.set_result(None)
 
     def interrupt() -> None:
-        if job.drop():
+        if submitted.drop():
             give_up()
 
     guard = _Guard(call, interrupt, give_up)
     try:
-        await job.end
+        await submitted.end
     except asyncio.CancelledError:
         call.stop.append("cancelled")
         raise
     finally:
         guard.close()
-        if job.answer is None:
-            threads.abandon(job, (call.run.key, call.run.attempt))
-    return guard.why, Ended(begun=False) if job.dropped else job.answer
+        if submitted.answer is None:
+            threads.abandon(submitted, (call.run.key, call.run.attempt))
+    if submitted.dropped:
+        return guard.why, Ended(begun=False)
+    return guard.why, submitted.answer
 
 
 def inline(call: Call) -> Ended:

@@ -187,7 +187,8 @@ class _LoguruSink:
         """Store a line. Called by loguru."""
         # Many programs pass the records of `logging` to loguru. Those have been captured already.
         files = (frame.f_code.co_filename for frame, _ in traceback.walk_stack(None))
-        if (capture := CAPTURE.get()) is not None and logging.__file__ not in files:
+        capture = CAPTURE.get()
+        if capture is not None and logging.__file__ not in files:
             capture.write("err", line)
 
     def stop(self) -> None:
@@ -221,10 +222,10 @@ class Hooks:
                 self._kept.append(tee)
                 setattr(sys, name, tee)
                 self._undo.append(partial(_restore, name, tee))
-        before = logging.getLogRecordFactory()
+        previous_factory = logging.getLogRecordFactory()
 
         def factory(*args: Any, **kwargs: Any) -> logging.LogRecord:
-            record = before(*args, **kwargs)
+            record = previous_factory(*args, **kwargs)
             capture = CAPTURE.get()
             # Formatters call logging.makeLogRecord, which first creates an empty record.
             if capture is not None and args[:1] != (None,) and CAPTURES_LOGS.get():
@@ -235,7 +236,7 @@ class Hooks:
 
         def undo() -> None:
             if logging.getLogRecordFactory() is factory:
-                logging.setLogRecordFactory(before)
+                logging.setLogRecordFactory(previous_factory)
 
         self._undo.append(undo)
 
@@ -244,7 +245,10 @@ class Hooks:
 
         Call it before each run, because the program may have removed all of loguru's handlers.
         """
-        if not self.loguru.is_attached and (loguru := loaded_module("loguru")) is not None:
+        if self.loguru.is_attached:
+            return
+        loguru = loaded_module("loguru")
+        if loguru is not None:
             self.loguru.attach(loguru.logger)
 
     def remove(self) -> None:

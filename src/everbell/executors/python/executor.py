@@ -49,7 +49,6 @@ from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 log = logging.getLogger(__name__)
 
 _OWN_FILES = (calls.__file__, hooks.__file__)
-_REASON = {True: "", False: "nothing_to_do"}
 
 
 class PythonExecutor:
@@ -127,17 +126,17 @@ class PythonExecutor:
         if function is not None:
             return function
         names = sorted({name for _, name in self._functions})
-        close = difflib.get_close_matches(action.function, names, n=3)
+        similar = difflib.get_close_matches(action.function, names, n=3)
         hint = "start a node with --app module:app that has it, or add its module to python.allow"
         if action.function in names:
             hint = (
                 "a program declares it: add a job with its `app.add`, or with `JOB.schedules.set`"
             )
-        elif close:
-            hint = f"did you mean {close[0]}? Otherwise {hint}"
+        elif similar:
+            hint = f"did you mean {similar[0]}? Otherwise {hint}"
         message = f"no function {action.function[:200]!r} may be called on this node"
         problem = FieldProblem("/action/function", message, hint=hint, code="unknown")
-        raise ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
+        raise ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(similar))
 
     async def _run_in_process(
         self,
@@ -160,7 +159,9 @@ class PythonExecutor:
         kwargs = own_copy(action.kwargs) if action.kwargs else action.kwargs
         if work.data is not None:
             work = msgspec.structs.replace(work, data=own_copy(work.data))
-        tokens = CURRENT.set(partial(_context, work)), CAPTURE.set(capture), STOP.set(stop)
+        current_token = CURRENT.set(partial(_context, work))
+        capture_token = CAPTURE.set(capture)
+        stop_token = STOP.set(stop)
         if function.wants_context and function.wants_context not in kwargs:
             kwargs = {**kwargs, function.wants_context: _context(work)}
         call = calls.Call(
@@ -174,31 +175,35 @@ class PythonExecutor:
             limits.kill_grace,
             work.run,
         )
-        why: calls.StopReason = ""
+        stop_reason: calls.StopReason = ""
         ended: calls.Ended | None
         try:
             if function.is_async:
-                why, ended = await calls.on_loop(call)
+                stop_reason, ended = await calls.on_loop(call)
             elif action.mode == "inline":
                 ended = calls.inline(call)
             else:
                 capture.share()
-                why, ended = await self._in_thread(call)
+                stop_reason, ended = await self._in_thread(call)
         finally:
             capture.close()
-            CURRENT.reset(tokens[0])
-            CAPTURE.reset(tokens[1])
-            STOP.reset(tokens[2])
-        return self._outcome(call, why, ended, sink)
+            CURRENT.reset(current_token)
+            CAPTURE.reset(capture_token)
+            STOP.reset(stop_token)
+        return self._outcome(call, stop_reason, ended, sink)
 
     async def _in_thread(self, call: calls.Call) -> calls.Result:
         return await calls.in_thread(self._threads, call)
 
     def _outcome(
-        self, call: calls.Call, why: calls.StopReason, ended: calls.Ended | None, sink: OutputSink
+        self,
+        call: calls.Call,
+        stop_reason: calls.StopReason,
+        ended: calls.Ended | None,
+        sink: OutputSink,
     ) -> Outcome:
-        if why or ended is None or not ended.begun:
-            return _stopped(call, why, ended)
+        if stop_reason or ended is None or not ended.begun:
+            return _stopped(call, stop_reason, ended)
         if ended.error is not None:
             if isinstance(ended.error, Failure):
                 keep_result(ended.error.result, self._settings.python.result_bytes, sink)
@@ -207,8 +212,9 @@ class PythonExecutor:
             return _raised(actual_error(ended.error), sink)
         if call.function.check:
             # The run stores the result of the job's function, not of its check.
-            found = bool(ended.result)
-            return Outcome(state="succeeded" if found else "skipped", reason=_REASON[found])
+            if ended.result:
+                return Outcome(state="succeeded")
+            return Outcome(state="skipped", reason="nothing_to_do")
         if ended.result is not None:
             keep_result(ended.result, self._settings.python.result_bytes, sink)
         return Outcome(state="succeeded")
@@ -230,20 +236,20 @@ def keep_result(result: Any, limit: int, sink: OutputSink) -> None:
     sink.write("result", data)
 
 
-def _stopped(call: calls.Call, why: str, ended: calls.Ended | None) -> Outcome:
+def _stopped(call: calls.Call, stop_reason: str, ended: calls.Ended | None) -> Outcome:
     if ended is not None and not ended.begun:
-        if why == "cancelled":
+        if stop_reason == "cancelled":
             return Outcome(state="cancelled", error=NOT_STARTED)
         raise LeaseInDoubt
-    rest = "stopped"
+    ending = "stopped"
     if ended is None:
         kind = "task" if call.function.is_async else "thread"
-        rest = f"but its {kind} can't be killed and still runs; its result will be ignored"
-        log.warning("stopped waiting for a run of %s, %s", call.function.name, rest)
-    if why == "timed_out":
-        error = f"still running after {call.timeout_s:g} s, {rest}"
+        ending = f"but its {kind} can't be killed and still runs; its result will be ignored"
+        log.warning("stopped waiting for a run of %s, %s", call.function.name, ending)
+    if stop_reason == "timed_out":
+        error = f"still running after {call.timeout_s:g} s, {ending}"
         return Outcome(state="timed_out", error=error, lingers=ended is None)
-    return Outcome(state="cancelled", error=f"cancelled, {rest}", lingers=ended is None)
+    return Outcome(state="cancelled", error=f"cancelled, {ending}", lingers=ended is None)
 
 
 def _is_clean_exit(error: BaseException) -> bool:
@@ -292,7 +298,7 @@ def find_allowed(name: str, modules: Sequence[str]) -> Function | None:
     ``os.system``. Raises ValidationError if the module can't be imported or lacks the function.
     """
     module, _, attribute = name.partition(":")
-    if not any(module == one or module.startswith(f"{one}.") for one in modules):
+    if not any(module == allowed or module.startswith(f"{allowed}.") for allowed in modules):
         return None
     return _import(module, attribute)
 
@@ -300,13 +306,14 @@ def find_allowed(name: str, modules: Sequence[str]) -> Function | None:
 @lru_cache(maxsize=4096)
 def _import(module: str, attribute: str) -> Function:
     try:
-        found = getattr(importlib.import_module(module), attribute, None)
+        function = getattr(importlib.import_module(module), attribute, None)
     except ImportError as error:
         raise _no_function(f"the module {module} can't be imported: {error}") from None
-    own = inspect.isroutine(found) and getattr(found, "__module__", "") == module
-    if not callable(found) or not attribute.isidentifier() or attribute.startswith("_") or not own:
+    is_defined_there = inspect.isroutine(function) and getattr(function, "__module__", "") == module
+    is_public = attribute.isidentifier() and not attribute.startswith("_")
+    if not callable(function) or not is_public or not is_defined_there:
         raise _no_function(f"the module {module} defines no public function {attribute!r}")
-    return describe_function(f"{module}:{attribute}", found)
+    return describe_function(f"{module}:{attribute}", function)
 
 
 def _no_function(message: str) -> ValidationError:
