@@ -81,7 +81,8 @@ async def _join(call: Call) -> Response:
     def check(services: Services, key: str, secret: str) -> Awaitable[Agent]:
         return agents.join(services, key, message.token_secret, secret, address_of(call.request))
 
-    return answer(Joined(name=(await _identify(call, check)).agent.name))
+    caller = await _identify(call, check)
+    return answer(Joined(name=caller.agent.name))
 
 
 async def _sync(call: Call) -> Response:

@@ -36,7 +36,7 @@ from everbell.usecases.offload import InPlace, Offload
 
 PREFIXES = ("/api/v1", "/v1", "")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._-]{1,64}\Z")
-_SAFE = {"x-content-type-options": "nosniff"}
+_SECURITY_HEADERS = {"x-content-type-options": "nosniff"}
 
 
 def create_app(
@@ -65,12 +65,12 @@ def create_app(
 
     async def refuse(request: Request, error: Exception) -> Response:
         request_id = _request_id(services, request)
-        plain = "/" + request.url.path.strip("/")
-        if request.url.path.endswith("/") and plain != "/":
+        trimmed_path = "/" + request.url.path.strip("/")
+        if request.url.path.endswith("/") and trimmed_path != "/":
             # Without a host, because a client can send any name as the host.
             query = f"?{request.url.query}" if request.url.query else ""
             return _finish(
-                Response(status_code=307, headers={"location": plain + query}), request_id
+                Response(status_code=307, headers={"location": trimmed_path + query}), request_id
             )
         answered("other", "unknown", 404)
         return _finish(_refusal(request, _routing_error(request, error), request_id), request_id)
@@ -104,11 +104,13 @@ class _LazyRoute(BaseRoute):
     """Compiles its pattern when a path may match it: a command calls only a few routes."""
 
     def __init__(self, path: str, app: ASGIApp, *, include_in_schema: bool) -> None:
-        self._fixed = path.partition("{")[0]
+        self._fixed_prefix = path.partition("{")[0]
         self._route = cache(partial(Route, path, app, include_in_schema=include_in_schema))
 
     def matches(self, scope: Scope) -> tuple[Match, Scope]:
-        return self._route().matches(scope) if self._fixed in scope["path"] else (Match.NONE, {})
+        if self._fixed_prefix not in scope["path"]:
+            return Match.NONE, {}
+        return self._route().matches(scope)
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._route().handle(scope, receive, send)
@@ -118,9 +120,9 @@ def _routes(
     context: _AppContext, endpoints: Iterable[Endpoint], route: Callable[..., BaseRoute] = Route
 ) -> list[BaseRoute]:
     table: dict[str, dict[str, Endpoint]] = {}
-    for one in endpoints:
-        for path in (one.path, *compat.PATHS.get(one.path, ())):
-            table.setdefault(path, {})[one.method] = one
+    for endpoint in endpoints:
+        for path in (endpoint.path, *compat.PATHS.get(endpoint.path, ())):
+            table.setdefault(path, {})[endpoint.method] = endpoint
     # Without methods: the resource answers 405 itself, and lists the allowed ones.
     return [
         route(prefix + path, _Resource(context, path, methods), include_in_schema=False)
@@ -168,7 +170,7 @@ class _Resource:
                     hint=f"possible: {', '.join(allowed)}",
                     suggestions=allowed,
                 )
-            response = await _perform(endpoint, context, request, (request_id, held))
+            response = await _perform(endpoint, context, request, request_id, held)
         except ClientDisconnect:
             # No client reads this response. It only ends the request cleanly.
             response = _refusal(request, UserError("client disconnected"), request_id)
@@ -178,16 +180,21 @@ class _Resource:
                 now_s = services.clock.monotonic()
                 context.refusals.note(error, line, address_of(request), now_s)
             response = _refusal(request, error, request_id)
-        known = method if method in self._methods else "other"
-        context.answered(known, self._path, response.status_code)
+        method_label = method if method in self._methods else "other"
+        context.answered(method_label, self._path, response.status_code)
         return _finish(response, request_id)
 
 
 async def _perform(
-    endpoint: Endpoint, context: _AppContext, request: Request, about: tuple[str, AsyncExitStack]
+    endpoint: Endpoint,
+    context: _AppContext,
+    request: Request,
+    request_id: str,
+    held: AsyncExitStack,
 ) -> Response:
-    """Return the response. ``about``: the request's id, and what it holds until then."""
-    (request_id, held), services, actor = about, context.services, LOCAL
+    """Return the response. Contexts in ``held`` end after it is sent."""
+    services = context.services
+    actor = LOCAL
     _check_head(request, services.settings.api.max_headers)
     is_local = request.scope.get(LOCAL_FLAG) is True
     if endpoint.scope is not None:
@@ -206,36 +213,39 @@ async def _perform(
     if endpoint.scope is None:
         return await endpoint.handler(call)
     held.enter_context(share.requesting())
-    large = endpoint.large or has_large_body(request)
-    async with share.large if large else nullcontext(), share.working:
+    is_large = endpoint.large or has_large_body(request)
+    large_turn = share.large if is_large else nullcontext()
+    async with large_turn, share.working:
         return await endpoint.handler(call)
 
 
-def _check_head(request: Request, most: int) -> None:
+def _check_head(request: Request, max_bytes: int) -> None:
     scope = request.scope
     size = len(scope["path"]) + len(scope["query_string"])
     size += sum(len(name) + len(value) for name, value in scope["headers"])
-    if size > most:
+    if size > max_bytes:
         raise HeadersTooLarge(
             f"the headers and URL are {size} bytes long",
-            hint=f"at most {most} (setting api.max_headers)",
+            hint=f"at most {max_bytes} (setting api.max_headers)",
         )
 
 
 def _request_id(services: Services, request: Request) -> str:
-    given = request.headers.get("x-request-id", "")
-    return given if _REQUEST_ID.match(given) else "req_" + services.entropy.token_bytes(8).hex()
+    client_id = request.headers.get("x-request-id", "")
+    if _REQUEST_ID.match(client_id):
+        return client_id
+    return "req_" + services.entropy.token_bytes(8).hex()
 
 
 def _refusal(request: Request, error: Exception, request_id: str) -> Response:
-    local = request.scope.get(LOCAL_FLAG) is True
-    response = answer_error(error, _path(request), request_id, local=local)
+    is_local = request.scope.get(LOCAL_FLAG) is True
+    response = answer_error(error, _path(request), request_id, local=is_local)
     return scheduler0.with_message(response) if scheduler0.is_client(request.scope) else response
 
 
 def _finish(response: Response, request_id: str) -> Response:
     response.headers["x-request-id"] = request_id
-    for name, value in _SAFE.items():
+    for name, value in _SECURITY_HEADERS.items():
         response.headers[name] = value
     return response
 
@@ -250,11 +260,11 @@ def _routing_error(request: Request, error: Exception) -> Exception:
         return UserError(str(getattr(error, "detail", "")) or "the request can't be read")
     if scheduler0.is_client(request.scope):
         return NotFoundError(f"no route for {_path(request)}", hint=scheduler0.NOT_SUPPORTED)
-    known = sorted({one.path for one in ENDPOINTS})
+    paths = sorted({endpoint.path for endpoint in ENDPOINTS})
     path = request.url.path
     for prefix in PREFIXES[:2]:
         path = path.removeprefix(prefix)
-    near = closest(path, known)
+    near = closest(path, paths)
     hint = f"did you mean {near[0]}?" if near else "the routes are listed at /openapi.json"
     if request.scope["path"].startswith("//"):
         hint = "a proxy has added a slash; in nginx, end both `location` and `proxy_pass` with one"

@@ -151,15 +151,15 @@ class Call:
             raise ParameterError(f"{name} is {text[:40]!r}", hint="true or false")
         return None
 
-    def words(self, name: str, known: tuple[str, ...]) -> tuple[Any, ...]:
+    def words(self, name: str, choices: tuple[str, ...]) -> tuple[Any, ...]:
         """Return the words of a comma-separated parameter. Raises ParameterError."""
         words = (word.strip() for word in (self.query(name) or "").split(","))
-        return tuple(_one_of(name, word, known) for word in words if word)
+        return tuple(_one_of(name, word, choices) for word in words if word)
 
-    def word(self, name: str, known: tuple[str, ...]) -> Any:
+    def word(self, name: str, choices: tuple[str, ...]) -> Any:
         """Return a parameter that is one of some words, or None. Raises ParameterError."""
         text = self.typed(name)
-        return None if text is None else _one_of(name, text, known)
+        return None if text is None else _one_of(name, text, choices)
 
     def page(self) -> Page:
         """Return limit and offset. Raises ParameterError."""
@@ -167,8 +167,9 @@ class Call:
 
     def limit(self) -> int:
         """Return the page size, limited to the maximum."""
-        most = self.services.settings.api.max_page
-        return min(self.integer("limit", min(DEFAULT_LIMIT, most), 1, 1_000_000), most)
+        max_page = self.services.settings.api.max_page
+        requested = self.integer("limit", min(DEFAULT_LIMIT, max_page), 1, 1_000_000)
+        return min(requested, max_page)
 
     def keyed_request(self, route: str) -> KeyedRequest:
         """Return the route and the Idempotency-Key of this request."""
@@ -183,22 +184,22 @@ class Call:
 
     async def json(self) -> Any:
         """Return the body's JSON value. Raises LimitError, MediaTypeError, JsonError."""
-        kind = self.request.headers.get("content-type")
-        return await self.services.offload.run(decode, await self.raw(), kind)
+        media_type = self.request.headers.get("content-type")
+        return await self.services.offload.run(decode, await self.raw(), media_type)
 
     async def body(self, kind: type[T], *, optional: bool = False) -> T:
         """Return the body as a struct. Raises ValidationError, and the errors of ``json``."""
         raw = await self.raw()
         if optional and not raw.strip():
             return kind()
-        media = self.request.headers.get("content-type")
-        return await self.services.offload.run(read, raw, media, kind)
+        media_type = self.request.headers.get("content-type")
+        return await self.services.offload.run(read, raw, media_type, kind)
 
 
-def _one_of(name: str, word: str, known: tuple[str, ...]) -> str:
-    if word not in known:
-        near = closest(word, list(known))
-        hint = f"did you mean {near[0]!r}?" if near else f"one of {', '.join(known)}"
+def _one_of(name: str, word: str, choices: tuple[str, ...]) -> str:
+    if word not in choices:
+        near = closest(word, list(choices))
+        hint = f"did you mean {near[0]!r}?" if near else f"one of {', '.join(choices)}"
         raise ParameterError(f"{name} is {word[:40]!r}", hint=hint, suggestions=near)
     return word
 
@@ -245,10 +246,15 @@ class Endpoint:
 
     def __call__(self, handler: Handler) -> Endpoint:
         """Return the endpoint with its handler."""
-        status = self.status or (200 if self.answer is not None else 204)
-        found = "{id}" in self.path or PROJECT in self.query
-        also = {404: found, 412: "if-match" in self.headers, 422: self.body}
-        errors = {*self.errors, *(code for code, on in also.items() if on)}
+        default_status = 204 if self.answer is None else 200
+        status = self.status or default_status
+        errors = set(self.errors)
+        if "{id}" in self.path or PROJECT in self.query:
+            errors.add(404)
+        if "if-match" in self.headers:
+            errors.add(412)
+        if self.body:
+            errors.add(422)
         return replace(self, handler=handler, status=status, errors=tuple(sorted(errors)))
 
     @property
@@ -268,12 +274,14 @@ class Endpoint:
 
     def check_query(self, request: Request) -> None:
         """Raise UnknownParameter for a query parameter that this URL doesn't accept."""
-        known = [param.name for param in self.query]
+        accepted_names = [param.name for param in self.query]
         seen: set[str] = set()
         for name, _ in request.query_params.multi_items():
-            if name not in known:
-                near = closest(name, known)
-                hint = f"did you mean {near[0]!r}?" if near else _known(known)
+            if name not in accepted_names:
+                near = closest(name, accepted_names)
+                hint = (
+                    f"did you mean {near[0]!r}?" if near else _accepted_names_hint(accepted_names)
+                )
                 raise UnknownParameter(
                     f"unknown query parameter {name[:80]!r}", hint=hint, suggestions=near
                 )
@@ -282,7 +290,7 @@ class Endpoint:
             seen.add(name)
 
 
-def _known(names: list[str]) -> str:
+def _accepted_names_hint(names: list[str]) -> str:
     return f"known here: {', '.join(names)}" if names else "this route takes none"
 
 
@@ -343,12 +351,12 @@ def tag_of(request: Request) -> str | None:
     text = request.headers.get("if-match")
     if text is None or text.strip() == "*":
         return None
-    found = _TAG.match(text.strip())
-    if not found:
+    match = _TAG.match(text.strip())
+    if not match:
         raise UserError(
             "If-Match can't be read", hint='send the ETag from the last response, like "3"'
         )
-    return found.group(1) or found.group(2)
+    return match.group(1) or match.group(2)
 
 
 def if_match(request: Request) -> int | None:

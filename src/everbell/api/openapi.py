@@ -50,8 +50,9 @@ def document(endpoints: Sequence[Endpoint]) -> bytes:
     shapes = dict(zip(map(_type_key, types), schemas, strict=True))
     openapi_shapes.complete(components)
     paths: dict[str, dict[str, Any]] = {}
-    for one in endpoints:
-        paths.setdefault(one.path, {})[one.method.lower()] = _operation(one, shapes)
+    for endpoint in endpoints:
+        paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint, shapes)
+    tags = dict.fromkeys(_tag(endpoint) for endpoint in endpoints)
     spec = {
         "openapi": "3.1.0",
         "info": {
@@ -61,7 +62,7 @@ def document(endpoints: Sequence[Endpoint]) -> bytes:
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "/api/v1"}],
-        "tags": [{"name": tag} for tag in dict.fromkeys(_tag(one) for one in endpoints)],
+        "tags": [{"name": tag} for tag in tags],
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": _schemes()},
     }
@@ -71,8 +72,8 @@ def document(endpoints: Sequence[Endpoint]) -> bytes:
 
 def _types(endpoints: Sequence[Endpoint]) -> list[Any]:
     types: list[Any] = [Problem, PageOut]
-    for one in endpoints:
-        types += [kind for kind in (one.body, one.answer) if kind is not None]
+    for endpoint in endpoints:
+        types += [kind for kind in (endpoint.body, endpoint.answer) if kind is not None]
     unique = {_type_key(kind): kind for kind in types}
     return list(unique.values())
 
@@ -81,106 +82,108 @@ def _type_key(kind: Any) -> str:
     return repr(kind)
 
 
-def _tag(one: Endpoint) -> str:
-    return one.name.partition("_")[0]
+def _tag(endpoint: Endpoint) -> str:
+    return endpoint.name.partition("_")[0]
 
 
-def _operation(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
+def _operation(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
     operation: dict[str, Any] = {
-        "operationId": one.name,
-        "tags": [_tag(one)],
-        "summary": one.summary,
-        "description": (one.handler.__doc__ or "").strip(),
-        "parameters": _parameters(one),
-        "responses": _responses(one, shapes),
-        "security": [] if one.scope is None else _LOGIN,
+        "operationId": endpoint.name,
+        "tags": [_tag(endpoint)],
+        "summary": endpoint.summary,
+        "description": (endpoint.handler.__doc__ or "").strip(),
+        "parameters": _parameters(endpoint),
+        "responses": _responses(endpoint, shapes),
+        "security": [] if endpoint.scope is None else _LOGIN,
     }
-    if one.scope is not None:
-        operation["x-scope"] = one.scope
-    if one.body is not None:
+    if endpoint.scope is not None:
+        operation["x-scope"] = endpoint.scope
+    if endpoint.body is not None:
         operation["requestBody"] = {
-            "required": not one.body_optional,
-            "content": {"application/json": {"schema": _body(one, shapes)}},
+            "required": not endpoint.body_optional,
+            "content": {"application/json": {"schema": _body(endpoint, shapes)}},
         }
     return operation
 
 
-def _body(one: Endpoint, shapes: dict[str, Any]) -> Any:
-    special = {
+def _body(endpoint: Endpoint, shapes: dict[str, Any]) -> Any:
+    build_schema = {
         "jobs_create": openapi_shapes.jobs_body,
         "jobs_replace": openapi_shapes.job_bodies,
         "jobs_change": openapi_shapes.patch_body,
-    }.get(one.name)
-    return special() if special else shapes[_type_key(one.body)]
+    }.get(endpoint.name)
+    return build_schema() if build_schema else shapes[_type_key(endpoint.body)]
 
 
 def _query(param: Param) -> dict[str, Any]:
-    found: dict[str, Any] = {
+    parameter: dict[str, Any] = {
         "name": param.name,
         "in": "query",
         "schema": param.schema,
         "description": param.meaning,
     }
     if param.required:
-        found["required"] = True
+        parameter["required"] = True
     if param.schema.get("type") == "array":
         # Words separated by commas.
-        found |= {"style": "form", "explode": False}
-    return found
+        parameter |= {"style": "form", "explode": False}
+    return parameter
 
 
-def _parameters(one: Endpoint) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = [
+def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
+    parameters: list[dict[str, Any]] = [
         {
             "name": name,
             "in": "path",
             "required": True,
-            "schema": one.key.schema,
-            "description": one.key.meaning,
+            "schema": endpoint.key.schema,
+            "description": endpoint.key.meaning,
         }
-        for name in re.findall(r"{(\w+)}", one.path)
+        for name in re.findall(r"{(\w+)}", endpoint.path)
     ]
-    found += [_query(param) for param in one.query]
-    found += [
+    parameters += [_query(param) for param in endpoint.query]
+    parameters += [
         {
             "name": name,
             "in": "header",
             "schema": openapi_shapes.HEADER_SHAPES[name],
             "description": _HEADERS[name],
         }
-        for name in one.headers
+        for name in endpoint.headers
     ]
-    return found
+    return parameters
 
 
-def _responses(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
-    good: dict[str, Any] = {"description": "Done"}
-    if one.status != 204:
-        good["content"] = {one.media: {"schema": _success_schema(one, shapes)}}
-        if one.media == "text/plain":
-            good["content"]["text/event-stream"] = {"schema": openapi_shapes.EVENT}
-    codes = {*one.errors, 400, 431, 500, 503}
-    if one.scope is not None:
+def _responses(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
+    success: dict[str, Any] = {"description": "Done"}
+    if endpoint.status != 204:
+        success["content"] = {endpoint.media: {"schema": _success_schema(endpoint, shapes)}}
+        if endpoint.media == "text/plain":
+            success["content"]["text/event-stream"] = {"schema": openapi_shapes.EVENT}
+    codes = {*endpoint.errors, 400, 431, 500, 503}
+    if endpoint.scope is not None:
         codes |= {401, 403, 429}
-    if one.body is not None:
+    if endpoint.body is not None:
         codes |= {408, 413, 415, 422}
     problem = {"application/problem+json": {"schema": shapes[_type_key(Problem)]}}
-    bad = {str(code): {"description": _REASONS[code], "content": problem} for code in sorted(codes)}
-    return {str(one.status): good, **bad}
+    failures = {
+        str(code): {"description": _REASONS[code], "content": problem} for code in sorted(codes)
+    }
+    return {str(endpoint.status): success, **failures}
 
 
-def _success_schema(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
-    if one.media != "application/json":
+def _success_schema(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
+    if endpoint.media != "application/json":
         return {"type": "string"}
-    if one.name == "openapi":
+    if endpoint.name == "openapi":
         return {"type": "object"}
-    data = shapes[_type_key(one.answer)]
+    data = shapes[_type_key(endpoint.answer)]
     properties: dict[str, Any] = {
-        "data": {"type": "array", "items": data} if one.many else data,
+        "data": {"type": "array", "items": data} if endpoint.many else data,
         "success": {"type": "boolean", "const": True},
         "notes": {"type": "array", "items": {"type": "string"}},
     }
-    if one.many:
+    if endpoint.many:
         properties["page"] = shapes[_type_key(PageOut)]
     return {"type": "object", "required": ["data", "success"], "properties": properties}
 

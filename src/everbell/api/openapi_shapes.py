@@ -76,10 +76,13 @@ def complete(components: dict[str, Any]) -> None:
 
 def _hide_other_spellings(schema: dict[str, Any]) -> None:
     """Keep `callbackUrl` valid beside `callback_url`, but not as a field of the same class."""
-    first: dict[str, str] = {}
+    seen: set[str] = set()
     for name in list(schema["properties"]):
-        if first.setdefault(name.replace("_", "").lower(), name) != name:
-            schema.setdefault("patternProperties", {})[f"^{name}$"] = schema["properties"].pop(name)
+        normalized = name.replace("_", "").lower()
+        if normalized in seen:
+            shape = schema["properties"].pop(name)
+            schema.setdefault("patternProperties", {})[f"^{name}$"] = shape
+        seen.add(normalized)
 
 
 def job_bodies() -> dict[str, Any]:
@@ -105,18 +108,26 @@ def _ref(name: str) -> dict[str, Any]:
 def _patched(shape: dict[str, Any], components: dict[str, Any]) -> dict[str, Any]:
     """Return a field as a patch has it: null is allowed, and no part of it has a default."""
     choices = []
-    for given in shape.get("anyOf", [shape]):
-        choice = {key: part for key, part in given.items() if key not in {"default", "description"}}
+    for variant in shape.get("anyOf", [shape]):
+        choice = {
+            key: part for key, part in variant.items() if key not in {"default", "description"}
+        }
         if "$ref" in choice:
-            whole = components[choice["$ref"].rpartition("/")[2]]
-            name = whole["title"].removesuffix("In") + "Patch"
-            fields = {key: _patched(part, components) for key, part in whole["properties"].items()}
-            components[name] = {**whole, "title": name, "properties": fields, "required": []}
+            referenced = components[choice["$ref"].rpartition("/")[2]]
+            name = referenced["title"].removesuffix("In") + "Patch"
+            fields = {
+                key: _patched(part, components) for key, part in referenced["properties"].items()
+            }
+            components[name] = {**referenced, "title": name, "properties": fields, "required": []}
             choice = _ref(name)
         if choice != _NULL:
             choices.append(choice)
-    described = {key: shape[key] for key in ("description",) if key in shape}
-    return described | ({"anyOf": [*choices, _NULL]} if all(choices) else {})
+    patched = {}
+    if "description" in shape:
+        patched["description"] = shape["description"]
+    if all(choices):  # an empty schema already allows every value
+        patched["anyOf"] = [*choices, _NULL]
+    return patched
 
 
 def _job_patch(components: dict[str, Any]) -> dict[str, Any]:

@@ -43,8 +43,9 @@ class Paging:
         self._call = call
         self.page: Page = call.page()
         self.passed = self.page.offset
+        cursor = call.typed("cursor")
         # A number is the cursor of a search for text, which other lists have always ignored.
-        if (cursor := call.typed("cursor")) and not cursor.isdigit():
+        if cursor and not cursor.isdigit():
             self.passed, after = _read(cursor, types)
             self.page = replace(self.page, offset=0 if after else self.passed, after=after)
 
@@ -66,7 +67,8 @@ class Paging:
         end = self.passed + len(shown)
         page = PageOut(limit=self.page.limit, offset=self.passed, total=total, next=None)
         if end < total:
-            text = msgspec.json.encode((end, keys[-1] if keys else self.page.after))
+            last_key = keys[-1] if keys else self.page.after
+            text = msgspec.json.encode((end, last_key))
             cursor = base64.urlsafe_b64encode(text).decode().rstrip("=")
             page = replace(page, limit=len(shown), next=cursor)
         return answer(shown, page=page, **extra)
@@ -80,8 +82,9 @@ class Paging:
 
 
 def _read(cursor: str, types: tuple[type, ...]) -> tuple[int, SortKey]:
+    padding = "=" * (-len(cursor) % 4)
     try:
-        text = base64.b64decode(cursor + "=" * (-len(cursor) % 4), b"-_", validate=True)
+        text = base64.b64decode(cursor + padding, b"-_", validate=True)
         passed, after = msgspec.json.decode(text, type=_Cursor)
         if not after or tuple(map(type, after)) == types:
             return passed, after

@@ -34,7 +34,6 @@ async def _ping(call: Call) -> Response:
         kind: Kind = "fail" if code else "success"
     elif event in EVENTS:
         kind = EVENTS[event]
-        code = None
     else:
         hint = "end the address with /start, /log, /fail or an exit code, or with the token"
         raise NotFoundError(f"unknown event {event[:40]!r}", hint=hint)

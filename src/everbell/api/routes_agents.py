@@ -12,13 +12,13 @@ from everbell.shapes.times import iso
 from everbell.usecases import agents
 
 
-def _shown(it: agents.AgentStatus, token: str | None = None) -> AgentOut:
-    credential = it.credential
-    session = it.session
-    is_online = session is not None and it.state in {"up", "draining"}
+def _shown(status: agents.AgentStatus, token: str | None = None) -> AgentOut:
+    credential = status.credential
+    session = status.session
+    is_online = session is not None and status.state in {"up", "draining"}
     return AgentOut(
         name=credential.name,
-        state=it.state,
+        state=status.state,
         labels=agent_of(credential).labels,
         project_id=credential.project_id,
         created_at=iso(credential.created_us),
@@ -44,14 +44,14 @@ def _shown(it: agents.AgentStatus, token: str | None = None) -> AgentOut:
 )
 async def add_agent(call: Call) -> Response:
     """Add an agent, and return the token with which it joins."""
-    given = await call.body(AgentIn)
+    body = await call.body(AgentIn)
     added, token = await agents.add(
         call.services,
         call.actor,
-        given.name,
-        given.labels,
-        given.project,
-        container_jobs=given.container_jobs,
+        body.name,
+        body.labels,
+        body.project,
+        container_jobs=body.container_jobs,
     )
     return answer(_shown(added, token.text), 201)
 

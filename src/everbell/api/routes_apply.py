@@ -44,60 +44,63 @@ async def apply_jobs(call: Call) -> Response:
 
     Applying the same jobs again changes nothing.
     """
-    given = await call.body(ApplyIn)
-    if given.remove and not (given.is_part and given.owner):
+    body = await call.body(ApplyIn)
+    if body.remove and not (body.is_part and body.owner):
         problem = FieldProblem("/remove", "needs `is_part` and an owner")
         raise ValidationError("`remove` needs `is_part` and an owner", problems=(problem,))
-    if given.prune and not given.owner:
+    if body.prune and not body.owner:
         problem = FieldProblem("/prune", "needs an owner", hint="only an owner's jobs are removed")
         raise ValidationError("`prune` needs an owner", problems=(problem,))
-    drafts, fields, notes = await call.services.offload.run(_drafts, call, given)
-    wanted = ApplyRequest(
+    drafts, fields, notes = await call.services.offload.run(_drafts, call, body)
+    request = ApplyRequest(
         drafts=drafts,
         given=fields,
-        owner=given.owner,
-        project=given.project,
-        prune=bool(given.owner) if given.prune is None else given.prune,
-        take_over=given.take_over,
-        days=given.days,
-        uuids=given.uuids,
-        is_part=given.is_part,
-        remove=given.remove,
+        owner=body.owner,
+        project=body.project,
+        prune=bool(body.owner) if body.prune is None else body.prune,
+        take_over=body.take_over,
+        days=body.days,
+        uuids=body.uuids,
+        is_part=body.is_part,
+        remove=body.remove,
         format=call.format,
     )
-    do = plan if given.plan else apply
-    planned = await do(call.services, call.actor, wanted)
+    use_case = plan if body.plan else apply
+    planned = await use_case(call.services, call.actor, request)
     notes += await job_warnings.of_plan(call.services, call.actor, planned)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    return answer(_shown(planned, given), **extra)
+    return answer(_shown(planned, body), **extra)
 
 
 def _drafts(
-    call: Call, given: ApplyIn
+    call: Call, apply_in: ApplyIn
 ) -> tuple[tuple[Draft, ...], tuple[frozenset[str], ...], list[str]]:
     """Return drafts, the fields that each body sets, and notes."""
-    is_export = given.format_version is not UNSET
-    is_first = given.format_version == 0
-    bodies = [with_first_defaults(body) for body in given.jobs] if is_first else given.jobs
+    is_export = apply_in.format_version is not UNSET
+    is_first_format = apply_in.format_version == 0
+    bodies = (
+        [with_first_defaults(body) for body in apply_in.jobs] if is_first_format else apply_in.jobs
+    )
     settings = call.services.settings
     read = partial(_read_job, zone="UTC" if is_export else settings.server.timezone)
     drafts, notes = read_jobs(bodies, settings.api.max_batch, read)
-    if is_first:
+    if is_first_format:
         drafts = [replace(draft, definition=escaped(draft.definition)) for draft in drafts]
-    if given.with_ended or is_export:
+    if apply_in.with_ended or is_export:
         drafts = [replace(draft, may_have_ended=True) for draft in drafts]
     fields = tuple(frozenset(compat.job_in_own_names(body).body) for body in bodies)
     return tuple(drafts), fields, notes
 
 
 def _read_job(body: Any, index: int, zone: str) -> tuple[Draft, Sequence[str]]:
-    earlier = ""
+    earlier_name = ""
     if isinstance(body, dict) and "renamed_from" in body:
         body = dict(body)
-        if not isinstance(earlier := body.pop("renamed_from"), str):
-            at = f"/jobs/{index}/renamed_from"
+        earlier_name = body.pop("renamed_from")
+        if not isinstance(earlier_name, str):
+            pointer = f"/jobs/{index}/renamed_from"
             hint = "the job's earlier name, in quotes"
-            raise ValidationError.of(FieldProblem(at, "must be text", hint=hint))
+            raise ValidationError.of(FieldProblem(pointer, "must be text", hint=hint))
     draft, notes = to_draft(body, f"/jobs/{index}", zone)
     if draft.definition.owner:
         hint = "set one owner for all jobs, next to `jobs`"
@@ -105,72 +108,72 @@ def _read_job(body: Any, index: int, zone: str) -> tuple[Draft, Sequence[str]]:
         raise ValidationError(
             f"{problem.pointer} {problem.message}", hint=hint, problems=(problem,)
         )
-    return replace(draft, renamed_from=earlier), notes
+    return replace(draft, renamed_from=earlier_name), notes
 
 
 # --- answers -------------------------------------------------------------------------------------
 
 
 def _iso_times(slots: tuple[int, ...]) -> tuple[str, ...]:
-    return tuple(iso(one) for one in slots)
+    return tuple(iso(slot_us) for slot_us in slots)
 
 
-def _shown(it: Planned, given: ApplyIn) -> PlanOut:
-    count = {what: sum(step.what == what for step in it.steps) for what in _STEP_KINDS}
+def _shown(planned: Planned, body: ApplyIn) -> PlanOut:
+    counts = {kind: sum(step.what == kind for step in planned.steps) for kind in _STEP_KINDS}
     return PlanOut(
-        applied=not given.plan,
-        owner=given.owner,
-        at=iso(it.now_us),
-        steps=tuple(_step(one) for one in it.steps),
-        added=count["add"],
-        changed=count["change"],
-        removed=count["remove"],
-        unchanged=it.unchanged,
-        load_before=_load(it.before),
-        load_after=_load(it.after),
-        load_until=iso(it.after.until_us),
-        unchanged_ids=tuple(job.id for job in it.kept) if given.is_part else UNSET,
+        applied=not body.plan,
+        owner=body.owner,
+        at=iso(planned.now_us),
+        steps=tuple(_step(step) for step in planned.steps),
+        added=counts["add"],
+        changed=counts["change"],
+        removed=counts["remove"],
+        unchanged=planned.unchanged,
+        load_before=_load(planned.before),
+        load_after=_load(planned.after),
+        load_until=iso(planned.after.until_us),
+        unchanged_ids=tuple(job.id for job in planned.kept) if body.is_part else UNSET,
     )
 
 
-def _step(it: Step) -> StepOut:
-    if it.draft is not None:
-        definition = it.draft.definition
+def _step(step: Step) -> StepOut:
+    if step.draft is not None:
+        definition = step.draft.definition
     else:
-        assert it.job is not None
-        definition = it.job.definition
+        assert step.job is not None
+        definition = step.job.definition
     return StepOut(
-        what=it.what,
-        project=it.project.name,
-        job=it.name,
-        id=None if it.job is None else it.job.id,
+        what=step.what,
+        project=step.project.name,
+        job=step.name,
+        id=None if step.job is None else step.job.id,
         timezone=definition.timezone,
-        fields=tuple(field_out(one) for one in it.fields),
-        moves=None if it.moves is None else _moves(it.moves),
-        next_run=iso(it.next_us),
+        fields=tuple(field_out(change) for change in step.fields),
+        moves=None if step.moves is None else _moves(step.moves),
+        next_run=iso(step.next_us),
     )
 
 
-def _moves(it: Moves) -> MovesOut:
+def _moves(moves: Moves) -> MovesOut:
     return MovesOut(
-        until=iso(it.until_us),
-        whole=it.whole,
-        before=_iso_times(it.before_us),
-        after=_iso_times(it.after_us),
-        gone=_iso_times(it.gone_us),
-        new=_iso_times(it.new_us),
-        gone_count=it.gone,
-        new_count=it.new,
-        kept_count=it.kept,
-        edit=None if it.edit_gap is None else _edit_gap(it.edit_gap),
+        until=iso(moves.until_us),
+        whole=moves.whole,
+        before=_iso_times(moves.before_us),
+        after=_iso_times(moves.after_us),
+        gone=_iso_times(moves.gone_us),
+        new=_iso_times(moves.new_us),
+        gone_count=moves.gone,
+        new_count=moves.new,
+        kept_count=moves.kept,
+        edit=None if moves.edit_gap is None else _edit_gap(moves.edit_gap),
     )
 
 
-def _edit_gap(it: EditGap) -> EditGapOut:
+def _edit_gap(gap: EditGap) -> EditGapOut:
     return EditGapOut(
-        kind=it.kind, last=iso(it.last_us), next=iso(it.next_us), slots=_iso_times(it.slots_us)
+        kind=gap.kind, last=iso(gap.last_us), next=iso(gap.next_us), slots=_iso_times(gap.slots_us)
     )
 
 
-def _load(it: Load) -> LoadOut:
-    return LoadOut(per_hour=round(it.per_hour, 3), peak=it.peak, peak_at=iso(it.peak_us))
+def _load(load: Load) -> LoadOut:
+    return LoadOut(per_hour=round(load.per_hour, 3), peak=load.peak, peak_at=iso(load.peak_us))

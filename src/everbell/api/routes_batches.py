@@ -20,28 +20,30 @@ _RESULTS = list[BatchResultOut]
 @Endpoint("POST /batch/runs", "jobs_run_many", "run", body=RunManyIn, answer=_RESULTS)
 async def run_many(call: Call) -> Response:
     """Run many jobs now."""
-    given = await call.body(RunManyIn)
-    done = await batches.perform(call.services, call.actor, "run", given.jobs, reason=given.reason)
-    return answer([_shown(it) for it in done])
+    body = await call.body(RunManyIn)
+    outcomes = await batches.perform(
+        call.services, call.actor, "run", body.jobs, reason=body.reason
+    )
+    return answer([_shown(outcome) for outcome in outcomes])
 
 
 @Endpoint("POST /batch/changes", "jobs_change_many", "write", body=ChangeManyIn, answer=_RESULTS)
 async def change_many(call: Call) -> Response:
     """Hold, enable or disable many jobs."""
-    given = await call.body(ChangeManyIn)
-    end = call.hold_end(given.until, given.then)
-    if end is not None and given.action != "hold":
+    body = await call.body(ChangeManyIn)
+    end = call.hold_end(body.until, body.then)
+    if end is not None and body.action != "hold":
         raise ValidationError.of(FieldProblem("/until", "is only for holds", hint="leave it out"))
-    done = await batches.perform(
+    outcomes = await batches.perform(
         call.services,
         call.actor,
-        given.action,
-        given.jobs,
-        reason=given.reason,
+        body.action,
+        body.jobs,
+        reason=body.reason,
         end=end,
-        pause_retries=given.pause_retries,
+        pause_retries=body.pause_retries,
     )
-    return answer([_shown(it) for it in done], **call.notes)
+    return answer([_shown(outcome) for outcome in outcomes], **call.notes)
 
 
 @Endpoint(
@@ -72,12 +74,15 @@ async def delete_finished(call: Call) -> Response:
     return answer(await finished.delete(call.services, call.actor, where))
 
 
-def _shown(it: batches.Result) -> BatchResultOut:
+def _shown(outcome: batches.Result) -> BatchResultOut:
+    job = outcome.job
+    created = outcome.made
+    error = outcome.error
     return BatchResultOut(
-        key=str(it.key),
-        job_id=None if it.job is None else it.job.id,
-        run=views.run(it.made, it.job) if isinstance(it.made, Run) else None,
-        hold=views.hold(it.made, it.job.name) if it.job and isinstance(it.made, Hold) else None,
-        code=None if it.error is None else it.error.code,
-        error=None if it.error is None else it.error.message,
+        key=str(outcome.key),
+        job_id=None if job is None else job.id,
+        run=views.run(created, job) if isinstance(created, Run) else None,
+        hold=views.hold(created, job.name) if job and isinstance(created, Hold) else None,
+        code=None if error is None else error.code,
+        error=None if error is None else error.message,
     )

@@ -54,20 +54,21 @@ async def create_hold(call: Call) -> Response:
 
     No new runs start until the hold is released or ends.
     """
-    given = await call.body(HoldIn)
+    body = await call.body(HoldIn)
     hold = await holds.add(
         call.services,
         call.actor,
-        given.scope,
-        given.target,
-        project=given.project,
-        reason=given.reason,
-        end=call.hold_end(given.until, given.then),
-        pause_retries=given.pause_retries,
+        body.scope,
+        body.target,
+        project=body.project,
+        reason=body.reason,
+        end=call.hold_end(body.until, body.then),
+        pause_retries=body.pause_retries,
     )
     notes = await holds.warnings_of(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
+    [shown] = await views.holds(call.services, [hold])
+    return answer(shown, 201, **extra)
 
 
 @Endpoint(
@@ -86,8 +87,10 @@ async def list_holds(call: Call) -> Response:
 
     With ``project`` alone: those that pause all jobs of that project.
     """
-    found = await holds.pausing(call.services, call.actor, call.typed("job"), call.typed("project"))
-    shown = await views.holds(call.services, found)
+    pausing_holds = await holds.pausing(
+        call.services, call.actor, call.typed("job"), call.typed("project")
+    )
+    shown = await views.holds(call.services, pausing_holds)
     return answer(shown, page=PageOut(limit=len(shown), offset=0, total=len(shown)))
 
 
@@ -96,30 +99,37 @@ async def get_hold(call: Call) -> Response:
     """Show a hold, and the slots that have passed under it."""
     services = call.services
     key = as_key(call.key)
-    found = [one for one in await holds.list_all(services, call.actor) if one.id == key]
-    if not found:
+    matching = [hold for hold in await holds.list_all(services, call.actor) if hold.id == key]
+    if not matching:
         raise missing("hold", call.key)
-    passed = await overview.passed(services, call.actor, found[0])
-    jobs = tuple(HeldBackOut(job_id=it.id, job=it.name, slots=slots) for it, slots in passed.jobs)
-    hold = (await views.holds(services, found))[0]
-    return answer(HoldEffectOut(hold=hold, slots=passed.slots, jobs=jobs, is_whole=passed.is_whole))
+    hold = matching[0]
+    passed = await overview.passed(services, call.actor, hold)
+    jobs = tuple(
+        HeldBackOut(job_id=job.id, job=job.name, slots=slots) for job, slots in passed.jobs
+    )
+    [shown] = await views.holds(services, [hold])
+    return answer(
+        HoldEffectOut(hold=shown, slots=passed.slots, jobs=jobs, is_whole=passed.is_whole)
+    )
 
 
 @Endpoint("POST /holds/{id}/release", "holds_release", "write", body=ReleaseIn, answer=HoldOut)
 async def release_hold(call: Call) -> Response:
     """Release a hold, and choose what happens to the runs it held back."""
-    given = await call.body(ReleaseIn)
+    body = await call.body(ReleaseIn)
     key = as_key(call.key)
     if not isinstance(key, int):
         raise missing("hold", call.key)
-    released = await holds.release(call.services, call.actor, key, given.missed)
-    return answer((await views.holds(call.services, [released]))[0])
+    released = await holds.release(call.services, call.actor, key, body.missed)
+    [shown] = await views.holds(call.services, [released])
+    return answer(shown)
 
 
 @Endpoint("GET /nodes", "nodes_list", "read", answer=NodeOut, many=True)
 async def list_nodes(call: Call) -> Response:
     """List nodes."""
-    shown = [views.node(one) for one in (await nodes.survey(call.services, call.actor)).members]
+    survey = await nodes.survey(call.services, call.actor)
+    shown = [views.node(member) for member in survey.members]
     return answer(shown, page=PageOut(limit=len(shown), offset=0, total=len(shown)))
 
 
@@ -137,8 +147,8 @@ async def drain_node(call: Call) -> Response:
 
     Running jobs finish, waiting ones go to other nodes.
     """
-    given = await call.body(DrainIn, optional=True)
-    drained = await nodes.drain(call.services, call.actor, call.key, given.reason)
+    body = await call.body(DrainIn, optional=True)
+    drained = await nodes.drain(call.services, call.actor, call.key, body.reason)
     return answer(views.node(drained))
 
 
@@ -160,54 +170,55 @@ async def show_cluster(call: Call) -> Response:
     """Show how the work is distributed, unusually long runs, and stalled jobs."""
     services = call.services
     survey = await nodes.survey(services, call.actor)
-    long = await views.long_runs(services, await long_runs.visible(services, call.actor))
+    overlong = await views.long_runs(services, await long_runs.visible(services, call.actor))
     stalled = await views.stalls(services, await stalls.visible(services, call.actor))
-    copies = await nodes.replication(services, call.actor)
-    return answer(views.cluster(survey, long, stalled, copies))
+    replication = await nodes.replication(services, call.actor)
+    return answer(views.cluster(survey, overlong, stalled, replication))
 
 
 @Endpoint("POST /schedules/preview", "schedules_preview", "read", body=PreviewIn, answer=PreviewOut)
 async def preview_schedule(call: Call) -> Response:
     """Explain a schedule and list its next times."""
-    given = await call.body(PreviewIn)
+    body = await call.body(PreviewIn)
     problems: list[FieldProblem] = []
 
     def instant(name: str, text: str | None) -> int | None:
         try:
-            return None if text is None else call.time(text, given.timezone)
+            return None if text is None else call.time(text, body.timezone)
         except ValueError as error:
             problems.append(FieldProblem(f"/{name}", str(error), hint=TIME_HINT))
             return None
 
     request = PreviewRequest(
-        schedule=given.schedule,
-        timezone=given.timezone,
-        count=given.n,
-        after_us=instant("after", given.after),
-        start_us=instant("start_at", given.start_at),
-        end_us=instant("end_at", given.end_at),
-        exclude=given.exclude,
-        dst=given.dst,
-        week_start=given.week_start,
-        on_day_off=given.on_day_off,
+        schedule=body.schedule,
+        timezone=body.timezone,
+        count=body.n,
+        after_us=instant("after", body.after),
+        start_us=instant("start_at", body.start_at),
+        end_us=instant("end_at", body.end_at),
+        exclude=body.exclude,
+        dst=body.dst,
+        week_start=body.week_start,
+        on_day_off=body.on_day_off,
     )
     if problems:
         raise ValidationError("a time can't be read", problems=tuple(problems))
-    seen = await call.services.offload.run(preview, call.services, request)
-    shown = views.explained(given.schedule, seen)
-    if given.nearby:
-        slots = seen.explained.slots
-        shown = replace(shown, nearby=await _nearby(call, slots[0].at_us) if slots else None)
+    previewed = await call.services.offload.run(preview, call.services, request)
+    shown = views.explained(body.schedule, previewed)
+    if body.nearby:
+        slots = previewed.explained.slots
+        nearby = await _nearby(call, slots[0].at_us) if slots else None
+        shown = replace(shown, nearby=nearby)
     return answer(shown)
 
 
 async def _nearby(call: Call, at_us: int) -> NearbyOut | None:
-    it = await outlook.herd(call.services, call.actor, at_us)
-    if it is None:
+    herd = await outlook.herd(call.services, call.actor, at_us)
+    if herd is None:
         return None
-    first = iso(it.first_us)
-    quietest = iso(it.quietest_us)
-    return NearbyOut(others=it.others, first=first, starts=it.starts, quietest=quietest)
+    first = iso(herd.first_us)
+    quietest = iso(herd.quietest_us)
+    return NearbyOut(others=herd.others, first=first, starts=herd.starts, quietest=quietest)
 
 
 @Endpoint(
@@ -233,10 +244,11 @@ async def list_audit(call: Call) -> Response:
     limit = call.limit()
     before = call.integer("cursor", 0, 1, 1 << 53) or None
     where = AuditFilter(who=call.typed("who"), kind=call.typed("kind"), target=call.typed("target"))
-    found = await audit.list_all(call.services, call.actor, limit + 1, before, where)
-    more = str(found[limit - 1].id) if len(found) > limit else None
-    shown = [views.audit(one) for one in found[:limit]]
-    return answer(shown, page=PageOut(limit=limit, next=more))
+    # One entry more than the limit shows whether there is another page.
+    entries = await audit.list_all(call.services, call.actor, limit + 1, before, where)
+    next_cursor = str(entries[limit - 1].id) if len(entries) > limit else None
+    shown = [views.audit(entry) for entry in entries[:limit]]
+    return answer(shown, page=PageOut(limit=limit, next=next_cursor))
 
 
 @Endpoint("GET /healthz", "health_live", None, answer=Health)

@@ -47,7 +47,9 @@ async def list_failed(call: Call) -> Response:
     services = call.services
     limit = call.limit()
     cursor = Cursor.parse(call.typed("cursor"), services.clock.now_us())
-    page, following = await failed_work.list_all(services, call.actor, _asked(call), cursor, limit)
+    page, next_cursor = await failed_work.list_all(
+        services, call.actor, _query_selection(call), cursor, limit
+    )
     runs = await views.runs(services, [work.run for work in page])
     shown = [
         FailedWorkOut(
@@ -59,7 +61,7 @@ async def list_failed(call: Call) -> Response:
         )
         for work, run in zip(page, runs, strict=True)
     ]
-    return answer(shown, page=PageOut(limit=limit, next=following.text if following else None))
+    return answer(shown, page=PageOut(limit=limit, next=next_cursor.text if next_cursor else None))
 
 
 @Endpoint(
@@ -72,7 +74,7 @@ async def list_failed(call: Call) -> Response:
 )
 async def count_failed(call: Call) -> Response:
     """Count the work that has failed and isn't done."""
-    return answer(await failed_work.summary(call.services, call.actor, _asked(call)))
+    return answer(await failed_work.summary(call.services, call.actor, _query_selection(call)))
 
 
 @Endpoint(
@@ -86,7 +88,7 @@ async def count_failed(call: Call) -> Response:
 async def retry_failed(call: Call) -> Response:
     """Retry a page of failed work, except what is done or under way."""
     body = await call.body(FailedRetryIn)
-    selection, cursor = _sent(call, body, body.ids)
+    selection, cursor = _body_selection(call, body, body.ids)
     handled = await failed_work.retry(
         call.services, call.actor, selection, cursor, include=body.include, dry_run=body.dry_run
     )
@@ -104,7 +106,7 @@ async def retry_failed(call: Call) -> Response:
 async def dismiss_failed(call: Call) -> Response:
     """Take a page of failed work off the list, and cancel its waiting retries. Its runs stay."""
     body = await call.body(FailedDismissIn)
-    selection, cursor = _sent(call, body, body.ids)
+    selection, cursor = _body_selection(call, body, body.ids)
     handled = await failed_work.dismiss(
         call.services, call.actor, selection, cursor, dry_run=body.dry_run
     )
@@ -121,18 +123,20 @@ async def dismiss_failed(call: Call) -> Response:
 )
 async def scan_failed(call: Call) -> Response:
     """Search a page of the history for work that an earlier version didn't list, and list it."""
-    selection, cursor = _sent(call, await call.body(FailedScanIn), None)
+    selection, cursor = _body_selection(call, await call.body(FailedScanIn), None)
     handled = await failed_work.scan(call.services, call.actor, selection, cursor)
     return _answer(call, handled, cursor)
 
 
-def _asked(call: Call) -> Selection:
+def _query_selection(call: Call) -> Selection:
     from_us = call.instant("from", past=True)
     to_us = call.instant("to", past=True)
     return Selection(call.typed("project"), call.typed("job"), from_us, to_us)
 
 
-def _sent(call: Call, body: FailedScanIn, ids: tuple[str, ...] | None) -> tuple[Selection, Cursor]:
+def _body_selection(
+    call: Call, body: FailedScanIn, ids: tuple[str, ...] | None
+) -> tuple[Selection, Cursor]:
     def instant(pointer: str, text: str | None) -> int | None:
         try:
             return None if text is None else call.time(text, past=True)

@@ -59,7 +59,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
 
-_ONE = (PROJECT,)
+_ONE_JOB_QUERY = (PROJECT,)
 _BOOLEAN = {"type": "boolean"}
 _DETAILS = get_args(job_details.Detail)
 _INCLUDE = Param("include", "Fields to add, separated by commas.", some_of(_DETAILS))
@@ -77,7 +77,7 @@ FINISHED_BEFORE = Param(
     "Only finished jobs whose last run ended before this time.",
     {"type": "string", "format": "date-time"},
 )
-_LIST = (
+_LIST_QUERY = (
     *PAGED,
     PROJECT,
     Param("projectId", "The same as project.", NAMED),
@@ -129,31 +129,33 @@ async def create_jobs(call: Call) -> Response:
     With an array, all jobs are stored or none.
     """
     raw = await call.raw()
-    drafts, notes, many = await call.services.offload.run(_read_drafts, call, raw)
+    drafts, notes, is_array = await call.services.offload.run(_read_drafts, call, raw)
     keyed = call.keyed_request("POST /jobs")
     plan = await idempotency.plan(call.services, call.actor, keyed, raw, len(drafts))
-    earlier = await idempotency.answered(call.services, plan)
-    if earlier is not None:
-        return _created_response(call, earlier, is_array=many, is_replay=True)
-    is_earlier = earlier_routes.is_own(call.request.url.path)
+    stored_response = await idempotency.answered(call.services, plan)
+    if stored_response is not None:
+        return _created_response(call, stored_response, is_array=is_array, is_replay=True)
+    is_earlier_route = earlier_routes.is_own(call.request.url.path)
     try:
-        stored, again = await _create(call, drafts, plan)
+        created, is_replay = await _create(call, drafts, plan)
     except ConflictError as error:
-        raise earlier_routes.name_taken(error) if is_earlier else error from None
-    shown = await views.jobs(call.services, call.actor, stored)
-    notes += await job_warnings.of_jobs(call.services, call.actor, stored)
-    notes += job_warnings.of_new(job.definition for job in stored)
+        if is_earlier_route:
+            raise earlier_routes.name_taken(error) from None
+        raise error from None
+    shown = await views.jobs(call.services, call.actor, created)
+    notes += await job_warnings.of_jobs(call.services, call.actor, created)
+    notes += job_warnings.of_new(job.definition for job in created)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    if is_earlier and not many:
-        extra |= earlier_routes.created_fields(stored[0].id)
-    sent = _readable(call, shown, stored)
-    encoded = encode(sent if many else sent[0], **extra)
+    if is_earlier_route and not is_array:
+        extra |= earlier_routes.created_fields(created[0].id)
+    sent = _readable(call, shown, created)
+    encoded = encode(sent if is_array else sent[0], **extra)
     if plan.key:
         # Stored for a while, even after a password in it was replaced.
-        kept = _readable(call, [views.masked_job(one) for one in shown], stored)
-        answer_again = encode(kept if many else kept[0], **extra)
-        await idempotency.record(call.services, plan, answer_again)
-    return _created_response(call, encoded, is_array=many, is_replay=again)
+        masked = _readable(call, [views.masked_job(view) for view in shown], created)
+        replay_body = encode(masked if is_array else masked[0], **extra)
+        await idempotency.record(call.services, plan, replay_body)
+    return _created_response(call, encoded, is_array=is_array, is_replay=is_replay)
 
 
 def _created_response(call: Call, body: bytes, *, is_array: bool, is_replay: bool) -> Response:
@@ -173,14 +175,14 @@ def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
     """Return drafts and notes, and whether the body is an array."""
     headers = call.request.headers
     body: Any = earlier_routes.form_fields(raw, headers) or decode(raw, headers.get("content-type"))
-    many = isinstance(body, list)
+    is_array = isinstance(body, list)
     zone = call.services.settings.server.timezone
     drafts, notes = read_jobs(
-        body if many else [body],
+        body if is_array else [body],
         call.services.settings.api.max_batch,
-        lambda job, index: to_draft(job, f"/{index}" if many else "", zone),
+        lambda job, index: to_draft(job, f"/{index}" if is_array else "", zone),
     )
-    return drafts, notes, many
+    return drafts, notes, is_array
 
 
 async def _create(
@@ -188,27 +190,27 @@ async def _create(
 ) -> tuple[list[Job], bool]:
     """Return the jobs, and whether an earlier request with this plan made them."""
     if plan.replayed:
-        found = await _planned(call, plan)
-        if found is not None:
-            return found, True
+        existing_jobs = await _jobs_of_plan(call, plan)
+        if existing_jobs is not None:
+            return existing_jobs, True
     try:
         return await jobs.create(call.services, call.actor, drafts, plan.uuids), False
     except ConflictError:
         # Another request with the same key may have created them a moment ago.
-        found = await _planned(call, plan) if plan.key else None
-        if found is None:
+        existing_jobs = await _jobs_of_plan(call, plan) if plan.key else None
+        if existing_jobs is None:
             raise
-        return found, True
+        return existing_jobs, True
 
 
-async def _planned(call: Call, plan: idempotency.Plan) -> list[Job] | None:
+async def _jobs_of_plan(call: Call, plan: idempotency.Plan) -> list[Job] | None:
     try:
         return [await jobs.find(call.services, call.actor, uuid) for uuid in plan.uuids]
     except NotFoundError:
         return None
 
 
-@Endpoint("GET /jobs", "jobs_list", "read", query=_LIST, answer=JobOut, many=True, large=True)
+@Endpoint("GET /jobs", "jobs_list", "read", query=_LIST_QUERY, answer=JobOut, many=True, large=True)
 async def list_jobs(call: Call) -> Response:
     """List jobs."""
     where = await job_filter(call)
@@ -228,10 +230,10 @@ async def list_jobs(call: Call) -> Response:
 
 async def _list_referrers(call: Call, key: str) -> Response:
     paging = Paging(call, int)
-    owner = call.typed("project") or call.typed("projectId")
-    target = await jobs.get(call.services, call.actor, key, owner)
-    named = await referrers.of_job(call.services, call.actor, target)
-    part, count = paging.part(named, lambda job: (job.id,))
+    project_key = call.typed("project") or call.typed("projectId")
+    target = await jobs.get(call.services, call.actor, key, project_key)
+    referring_jobs = await referrers.of_job(call.services, call.actor, target)
+    part, count = paging.part(referring_jobs, lambda job: (job.id,))
     part = stored.fitting(part, _stored_bytes, PAGE_BYTES)
     return await paging.answer(await _detailed(call, part), count, [(job.id,) for job in part])
 
@@ -239,17 +241,21 @@ async def _list_referrers(call: Call, key: str) -> Response:
 async def _list_with_text(call: Call, where: JobFilter, text: str) -> Response:
     where = replace(where, after=call.integer("cursor", 0, 0, 1 << 53))
     limit = call.page().limit
-    with_lines, rest = await text_search.jobs_with(call.services, call.actor, where, text, limit)
+    with_lines, last_id = await text_search.jobs_with(call.services, call.actor, where, text, limit)
     part = stored.fitting([job for job, _ in with_lines], _stored_bytes, PAGE_BYTES)
-    rest = part[-1].id if len(part) < len(with_lines) else rest
-    following = PageOut(limit=limit, next=str(rest) if rest else None)
-    return answer(await _detailed(call, part), page=following)
+    if len(part) < len(with_lines):
+        last_id = part[-1].id
+    page = PageOut(limit=limit, next=str(last_id) if last_id else None)
+    return answer(await _detailed(call, part), page=page)
 
 
 async def project_ids(call: Call) -> tuple[int, ...] | None:
     """Return the project of a query, for a filter. Raises NotFoundError."""
-    owner = call.typed("project") or call.typed("projectId")
-    return None if owner is None else ((await projects.get(call.services, call.actor, owner)).id,)
+    project_key = call.typed("project") or call.typed("projectId")
+    if project_key is None:
+        return None
+    project = await projects.get(call.services, call.actor, project_key)
+    return (project.id,)
 
 
 async def job_filter(call: Call) -> JobFilter:
@@ -283,36 +289,44 @@ async def job_filter(call: Call) -> JobFilter:
     )
 
 
-async def _detailed(call: Call, found: Sequence[Job]) -> list[Any]:
-    wanted = call.words("include", _DETAILS)
-    shown = await job_details.show(call.services, call.actor, found, wanted)
-    known = call.format
-    return [for_reader(it, job.definition, known) for it, job in zip(shown, found, strict=True)]
+async def _detailed(call: Call, stored_jobs: Sequence[Job]) -> list[Any]:
+    details = call.words("include", _DETAILS)
+    shown = await job_details.show(call.services, call.actor, stored_jobs, details)
+    caller_format = call.format
+    return [
+        for_reader(view, job.definition, caller_format)
+        for view, job in zip(shown, stored_jobs, strict=True)
+    ]
 
 
-def _readable(call: Call, shown: Sequence[JobOut], found: Sequence[Job]) -> Sequence[Any]:
+def _readable(call: Call, shown: Sequence[JobOut], stored_jobs: Sequence[Job]) -> Sequence[Any]:
     """Return the answer to a change as an older command line can read it."""
-    if (known := call.format) == FORMAT:
+    caller_format = call.format
+    if caller_format == FORMAT:
         return shown
-    return [for_reader(it, job.definition, known) for it, job in zip(shown, found, strict=True)]
+    return [
+        for_reader(view, job.definition, caller_format)
+        for view, job in zip(shown, stored_jobs, strict=True)
+    ]
 
 
 def _stored_bytes(job: Job) -> int:
     return len(stored.encode(job.definition))
 
 
-@Endpoint("GET /jobs/{id}", "jobs_get", "read", query=(*_ONE, _INCLUDE), answer=JobOut)
+@Endpoint("GET /jobs/{id}", "jobs_get", "read", query=(*_ONE_JOB_QUERY, _INCLUDE), answer=JobOut)
 async def get_job(call: Call) -> Response:
     """Show a job."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
-    return await job_answer(call, job, shown=(await _detailed(call, [job]))[0])
+    [shown] = await _detailed(call, [job])
+    return await job_answer(call, job, shown=shown)
 
 
 @Endpoint(
     "PUT /jobs/{id}",
     "jobs_replace",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     body=JobIn,
     answer=JobOut,
     errors=(409,),
@@ -330,7 +344,7 @@ async def put_job(call: Call) -> Response:
     "PATCH /jobs/{id}",
     "jobs_change",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     body=dict[str, Any],
     answer=JobOut,
     errors=(409,),
@@ -344,10 +358,10 @@ async def patch_job(call: Call) -> Response:
     return await _changed(call, merge=True)
 
 
-@Endpoint("DELETE /jobs/{id}", "jobs_delete", "write", query=_ONE, headers=("if-match",))
+@Endpoint("DELETE /jobs/{id}", "jobs_delete", "write", query=_ONE_JOB_QUERY, headers=("if-match",))
 async def delete_job(call: Call) -> Response:
     """Delete a job and its runs."""
-    job = await _found(call)
+    job = await _find_job(call)
     await jobs.delete(call.services, call.actor, job.id, if_match(call.request))
     return no_content()
 
@@ -356,32 +370,31 @@ async def delete_job(call: Call) -> Response:
     "POST /jobs/{id}/enable",
     "jobs_enable",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     answer=JobOut,
     errors=(409, 413),
     headers=("if-match",),
 )
 async def enable_job(call: Call) -> Response:
     """Enable a job."""
-    job = await _found(call)
+    job = await _find_job(call)
     expected = if_match(call.request)
-    return await job_answer(
-        call, await jobs.set_enabled(call.services, call.actor, job.id, True, expected)
-    )
+    enabled = await jobs.set_enabled(call.services, call.actor, job.id, True, expected)
+    return await job_answer(call, enabled)
 
 
 @Endpoint(
     "POST /jobs/{id}/disable",
     "jobs_disable",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     answer=JobOut,
     errors=(409, 413),
     headers=("if-match",),
 )
 async def disable_job(call: Call) -> Response:
     """Disable a job."""
-    job = await _found(call)
+    job = await _find_job(call)
     expected = if_match(call.request)
     disabled = await jobs.set_enabled(call.services, call.actor, job.id, False, expected)
     return await job_answer(call, disabled, await waiting_retry_notes(call.services, disabled))
@@ -391,25 +404,24 @@ async def disable_job(call: Call) -> Response:
     "POST /jobs/{id}/resolve",
     "jobs_resolve",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     answer=JobOut,
     errors=(409, 413),
     headers=("if-match",),
 )
 async def resolve_job(call: Call) -> Response:
     """Resume a parked or quarantined job, and accept its failed and missed runs."""
-    found = await _found(call)
-    job = await jobs.resolve(call.services, call.actor, found.id, if_match(call.request))
-    return await job_answer(
-        call, job, await job_warnings.of_resolved(call.services, call.actor, job)
-    )
+    job = await _find_job(call)
+    resolved = await jobs.resolve(call.services, call.actor, job.id, if_match(call.request))
+    notes = await job_warnings.of_resolved(call.services, call.actor, resolved)
+    return await job_answer(call, resolved, notes)
 
 
 @Endpoint(
     "POST /jobs/{id}/hold",
     "jobs_hold",
     "write",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     body=JobHoldIn,
     body_optional=True,
     answer=HoldOut,
@@ -421,21 +433,22 @@ async def hold_job(call: Call) -> Response:
 
     It starts no new runs until the hold is released or ends.
     """
-    given = await call.body(JobHoldIn, optional=True)
-    job = await _found(call)
-    end = call.hold_end(given.until, given.then)
+    body = await call.body(JobHoldIn, optional=True)
+    job = await _find_job(call)
+    end = call.hold_end(body.until, body.then)
     hold = await holds.add(
         call.services,
         call.actor,
         "job",
         job.id,
-        reason=given.reason,
+        reason=body.reason,
         end=end,
-        pause_retries=given.pause_retries,
+        pause_retries=body.pause_retries,
     )
     notes = await holds.warnings_of(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
+    [shown] = await views.holds(call.services, [hold])
+    return answer(shown, 201, **extra)
 
 
 @Endpoint(
@@ -443,7 +456,7 @@ async def hold_job(call: Call) -> Response:
     "jobs_next",
     "read",
     query=(
-        *_ONE,
+        *_ONE_JOB_QUERY,
         Param("n", "How many.", {"type": "integer", "minimum": 1, "maximum": NEXT_SLOTS.maximum}),
     ),
     answer=list[SlotOut],
@@ -454,14 +467,14 @@ async def next_slots(call: Call) -> Response:
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     count = call.integer("n", NEXT_SLOTS.default, 1, NEXT_SLOTS.maximum)
     zone, slots = await job_slots(call.services, job, count)
-    return answer([views.slot(one, zone) for one in slots])
+    return answer([views.slot(slot, zone) for slot in slots])
 
 
 @Endpoint(
     "POST /jobs/{id}/runs",
     "jobs_run",
     "run",
-    query=_ONE,
+    query=_ONE_JOB_QUERY,
     body=RunNow,
     body_optional=True,
     answer=RunOut,
@@ -471,34 +484,35 @@ async def next_slots(call: Call) -> Response:
 async def run_job(call: Call) -> Response:
     """Run a job now, or at a later time."""
     raw = await call.raw()
-    given = await call.body(RunNow, optional=True)
-    job = await _found(call)
+    body = await call.body(RunNow, optional=True)
+    job = await _find_job(call)
     keyed = call.keyed_request(f"POST /jobs/{job.id}/runs")
     plan = await idempotency.plan(
-        call.services, call.actor, keyed, raw, 0, is_later=given.at is not None
+        call.services, call.actor, keyed, raw, 0, is_later=body.at is not None
     )
     run_key = RunKey(plan.slot_us, job.id, plan.trigger_id)
-    received = RunInput(data=given.data, args=given.args, kwargs=given.kwargs, env=given.env)
-    if given.at is None:
+    run_input = RunInput(data=body.data, args=body.args, kwargs=body.kwargs, env=body.env)
+    if body.at is None:
         run = await runs.trigger(
-            call.services, job, run_key, reason=given.reason, given=received, actor=call.actor
+            call.services, job, run_key, reason=body.reason, given=run_input, actor=call.actor
         )
         notes = await job_warnings.of_manual_run(call.services, call.actor, job)
     else:
         # From the time of the first request, so that `2h` is the same time when it is repeated.
-        at_us = future_runs.read_time(job, given.at, plan.slot_us)
+        at_us = future_runs.read_time(job, body.at, plan.slot_us)
         run = await future_runs.run_at(
-            call.services, call.actor, job, at_us, reason=given.reason, given=received, plan=plan
+            call.services, call.actor, job, at_us, reason=body.reason, given=run_input, plan=plan
         )
         notes = future_runs.notes(job, run, at_us)
     headers = {"location": f"/api/v1/runs/{run.id}"}
-    headers |= REPLAYED if plan.replayed else {}
+    if plan.replayed:
+        headers |= REPLAYED
     notes = [*call.warnings, *notes]
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(views.run(run, job), 201, headers, **extra)
 
 
-async def _found(call: Call) -> Job:
+async def _find_job(call: Call) -> Job:
     return await jobs.find(call.services, call.actor, call.key, call.typed("project"))
 
 
@@ -508,14 +522,16 @@ async def job_answer(
     """Return a job with its ETag, and warnings as notes."""
     notes = (*call.warnings, *notes, *await job_warnings.of_jobs(call.services, call.actor, [job]))
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    shown = shown or _readable(call, await views.jobs(call.services, call.actor, [job]), [job])[0]
+    if not shown:
+        job_views = await views.jobs(call.services, call.actor, [job])
+        [shown] = _readable(call, job_views, [job])
     return answer(shown, headers=etag(job.version), **extra)
 
 
 async def _changed(call: Call, *, merge: bool) -> Response:
     body = await call.json()
     expected = if_match(call.request)
-    job = await _found(call)
+    job = await _find_job(call)
     changed = await patches.change(
         call.services,
         call.actor,

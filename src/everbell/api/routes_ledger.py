@@ -62,15 +62,17 @@ async def verify_ledger(call: Call) -> Response:
 
     Large ledgers take several requests; ``next`` of the response is the next cursor.
     """
-    owner = call.typed("project")
-    wanted = call.typed("job")
+    project_key = call.typed("project")
+    job_key = call.typed("job")
     cursor = call.typed("cursor")
-    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
+    project = None
+    if project_key is not None:
+        project = await projects.get(call.services, call.actor, project_key)
     job = None
-    if wanted is not None:
-        job = await jobs.get(call.services, call.actor, wanted, owner)
+    if job_key is not None:
+        job = await jobs.get(call.services, call.actor, job_key, project_key)
     try:
-        begin = None if cursor is None else verify.VerifyCursor.parse(cursor)
+        position = None if cursor is None else verify.VerifyCursor.parse(cursor)
     except ValueError:
         raise ParameterError("invalid cursor", hint="send `next` from the last response") from None
     request = verify.VerifyRequest(
@@ -78,13 +80,14 @@ async def verify_ledger(call: Call) -> Response:
         job_id=None if job is None else job.id,
         from_us=call.instant("from"),
         to_us=call.instant("to"),
-        cursor=begin,
+        cursor=position,
     )
     verified = await verify.verify(call.services, call.actor, request)
     if verified.cursor is not None:
         stalled = []
     elif job is not None:
-        stalled = [it] if (it := await stalls.of_job(call.services, call.actor, job)) else []
+        stall = await stalls.of_job(call.services, call.actor, job)
+        stalled = [stall] if stall else []
     else:
         stalled = await stalls.visible(call.services, call.actor, request.project_id)
     return answer(views.verified(verified, await views.stalls(call.services, stalled)))
@@ -136,13 +139,16 @@ async def why_job(call: Call) -> Response:
 )
 async def simulate_outage(call: Call) -> Response:
     """Simulate what an outage would do to jobs."""
-    owner = call.typed("project")
-    wanted = call.typed("job")
-    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
+    project_key = call.typed("project")
+    job_key = call.typed("job")
+    project = None
+    if project_key is not None:
+        project = await projects.get(call.services, call.actor, project_key)
     job = None
-    if wanted is not None:
-        job = await jobs.get(call.services, call.actor, wanted, owner)
-    zone = call.query("zone") or ("UTC" if job is None else job.definition.timezone)
+    if job_key is not None:
+        job = await jobs.get(call.services, call.actor, job_key, project_key)
+    default_zone = "UTC" if job is None else job.definition.timezone
+    zone = call.query("zone") or default_zone
     request = simulate.SimulateRequest(
         down=tuple((call.typed("down") or "").split(",")),
         day=call.typed("date") or "today",
@@ -153,8 +159,8 @@ async def simulate_outage(call: Call) -> Response:
         after=call.integer("cursor", 0, 0, 1 << 53),
         limit=call.limit(),
     )
-    result = await simulate.simulate(call.services, call.actor, request)
-    return answer(views.simulated(result, request.takes_s))
+    simulation = await simulate.simulate(call.services, call.actor, request)
+    return answer(views.simulated(simulation, request.takes_s))
 
 
 @Endpoint(
@@ -170,18 +176,18 @@ async def simulate_outage(call: Call) -> Response:
 async def fill_slots(call: Call) -> Response:
     """Run a job for past slots that have no successful run."""
     job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
-    given = await call.body(BackfillIn)
-    from_us = _instant(call, job, "/from", given.from_)
-    to_us = _instant(call, job, "/to", given.to)
+    body = await call.body(BackfillIn)
+    from_us = _instant(call, job, "/from", body.from_)
+    to_us = _instant(call, job, "/to", body.to)
     request = backfill.BackfillRequest(
         from_us=from_us,
         to_us=to_us,
-        most=given.max,
-        dry_run=given.dry_run,
-        reason=given.reason,
+        most=body.max,
+        dry_run=body.dry_run,
+        reason=body.reason,
     )
-    result = await backfill.backfill(call.services, call.actor, job, request)
-    return answer(views.filled(result, job), 201 if result.started else 200)
+    filled = await backfill.backfill(call.services, call.actor, job, request)
+    return answer(views.filled(filled, job), 201 if filled.started else 200)
 
 
 @Endpoint(
@@ -198,10 +204,10 @@ async def fill_slots(call: Call) -> Response:
 )
 async def skip_slot(call: Call) -> Response:
     """Skip the next planned run of a job, or a later one."""
-    given = await call.body(SkipIn, optional=True)
+    body = await call.body(SkipIn, optional=True)
     job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
-    slot_us = _instant(call, job, "/slot", given.slot) if given.slot is not None else None
-    request = SkipRequest(slot_us, given.reason, expected=if_match(call.request))
+    slot_us = _instant(call, job, "/slot", body.slot) if body.slot is not None else None
+    request = SkipRequest(slot_us, body.reason, expected=if_match(call.request))
     return await _skipped(call, job, request)
 
 
@@ -219,18 +225,18 @@ async def skip_slot(call: Call) -> Response:
 )
 async def run_instead(call: Call) -> Response:
     """Skip the next planned run of a job, and run it now or at another time instead."""
-    given = await call.body(InsteadIn, optional=True)
+    body = await call.body(InsteadIn, optional=True)
     job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
-    slot_us = _instant(call, job, "/slot", given.slot) if given.slot is not None else None
-    at_us = _instant(call, job, "/at", given.at) if given.at is not None else None
+    slot_us = _instant(call, job, "/slot", body.slot) if body.slot is not None else None
+    at_us = _instant(call, job, "/at", body.at) if body.at is not None else None
     expected = if_match(call.request)
-    request = SkipRequest(slot_us, given.reason, instead=True, at_us=at_us, expected=expected)
+    request = SkipRequest(slot_us, body.reason, instead=True, at_us=at_us, expected=expected)
     return await _skipped(call, job, request)
 
 
 async def _skipped(call: Call, job: Job, request: SkipRequest) -> Response:
-    done = await skipping.skip(call.services, call.actor, job, request)
-    return answer(views.skipped(done), 201, etag(done.job.version))
+    skipped = await skipping.skip(call.services, call.actor, job, request)
+    return answer(views.skipped(skipped), 201, etag(skipped.job.version))
 
 
 def _instant(call: Call, job: Job, pointer: str, text: str) -> int:

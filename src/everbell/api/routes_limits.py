@@ -43,18 +43,18 @@ class LimitOut(Out, frozen=True, kw_only=True):
     jobs: int
 
 
-async def _shown(services: Services, found: list[Limit]) -> list[LimitOut]:
-    owners = await by_ids(services, {one.project_id for one in found})
+async def _shown(services: Services, stored_limits: list[Limit]) -> list[LimitOut]:
+    projects = await by_ids(services, {limit.project_id for limit in stored_limits})
     return [
         LimitOut(
-            name=one.name,
-            project_id=one.project_id,
-            project=owners[one.project_id].name if one.project_id in owners else "",
-            most=one.most,
-            active=one.active,
-            jobs=one.jobs,
+            name=limit.name,
+            project_id=limit.project_id,
+            project=projects[limit.project_id].name if limit.project_id in projects else "",
+            most=limit.most,
+            active=limit.active,
+            jobs=limit.jobs,
         )
-        for one in found
+        for limit in stored_limits
     ]
 
 
@@ -69,16 +69,17 @@ async def list_limits(call: Call) -> Response:
     """
     paging = Paging(call, int, str)
     key = attrgetter("project_id", "name")
-    whole, _ = await limits.list_all(call.services, call.actor, WHOLE, call.typed("project"))
-    part, count = paging.part(whole, key)
+    all_limits, _ = await limits.list_all(call.services, call.actor, WHOLE, call.typed("project"))
+    part, count = paging.part(all_limits, key)
     return await paging.answer(await _shown(call.services, part), count, [*map(key, part)])
 
 
 @Endpoint("GET /limits/{id}", "limits_get", "read", query=(PROJECT,), answer=LimitOut, key=_NAME)
 async def get_limit(call: Call) -> Response:
     """Show a limit and its active runs."""
-    found = await limits.get(call.services, call.actor, call.key, call.typed("project"))
-    return answer((await _shown(call.services, [found]))[0])
+    limit = await limits.get(call.services, call.actor, call.key, call.typed("project"))
+    [shown] = await _shown(call.services, [limit])
+    return answer(shown)
 
 
 @Endpoint(
@@ -95,11 +96,10 @@ async def put_limit(call: Call) -> Response:
 
     Active runs continue, even if there are more of them.
     """
-    given = await call.body(LimitIn)
-    stored = await limits.put(
-        call.services, call.actor, call.key, given.most, call.typed("project")
-    )
-    return answer((await _shown(call.services, [stored]))[0])
+    body = await call.body(LimitIn)
+    limit = await limits.put(call.services, call.actor, call.key, body.most, call.typed("project"))
+    [shown] = await _shown(call.services, [limit])
+    return answer(shown)
 
 
 @Endpoint("DELETE /limits/{id}", "limits_delete", "write", query=(PROJECT,), key=_NAME)

@@ -52,7 +52,8 @@ DAY_US = 86_400 * US
 MAX_STEPS = 500
 DEFAULT_STEPS = 100
 MAX_ROWS = 50
-MAX_STEP_S = MAX_EVENTS = 1_000_000_000
+MAX_STEP_S = 1_000_000_000
+MAX_EVENTS = 1_000_000_000
 _TIME = {"type": "string", "format": "date-time"}
 _STEP = Param(
     "step",
@@ -72,8 +73,8 @@ async def diagnose(call: Call) -> Response:
     """Run the checks of ``everbell doctor`` that need only the database and the nodes."""
     from everbell.usecases.health import doctor  # other commands start faster without it
 
-    found = await doctor.examine(call.services, call.actor)
-    return answer([show(DiagnosisOut, **one._asdict()) for one in found])
+    diagnoses = await doctor.examine(call.services, call.actor)
+    return answer([show(DiagnosisOut, **diagnosis._asdict()) for diagnosis in diagnoses])
 
 
 @Endpoint("GET /job-counts", "jobs_count", "read", query=(PROJECT, *FILTERS), answer=JobCountsOut)
@@ -95,9 +96,9 @@ async def count_jobs(call: Call) -> Response:
 async def get_totals(call: Call) -> Response:
     """Sum up what happened to the slots of the last hour, day, week or month."""
     period: totals.Period = call.word("period", get_args(totals.Period)) or "day"
-    found = await totals.totals(call.services, call.actor, period)
-    check = found.check
-    marks = found.marks
+    sums = await totals.totals(call.services, call.actor, period)
+    check = sums.check
+    marks = sums.marks
     checked = None
     if check is not None:
         checked = CheckedOut(
@@ -107,10 +108,12 @@ async def get_totals(call: Call) -> Response:
             unaccounted=check.unaccounted.total(),
             other_findings=check.others,
         )
-    at = iso(found.counted.at_us) if found.counted else None
+    counted_at = iso(sums.counted.at_us) if sums.counted else None
     by_mark: dict[str, int] = dict(marks.items())
     return answer(
-        TotalsOut(period=period, at=at, planned=marks.total(), marks=by_mark, checked=checked)
+        TotalsOut(
+            period=period, at=counted_at, planned=marks.total(), marks=by_mark, checked=checked
+        )
     )
 
 
@@ -168,31 +171,31 @@ async def get_ledger(call: Call) -> Response:
     services = call.services
     actor = call.actor
     now_us = call.services.clock.now_us()
-    to_us = _or(call.instant("to"), now_us)
-    from_us = _or(call.instant("from"), to_us - DAY_US)
-    step_us = _step(call, from_us, to_us)
+    to_us = _or_default(call.instant("to"), now_us)
+    from_us = _or_default(call.instant("from"), to_us - DAY_US)
+    step_us = _step_us(call, from_us, to_us)
     paging = Paging(call, int)
-    page = paging.page = replace(
-        paging.page, limit=min(call.limit(), MAX_ROWS), max_bytes=PAGE_BYTES
-    )
-    if (named := await _named(call)) is not None:
+    paging.page = replace(paging.page, limit=min(call.limit(), MAX_ROWS), max_bytes=PAGE_BYTES)
+    named_jobs = await _named_jobs(call)
+    if named_jobs is not None:
         page = paging.by_position()
-        found = named[page.offset :][: page.limit]
-        total = len(named)
+        page_jobs = named_jobs[page.offset :][: page.limit]
+        total = len(named_jobs)
     else:
-        where = JobFilter(project_ids=(await job_filter(call)).project_ids, without_alerts=True)
-        found, total = await jobs.list_all(services, actor, where, page)
-    held = await holds.list_all(services, actor)
+        query_filter = await job_filter(call)
+        where = JobFilter(project_ids=query_filter.project_ids, without_alerts=True)
+        page_jobs, total = await jobs.list_all(services, actor, where, paging.page)
+    all_holds = await holds.list_all(services, actor)
     rows = []
-    for job in found:
+    for job in page_jobs:
         slots = await timeline.recorded(services, actor, job, (from_us, to_us), step_us)
         times = (from_us, now_us, to_us)
-        slots += await services.offload.run(timeline.undecided, job, held, times, step_us)
+        slots += await services.offload.run(timeline.undecided, job, all_holds, times, step_us)
         rows.append(_row(job, slots))
-    return await paging.answer(rows, total, [(job.id,) for job in found])
+    return await paging.answer(rows, total, [(job.id,) for job in page_jobs])
 
 
-async def _named(call: Call) -> list[Job] | None:
+async def _named_jobs(call: Call) -> list[Job] | None:
     if (text := call.typed("jobs")) is None:
         return None
     keys = list(dict.fromkeys(key.strip() for key in text.split(",")))
@@ -204,9 +207,13 @@ async def _named(call: Call) -> list[Job] | None:
 def _row(job: Job, slots: list[timeline.Stretch]) -> LedgerRowOut:
     stretches = tuple(
         StretchOut(
-            mark=it.mark, first=iso(it.first_us), last=iso(it.last_us), slots=it.slots, why=it.why
+            mark=stretch.mark,
+            first=iso(stretch.first_us),
+            last=iso(stretch.last_us),
+            slots=stretch.slots,
+            why=stretch.why,
         )
-        for it in sorted(slots, key=lambda it: it.first_us)
+        for stretch in sorted(slots, key=lambda stretch: stretch.first_us)
     )
     return LedgerRowOut(job_id=job.id, job=job.name, project_id=job.project_id, stretches=stretches)
 
@@ -225,16 +232,19 @@ def _row(job: Job, slots: list[timeline.Stretch]) -> LedgerRowOut:
 )
 async def get_slots(call: Call) -> Response:
     """Count the coming slots of all jobs, and find the busiest minute."""
-    from_us = _or(call.instant("from"), call.services.clock.now_us())
-    to_us = _or(call.instant("to"), from_us + DAY_US)
-    step_us = _step(call, from_us, to_us)
+    from_us = _or_default(call.instant("from"), call.services.clock.now_us())
+    to_us = _or_default(call.instant("to"), from_us + DAY_US)
+    step_us = _step_us(call, from_us, to_us)
     # The caller chooses the range, so the work counts as processor time of this request.
     services = dataclasses.replace(call.services, background=lambda: call.services.offload)
-    found = await outlook.outlook(services, call.actor, (from_us, to_us), step_us, _no_pause)
-    slots = sum(found.slots.values(), Counter[int]())
+    coming = await outlook.outlook(services, call.actor, (from_us, to_us), step_us, _no_pause)
+    slots = sum(coming.slots.values(), Counter[int]())
     steps = tuple(CountOut(at=iso(step * step_us), count=slots[step]) for step in sorted(slots))
-    peak = found.peak(from_us - outlook.MINUTE_US)
-    busiest = None if peak is None else CountOut(at=iso(peak[0]), count=peak[1])
+    peak = coming.peak(from_us - outlook.MINUTE_US)
+    busiest = None
+    if peak is not None:
+        minute_us, count = peak
+        busiest = CountOut(at=iso(minute_us), count=count)
     return answer(OutlookOut(steps=steps, peak=busiest))
 
 
@@ -271,13 +281,13 @@ async def get_next_runs(call: Call) -> Response:
         limit=call.integer("n", NEXT_RUNS.default, 1, NEXT_RUNS.maximum),
     )
     period = await next_runs.in_period(services, actor, request)
-    owners = await projects.by_ids(services, {run.job.project_id for run in period.runs})
+    projects_by_id = await projects.by_ids(services, {run.job.project_id for run in period.runs})
     runs = tuple(
         NextRunOut(
             at=iso(run.at_us),
             job_id=run.job.id,
             job=run.job.name,
-            project=owners[run.job.project_id].name,
+            project=projects_by_id[run.job.project_id].name,
             timezone=run.job.definition.timezone,
             state=run.state,
             note=run.note,
@@ -285,7 +295,7 @@ async def get_next_runs(call: Call) -> Response:
             run=run.run_id,
         )
         for run in period.runs
-        if run.job.project_id in owners  # unless the project was deleted meanwhile
+        if run.job.project_id in projects_by_id  # unless the project was deleted meanwhile
     )
     return answer(
         NextRunsOut(
@@ -298,20 +308,22 @@ async def _no_pause() -> None:
     """Don't pause, because the caller is waiting."""
 
 
-def _or(given_us: int | None, default_us: int) -> int:
-    return default_us if given_us is None else given_us
+def _or_default(at_us: int | None, default_us: int) -> int:
+    return default_us if at_us is None else at_us
 
 
-def _step(call: Call, from_us: int, to_us: int) -> int:
+def _step_us(call: Call, from_us: int, to_us: int) -> int:
     """Return the length of a step in microseconds. Raises ParameterError."""
     if to_us < from_us:
         raise ParameterError("to is before from", hint="give the earlier time as from")
     length_s = (to_us - from_us) // US
-    least_s = -(-length_s // MAX_STEPS)
+    min_step_s = -(-length_s // MAX_STEPS)  # rounded up
     step_s = call.integer("step", length_s // DEFAULT_STEPS + 1, 1, MAX_STEP_S)
-    if step_s < least_s:
+    if step_s < min_step_s:
         message = f"the range has more than {MAX_STEPS} steps"
-        raise ParameterError(message, hint=f"give a step of at least {least_s}, or a shorter range")
+        raise ParameterError(
+            message, hint=f"give a step of at least {min_step_s}, or a shorter range"
+        )
     return step_s * US
 
 
@@ -349,8 +361,8 @@ async def _events(call: Call, limit: int) -> AsyncGenerator[bytes]:
     try:
         async with aclosing(changes.follow(call.actor)) as reports:
             for _ in range(limit - 1):
-                it = await anext(reports)
+                change = await anext(reports)
                 await check_still_valid(call.services, call.actor)
-                yield event("changed", ChangedOut(jobs=it.jobs, others=it.others), None)
+                yield event("changed", ChangedOut(jobs=change.jobs, others=change.others), None)
     except EverbellError as error:
         yield event("error", {"code": error.code, "detail": error.message}, None)

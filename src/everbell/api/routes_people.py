@@ -14,14 +14,14 @@ from everbell.usecases.rights import people
 _KEY = Param("id", "Id or name of the person.")
 
 
-def _shown(it: Credential, link: SignInLinkOut | None = None) -> PersonOut:
+def _shown(person: Credential, link: SignInLinkOut | None = None) -> PersonOut:
     return PersonOut(
-        id=it.id,
-        name=it.name,
-        role=people.role_of(it),
-        project_id=it.project_id,
-        created_at=iso(it.created_us),
-        invited_until=iso(people.invited_until_us(it)),
+        id=person.id,
+        name=person.name,
+        role=people.role_of(person),
+        project_id=person.project_id,
+        created_at=iso(person.created_us),
+        invited_until=iso(people.invited_until_us(person)),
         link=link,
     )
 
@@ -43,8 +43,8 @@ def _with_link(call: Call, invitation: people.Invitation) -> PersonOut:
 )
 async def invite_person(call: Call) -> Response:
     """Invite a person, and return the link with which they choose a password."""
-    it = await call.body(PersonIn)
-    invitation = await people.invite(call.services, call.actor, it.name, it.role, it.project)
+    body = await call.body(PersonIn)
+    invitation = await people.invite(call.services, call.actor, body.name, body.role, body.project)
     return answer(_with_link(call, invitation), 201)
 
 
@@ -69,8 +69,8 @@ async def list_people(call: Call) -> Response:
 )
 async def change_person(call: Call) -> Response:
     """Give a person another role, which ends their sessions."""
-    role = (await call.body(PersonPatch)).role
-    person = await people.set_role(call.services, call.actor, call.key, role)
+    body = await call.body(PersonPatch)
+    person = await people.set_role(call.services, call.actor, call.key, body.role)
     return answer(_shown(person), **call.notes)
 
 

@@ -55,18 +55,19 @@ from everbell.usecases.rights import credentials
 async def create_project(call: Call) -> Response:
     """Create a project."""
     raw = await call.raw()
-    given = await call.body(ProjectIn)
+    project_in = await call.body(ProjectIn)
     plan = await idempotency.plan(
         call.services, call.actor, call.keyed_request("POST /projects"), raw
     )
-    earlier = await idempotency.answered(call.services, plan)
-    if earlier is not None:
-        return _created_response(earlier, is_replay=True)
-    made, again = await _make(call, given, plan)
-    notes = name_warnings(made.name)
-    body = encode(views.project(made), **({"notes": notes} if notes else {}))
+    stored_response = await idempotency.answered(call.services, plan)
+    if stored_response is not None:
+        return _created_response(stored_response, is_replay=True)
+    project, is_replay = await _create(call, project_in, plan)
+    notes = name_warnings(project.name)
+    extra = {"notes": notes} if notes else {}
+    body = encode(views.project(project), **extra)
     await idempotency.record(call.services, plan, body)
-    return _created_response(body, is_replay=again)
+    return _created_response(body, is_replay=is_replay)
 
 
 def _created_response(body: bytes, *, is_replay: bool) -> Response:
@@ -76,11 +77,11 @@ def _created_response(body: bytes, *, is_replay: bool) -> Response:
     return raw_answer(body, 201, headers)
 
 
-async def _make(call: Call, given: ProjectIn, plan: idempotency.Plan) -> tuple[Project, bool]:
+async def _create(call: Call, body: ProjectIn, plan: idempotency.Plan) -> tuple[Project, bool]:
     """Return the project, and whether an earlier request with this plan created it."""
     try:
-        made = await projects.create(
-            call.services, call.actor, given.name, given.description, plan.uuids[0]
+        project = await projects.create(
+            call.services, call.actor, body.name, body.description, plan.uuids[0]
         )
     except ConflictError:
         if not plan.key:
@@ -90,7 +91,7 @@ async def _make(call: Call, given: ProjectIn, plan: idempotency.Plan) -> tuple[P
         except NotFoundError:
             pass
         raise
-    return made, False
+    return project, False
 
 
 @Endpoint("GET /projects", "projects_list", "read", query=PAGED, answer=ProjectOut, many=True)
@@ -105,7 +106,7 @@ async def list_projects(call: Call) -> Response:
 @Endpoint("GET /projects/{id}", "projects_get", "read", answer=ProjectOut)
 async def get_project(call: Call) -> Response:
     """Show a project."""
-    return _shown(await projects.get(call.services, call.actor, call.key), call)
+    return _project_answer(await projects.get(call.services, call.actor, call.key))
 
 
 @Endpoint(
@@ -136,16 +137,16 @@ async def patch_project(call: Call) -> Response:
     return await _change(call, await call.body(ProjectPatch))
 
 
-async def _change(call: Call, given: ProjectIn | ProjectPatch) -> Response:
+async def _change(call: Call, body: ProjectIn | ProjectPatch) -> Response:
     changed = await projects.change(
         call.services,
         call.actor,
         call.key,
-        name=given.name,
-        description=given.description,
+        name=body.name,
+        description=body.description,
         expected_us=await _expected(call),
     )
-    return _shown(changed, call)
+    return _project_answer(changed)
 
 
 @Endpoint("DELETE /projects/{id}", "projects_delete", "write", errors=(409,), headers=("if-match",))
@@ -176,17 +177,18 @@ async def rotate_signing_secret(call: Call) -> Response:
     During the grace period, callbacks have both signatures.
     """
     project = await projects.find(call.services, call.actor, call.key)
-    given = await call.body(RotateIn, optional=True)
-    secret = await signing.rotate(call.services, call.actor, project.id, given.grace)
+    body = await call.body(RotateIn, optional=True)
+    secret = await signing.rotate(call.services, call.actor, project.id, body.grace)
     return answer(secret, **call.notes)
 
 
-def _shown(it: Project, _: Call) -> Response:
-    return answer(views.project(it), headers={"etag": _tag(it)})
+def _project_answer(project: Project) -> Response:
+    return answer(views.project(project), headers={"etag": _tag(project)})
 
 
-def _tag(it: Project) -> str:
-    return '"' + hashlib.sha256(msgspec.json.encode(it)).hexdigest()[:16] + '"'
+def _tag(project: Project) -> str:
+    digest = hashlib.sha256(msgspec.json.encode(project)).hexdigest()
+    return f'"{digest[:16]}"'
 
 
 async def _expected(call: Call) -> int | None:
@@ -194,13 +196,13 @@ async def _expected(call: Call) -> int | None:
     tag = tag_of(call.request)
     if tag is None:
         return None
-    it = await projects.find(call.services, call.actor, call.key)
-    if f'"{tag}"' != _tag(it):
+    project = await projects.find(call.services, call.actor, call.key)
+    if f'"{tag}"' != _tag(project):
         raise VersionMismatch(
-            f"project {it.id} has changed since you read it",
+            f"project {project.id} has changed since you read it",
             hint="read it again, then repeat the change",
         )
-    return it.updated_us
+    return project.updated_us
 
 
 @Endpoint(
@@ -218,43 +220,43 @@ async def create_credential(call: Call) -> Response:
 
     Only this response contains its secret.
     """
-    given = await call.body(CredentialIn, optional=True)
-    made, secret = await credentials.create(
+    body = await call.body(CredentialIn, optional=True)
+    credential, secret = await credentials.create(
         call.services,
         call.actor,
-        name=given.name,
-        scopes=None if given.scopes is None else compat.own_scopes(given.scopes),
-        project=given.project,
-        expires_us=_expiry(call, given),
-        given=_given_key(given),
+        name=body.name,
+        scopes=None if body.scopes is None else compat.own_scopes(body.scopes),
+        project=body.project,
+        expires_us=_expiry(call, body),
+        given=_imported_key(body),
     )
-    headers = {"location": f"/api/v1/credentials/{made.id}"}
-    return answer(views.credential(made, secret), 201, headers)
+    headers = {"location": f"/api/v1/credentials/{credential.id}"}
+    return answer(views.credential(credential, secret), 201, headers)
 
 
-def _given_key(given: CredentialIn) -> tuple[str, str] | None:
-    if given.api_key is not None and given.api_secret is not None:
-        return given.api_key, given.api_secret
-    if given.api_key is given.api_secret:
+def _imported_key(body: CredentialIn) -> tuple[str, str] | None:
+    if body.api_key is not None and body.api_secret is not None:
+        return body.api_key, body.api_secret
+    if body.api_key is None and body.api_secret is None:
         return None
-    name = "/api_secret" if given.api_secret is None else "/api_key"
-    problem = FieldProblem(name, "is missing", hint="give both, or neither for a new key")
+    pointer = "/api_secret" if body.api_secret is None else "/api_key"
+    problem = FieldProblem(pointer, "is missing", hint="give both, or neither for a new key")
     raise ValidationError("the credential can't be stored", problems=(problem,))
 
 
-def _expiry(call: Call, given: CredentialIn) -> int | None:
-    if given.expires_at is not None and given.expires_in is not None:
+def _expiry(call: Call, body: CredentialIn) -> int | None:
+    if body.expires_at is not None and body.expires_in is not None:
         problem = FieldProblem("/expires_in", "can't be combined with expires_at", hint="give one")
         raise ValidationError("the expiry is given twice", problems=(problem,))
-    if given.expires_in is not None:
-        if not 0 < given.expires_in <= 100 * YEAR_S:
+    if body.expires_in is not None:
+        if not 0 < body.expires_in <= 100 * YEAR_S:
             problem = FieldProblem("/expires_in", "is out of range", hint="seconds, more than 0")
             raise ValidationError("the expiry can't be used", problems=(problem,))
-        return call.services.clock.now_us() + int(given.expires_in * US)
-    if given.expires_at is None:
+        return call.services.clock.now_us() + int(body.expires_in * US)
+    if body.expires_at is None:
         return None
     try:
-        return call.time(given.expires_at)
+        return call.time(body.expires_at)
     except ValueError as error:
         problem = FieldProblem("/expires_at", str(error), hint=TIME_HINT)
         raise ValidationError("the expiry can't be read", problems=(problem,)) from None
@@ -274,7 +276,7 @@ async def list_credentials(call: Call) -> Response:
 @Endpoint("GET /credentials/{id}", "credentials_get", "admin", answer=CredentialOut)
 async def get_credential(call: Call) -> Response:
     """Show a credential without its secret."""
-    return _credential(await credentials.get(call.services, call.actor, call.key))
+    return _credential_answer(await credentials.get(call.services, call.actor, call.key))
 
 
 @Endpoint(
@@ -287,9 +289,11 @@ async def get_credential(call: Call) -> Response:
 )
 async def change_credential(call: Call) -> Response:
     """Replace the scopes of a credential."""
-    given = await call.body(CredentialPatch)
-    scopes = compat.own_scopes(given.scopes)
-    return _credential(await credentials.set_scopes(call.services, call.actor, call.key, scopes))
+    body = await call.body(CredentialPatch)
+    scopes = compat.own_scopes(body.scopes)
+    return _credential_answer(
+        await credentials.set_scopes(call.services, call.actor, call.key, scopes)
+    )
 
 
 @Endpoint("DELETE /credentials/{id}", "credentials_revoke", "admin")
@@ -313,10 +317,10 @@ async def rotate_credential(call: Call) -> Response:
 
     The old secret remains valid for the grace period.
     """
-    given = await call.body(RotateIn, optional=True)
-    it, secret = await credentials.rotate(call.services, call.actor, call.key, given.grace)
-    return answer(views.credential(it, secret))
+    body = await call.body(RotateIn, optional=True)
+    credential, secret = await credentials.rotate(call.services, call.actor, call.key, body.grace)
+    return answer(views.credential(credential, secret))
 
 
-def _credential(it: Credential) -> Response:
-    return answer(views.credential(it))
+def _credential_answer(credential: Credential) -> Response:
+    return answer(views.credential(credential))

@@ -73,18 +73,16 @@ _RUN_QUERY = (
     ),
 )
 _DOWNSTREAM = Param("downstream", "Add the runs that gave up waiting for it.", {"type": "boolean"})
+_ATTEMPT = Param(
+    "attempt",
+    "Which attempt; default: the last.",
+    {"type": "integer", "minimum": 1, "maximum": 1_000_000},
+)
+_BYTE_OFFSET = {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET}
 _OUTPUT_QUERY = (
     Param("follow", "Server-sent events until the run ends.", {"type": "boolean"}),
-    Param(
-        "attempt",
-        "Which attempt; default: the last.",
-        {"type": "integer", "minimum": 1, "maximum": 1_000_000},
-    ),
-    Param(
-        "offset",
-        "Number of bytes to skip.",
-        {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET},
-    ),
+    _ATTEMPT,
+    Param("offset", "Number of bytes to skip.", _BYTE_OFFSET),
 )
 
 
@@ -98,23 +96,23 @@ async def list_runs(call: Call) -> Response:
     before = _cursor(call)
     lines: dict[str, str] = {}
     if text := call.typed("grep"):
-        found, lines, rest = await text_search.runs_with(
+        stored_runs, lines, last_key = await text_search.runs_with(
             call.services, call.actor, where, text, limit=limit, before=before
         )
-        more = rest.id if rest else None
+        next_cursor = last_key.id if last_key else None
     else:
-        found = await runs.list_all(call.services, call.actor, where, limit + 1, before)
-        more = found[limit - 1].id if len(found) > limit else None
-    shown = await explained_runs(call.services, found[:limit])
+        stored_runs = await runs.list_all(call.services, call.actor, where, limit + 1, before)
+        next_cursor = stored_runs[limit - 1].id if len(stored_runs) > limit else None
+    shown = await explained_runs(call.services, stored_runs[:limit])
     if text:
-        shown = [replace(one, matching_line=lines[one.id]) for one in shown]
+        shown = [replace(run, matching_line=lines[run.id]) for run in shown]
     included = call.words("include", _INCLUDED)
     if "work" in included:
-        shown = await _with_work(call, found[:limit], shown)
+        shown = await _with_work(call, stored_runs[:limit], shown)
     if "node_name" in included:
         shown = await _with_node_names(call, shown)
     total = await future_runs.count(call.services, call.actor, where) if where.future else UNSET
-    return answer(shown, page=PageOut(limit=limit, next=more, total=total))
+    return answer(shown, page=PageOut(limit=limit, next=next_cursor, total=total))
 
 
 @Endpoint("GET /runs/{id}", "runs_get", "read", query=(_DOWNSTREAM,), answer=RunOut)
@@ -123,32 +121,37 @@ async def get_run(call: Call) -> Response:
     run = await runs.get(call.services, call.actor, call.key)
     job = await _job(call, run)
     shown = views.run(run, job, await runs.attempts(call.services, run))
-    received = views.run_input(await runs.input_of(call.services, call.actor, run))
+    run_input = views.run_input(await runs.input_of(call.services, call.actor, run))
     why = shown.why if job is None else await why_run(call.services, run, job)
     needs = [] if job is None else await slot_graph.run_needs(call.services, call.actor, job, run)
     shown = replace(shown, needs=tuple(map(views.need, needs)))
     [shown] = await _with_work(call, [run], [shown])
     if call.flag("downstream") and job is not None:
-        found = await slot_graph.run_downstream(call.services, call.actor, job, run)
-        behind = [it for it, _ in found.runs]
-        shown = replace(
-            shown, downstream=await views.downstream(call.services, behind, more=found.has_more)
-        )
-    return answer((await _with_node_names(call, [replace(shown, input=received, why=why)]))[0])
+        blocked = await slot_graph.run_downstream(call.services, call.actor, job, run)
+        blocked_runs = [blocked_run for blocked_run, _ in blocked.runs]
+        downstream = await views.downstream(call.services, blocked_runs, more=blocked.has_more)
+        shown = replace(shown, downstream=downstream)
+    shown = replace(shown, input=run_input, why=why)
+    [shown] = await _with_node_names(call, [shown])
+    return answer(shown)
 
 
 async def _with_work(call: Call, stored: list[Run], shown: list[RunOut]) -> list[RunOut]:
-    works = {
+    works = await runs.works_of(call.services, call.actor, stored)
+    works_by_run_id = {
         key.id: WorkOut(id=work.key.id, run=work.deciding.id, state=work.deciding.state)
-        for key, work in (await runs.works_of(call.services, call.actor, stored)).items()
+        for key, work in works.items()
     }
-    return [replace(run, work=works[run.id]) for run in shown]
+    return [replace(run, work=works_by_run_id[run.id]) for run in shown]
 
 
 async def _with_node_names(call: Call, shown: list[RunOut]) -> list[RunOut]:
-    ids = [str(one.node) for one in shown]  # type: ignore[attr-defined]
-    names = await nodes.names(call.services, call.actor, ids)
-    return [replace(one, node_name=names.get(it)) for one, it in zip(shown, ids, strict=True)]
+    node_ids = [str(run.node) for run in shown]  # type: ignore[attr-defined]
+    names = await nodes.names(call.services, call.actor, node_ids)
+    return [
+        replace(run, node_name=names.get(node_id))
+        for run, node_id in zip(shown, node_ids, strict=True)
+    ]
 
 
 @Endpoint(
@@ -156,8 +159,8 @@ async def _with_node_names(call: Call, shown: list[RunOut]) -> list[RunOut]:
     "runs_lines",
     "read",
     query=(
-        _OUTPUT_QUERY[1],
-        Param("before", "Only lines that begin before this byte offset.", _OUTPUT_QUERY[2].schema),
+        _ATTEMPT,
+        Param("before", "Only lines that begin before this byte offset.", _BYTE_OFFSET),
         Param(
             "limit",
             "Maximum lines (default: 100).",
@@ -172,20 +175,21 @@ async def get_lines(call: Call) -> Response:
     run = await runs.get(call.services, call.actor, call.key)
     attempt = call.integer("attempt", run.attempt, 1, 1_000_000)
     before = call.integer("before", 0, 0, MAX_OFFSET) if call.typed("before") else None
-    most = (call.integer("limit", 100, 1, MAX_LINES), LINES_BYTES)
-    found = await output_lines.excerpt(call.services, run, attempt, before, most)
+    limit = call.integer("limit", 100, 1, MAX_LINES)
+    excerpt = await output_lines.excerpt(call.services, run, attempt, before, (limit, LINES_BYTES))
     lines = tuple(
         LineOut(
             number=number,
-            offset=it.offset,
-            stream=it.stream,
-            at=iso(it.at_us),
-            text=it.data.decode(errors="replace"),
-            cut=it.cut,
+            offset=line.offset,
+            stream=line.stream,
+            at=iso(line.at_us),
+            text=line.data.decode(errors="replace"),
+            cut=line.cut,
         )
-        for number, it in enumerate(found.lines, found.first)
-    )[-most[0] :]
-    return answer(LinesOut(attempt=attempt, total=found.total, size=found.size, lines=lines))
+        for number, line in enumerate(excerpt.lines, excerpt.first)
+    )
+    shown = LinesOut(attempt=attempt, total=excerpt.total, size=excerpt.size, lines=lines[-limit:])
+    return answer(shown)
 
 
 @Endpoint(
@@ -205,14 +209,16 @@ async def get_output(call: Call) -> Response:
     run = await runs.get(call.services, call.actor, call.key)
     attempt = call.integer("attempt", run.attempt, 1, 1_000_000)
     offset = call.integer("offset", 0, 0, MAX_OFFSET)
-    events = "text/event-stream" in call.request.headers.get("accept", "")
     resumed = _last_event(call)
-    if call.flag("follow") or (events and call.flag("follow") is not False):
+    follows = call.flag("follow")
+    if follows is None:
+        follows = "text/event-stream" in call.request.headers.get("accept", "")
+    if follows:
         # Follow only the given attempt, or else all attempts from the current one on.
         only = attempt if call.query("attempt") else None
         if resumed is not None:
-            attempt = resumed[0] or attempt
-            offset = resumed[1]
+            resumed_attempt, offset = resumed
+            attempt = resumed_attempt or attempt
         job = await _job(call, run)
         call.held.enter_context(call.share.following())
         return StreamingResponse(
@@ -232,12 +238,12 @@ def _last_event(call: Call) -> tuple[int, int] | None:
     text = call.request.headers.get("last-event-id")
     if not text:
         return None
-    found = _EVENT_ID.match(text)
-    if not found:
+    match = _EVENT_ID.match(text)
+    if not match:
         raise UserError(
             "Last-Event-ID can't be read", hint="send the id of the last event, like 1-4096"
         )
-    return int(found.group(1) or 0), int(found.group(2))
+    return int(match.group(1) or 0), int(match.group(2))
 
 
 @Endpoint("POST /runs/{id}/cancel", "runs_cancel", "run", answer=RunOut, errors=(409,))
@@ -260,35 +266,39 @@ async def cancel_run(call: Call) -> Response:
 async def retry_run(call: Call) -> Response:
     """Start a new run with the slot and the parameters of one that has ended."""
     services = call.services
-    behind = None
-    if (await call.body(RunRetryIn, optional=True)).downstream:
+    downstream = None
+    body = await call.body(RunRetryIn, optional=True)
+    if body.downstream:
         run, started, has_more = await runs.retry_downstream(services, call.actor, call.key)
-        behind = await views.downstream(services, started, more=has_more)
+        downstream = await views.downstream(services, started, more=has_more)
     else:
         run = await runs.retry(services, call.actor, call.key)
-    shown = replace(views.run(run, await _job(call, run)), downstream=behind or UNSET)
+    shown = replace(views.run(run, await _job(call, run)), downstream=downstream or UNSET)
     return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **call.notes)
 
 
 async def _job(call: Call, run: Run) -> Job | None:
-    found = await jobs.by_ids(call.services, call.actor, [run.key.job_id])
-    return found[0] if found else None
+    visible_jobs = await jobs.by_ids(call.services, call.actor, [run.key.job_id])
+    return visible_jobs[0] if visible_jobs else None
 
 
 def _future(call: Call) -> bool | None:
     """Return the parameter. An older command line would take a future run as the latest one."""
-    wanted = call.flag("future")
-    return False if wanted is None and call.format < Since.FUTURE_RUNS else wanted
+    future = call.flag("future")
+    if future is None and call.format < Since.FUTURE_RUNS:
+        return False
+    return future
 
 
 async def _filter(call: Call) -> RunFilter | None:
     """Return the filter of the query; None if no run can match it."""
-    owner = call.typed("project")
+    project_key = call.typed("project")
     ids = await project_ids(call)
     job_id = None
-    wanted = call.typed("job")
-    if wanted is not None:
-        job_id = (await jobs.get(call.services, call.actor, wanted, owner)).id
+    job_key = call.typed("job")
+    if job_key is not None:
+        job = await jobs.get(call.services, call.actor, job_key, project_key)
+        job_id = job.id
     where = RunFilter(
         project_ids=ids,
         job_id=job_id,
@@ -312,10 +322,12 @@ async def _filter(call: Call) -> RunFilter | None:
 
 async def _nodes(call: Call) -> tuple[str, ...]:
     """Return the ids of the nodes in the query. A name or host means all nodes that ever had it."""
-    wanted = {word.strip() for word in (call.typed("node") or "").split(",")} - {""}
-    if not wanted:
+    text = call.typed("node") or ""
+    keys = {word.strip() for word in text.split(",")} - {""}
+    if not keys:
         return ()
-    return tuple(sorted(wanted | await nodes.ids_of(call.services, call.actor, wanted)))
+    node_ids = await nodes.ids_of(call.services, call.actor, keys)
+    return tuple(sorted(keys | node_ids))
 
 
 def _cursor(call: Call) -> RunKey | None:

@@ -70,29 +70,41 @@ class SecretOut(Out, frozen=True, kw_only=True):
     used_by: tuple[str, ...] | UnsetType = UNSET
 
 
-async def _shown(services: Services, found: list[Secret]) -> list[SecretOut]:
-    owners = await by_ids(services, {one.project_id for one in found})
+async def _shown(services: Services, stored_secrets: list[Secret]) -> list[SecretOut]:
+    projects = await by_ids(services, {secret.project_id for secret in stored_secrets})
     return [
         SecretOut(
-            name=one.name,
-            project_id=one.project_id,
-            project=owners[one.project_id].name if one.project_id in owners else "",
-            hosts=one.hosts,
-            key_id=one.key_id,
-            created_at=iso(one.created_us) or "",
-            updated_at=iso(one.updated_us) or "",
+            name=secret.name,
+            project_id=secret.project_id,
+            project=projects[secret.project_id].name if secret.project_id in projects else "",
+            hosts=secret.hosts,
+            key_id=secret.key_id,
+            created_at=iso(secret.created_us) or "",
+            updated_at=iso(secret.updated_us) or "",
         )
-        for one in found
+        for secret in stored_secrets
     ]
 
 
-async def _detailed(call: Call, found: list[Secret]) -> list[SecretOut]:
-    shown = await _shown(call.services, found)
+async def _detailed(call: Call, stored_secrets: list[Secret]) -> list[SecretOut]:
+    shown = await _shown(call.services, stored_secrets)
     if not call.words("include", ("used_by",)):
         return shown
-    owners = {one.project_id for one in found}
-    users = {it: await secrets.users(call.services, call.actor, it) for it in owners}
-    return [replace(it, used_by=(*users[it.project_id].get(it.name, {}).values(),)) for it in shown]
+    project_ids = {secret.project_id for secret in stored_secrets}
+    users_by_project = {
+        project_id: await secrets.users(call.services, call.actor, project_id)
+        for project_id in project_ids
+    }
+    detailed = []
+    for secret in shown:
+        job_names = users_by_project[secret.project_id].get(secret.name, {})
+        detailed.append(replace(secret, used_by=tuple(job_names.values())))
+    return detailed
+
+
+async def _secret_answer(call: Call, secret: Secret) -> Response:
+    [shown] = await _shown(call.services, [secret])
+    return answer(shown)
 
 
 _INCLUDE = Param("include", "Fields to add, separated by commas.", some_of(("used_by",)))
@@ -111,16 +123,16 @@ async def list_secrets(call: Call) -> Response:
     """List secrets without their values."""
     paging = Paging(call, int, str)
     key = attrgetter("project_id", "name")
-    whole, _ = await secrets.list_all(call.services, call.actor, WHOLE, call.typed("project"))
-    part, count = paging.part(whole, key)
+    all_secrets, _ = await secrets.list_all(call.services, call.actor, WHOLE, call.typed("project"))
+    part, count = paging.part(all_secrets, key)
     return await paging.answer(await _detailed(call, part), count, [*map(key, part)])
 
 
 @Endpoint("GET /secrets/{id}", "secrets_get", "read", query=(PROJECT,), answer=SecretOut, key=_NAME)
 async def get_secret(call: Call) -> Response:
     """Show a secret without its value."""
-    found = await secrets.get(call.services, call.actor, call.key, call.typed("project"))
-    return answer((await _shown(call.services, [found]))[0])
+    secret = await secrets.get(call.services, call.actor, call.key, call.typed("project"))
+    return await _secret_answer(call, secret)
 
 
 @Endpoint(
@@ -135,16 +147,16 @@ async def get_secret(call: Call) -> Response:
 )
 async def put_secret(call: Call) -> Response:
     """Create a secret, or replace its value."""
-    given = await call.body(SecretIn)
-    stored = await secrets.put(
+    body = await call.body(SecretIn)
+    secret = await secrets.put(
         call.services,
         call.actor,
         call.key,
-        given.value,
-        given.hosts,
+        body.value,
+        body.hosts,
         project=call.typed("project"),
     )
-    return answer((await _shown(call.services, [stored]))[0])
+    return await _secret_answer(call, secret)
 
 
 @Endpoint(
@@ -161,11 +173,11 @@ async def rotate_secret(call: Call) -> Response:
 
     Its hosts don't change.
     """
-    given = await call.body(NewValueIn)
-    stored = await secrets.rotate(
-        call.services, call.actor, call.key, given.value, call.typed("project")
+    body = await call.body(NewValueIn)
+    secret = await secrets.rotate(
+        call.services, call.actor, call.key, body.value, call.typed("project")
     )
-    return answer((await _shown(call.services, [stored]))[0])
+    return await _secret_answer(call, secret)
 
 
 @Endpoint(

@@ -25,19 +25,24 @@ async def preview_crontab(call: Call) -> Response:
     """Convert the text of a crontab to jobs, without storing them."""
     from everbell.usecases.importing import crontabs  # other commands start faster without it
 
-    given = await call.body(CrontabIn)
-    paste = crontabs.Paste(given.text, given.timezone, given.system, given.project)
-    it = await crontabs.preview(call.services, call.actor, paste)
-    owner = {} if given.project is None else {"project": given.project}
-    found = [(one.line, one.level, one.message, one.hint) for one in it.crontab.findings]
-    found += [(0, one.level, one.message, one.hint) for one in it.remarks]
+    body = await call.body(CrontabIn)
+    paste = crontabs.Paste(body.text, body.timezone, body.system, body.project)
+    preview = await crontabs.preview(call.services, call.actor, paste)
+    project_field = {} if body.project is None else {"project": body.project}
+    line_remarks = [
+        RemarkOut(
+            line=finding.line, level=finding.level, message=finding.message, hint=finding.hint
+        )
+        for finding in preview.crontab.findings
+    ]
+    general_remarks = [
+        RemarkOut(line=0, level=remark.level, message=remark.message, hint=remark.hint)
+        for remark in preview.remarks
+    ]
     shown = CrontabOut(
-        jobs=tuple(body | owner for body in it.bodies),
-        existing=tuple(it.existing),
-        remarks=tuple(
-            RemarkOut(line=line, level=level, message=message, hint=hint)
-            for line, level, message, hint in found
-        ),
+        jobs=tuple(job_body | project_field for job_body in preview.bodies),
+        existing=tuple(preview.existing),
+        remarks=(*line_remarks, *general_remarks),
     )
     return answer(shown)
 
@@ -45,8 +50,8 @@ async def preview_crontab(call: Call) -> Response:
 @Endpoint("GET /settings", "settings_list", "admin", answer=list[SettingOut])
 async def list_settings(call: Call) -> Response:
     """List the settings of the node that answers, without secret values."""
-    found = await settings.visible(call.services, call.actor)
-    return answer([SettingOut(**one._asdict()) for one in found])
+    visible_settings = await settings.visible(call.services, call.actor)
+    return answer([SettingOut(**setting._asdict()) for setting in visible_settings])
 
 
 @Endpoint("GET /jobs/{id}/alerts", "jobs_alerts", "read", query=(PROJECT,), answer=list[AlertOut])
@@ -59,9 +64,11 @@ async def list_alerts(call: Call) -> Response:
     actor = call.actor
     job = await jobs.get(services, actor, call.key, call.typed("project"))
     is_alert = kind_of(job.definition.action).sends_messages
+    alerts = [job] if is_alert else await deliveries.covering(services, actor, job)
     shown = []
-    for alert in [job] if is_alert else await deliveries.covering(services, actor, job):
-        last = await deliveries.last(services, actor, alert)
-        run, error = (None, "") if last is None else (views.run(last.run, alert), last.error)
+    for alert in alerts:
+        delivery = await deliveries.last(services, actor, alert)
+        run = None if delivery is None else views.run(delivery.run, alert)
+        error = "" if delivery is None else delivery.error
         shown.append(AlertOut(id=alert.id, name=alert.name, last_delivery=run, error=error))
     return answer(shown)

@@ -36,23 +36,23 @@ async def list_versions(call: Call) -> Response:
     actions = bool(call.flag("actions"))
     limit = call.limit()
     before = call.integer("cursor", 0, 1, 1 << 53)
-    found = await versions.entries(
+    entries = await versions.entries(
         call.services, call.actor, job, limit + 1, actions=actions, before=before
     )
     shown = [
         VersionOut(
-            version=it.stored.version,
-            since=iso(it.stored.since_us),
-            enabled=it.stored.enabled,
-            fields=tuple(map(field_out, it.fields)),
-            who=it.who,
-            by_key=it.by_key,
-            has_action=it.has_action,
+            version=entry.stored.version,
+            since=iso(entry.stored.since_us),
+            enabled=entry.stored.enabled,
+            fields=tuple(map(field_out, entry.fields)),
+            who=entry.who,
+            by_key=entry.by_key,
+            has_action=entry.has_action,
         )
-        for it in found[:limit]
+        for entry in entries[:limit]
     ]
-    rest = str(shown[-1].version) if len(found) > limit else None
-    return answer(shown, page=PageOut(limit=limit, next=rest))
+    next_cursor = str(shown[-1].version) if len(entries) > limit else None
+    return answer(shown, page=PageOut(limit=limit, next=next_cursor))
 
 
 @Endpoint(

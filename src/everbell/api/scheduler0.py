@@ -28,7 +28,7 @@ from everbell.usecases.runs import runs
 
 NOT_SUPPORTED = requests.NOT_SUPPORTED
 _HEADER = "x-account-id"
-_OWN = {one.route: one for one in OWN}
+_OWN_BY_ROUTE = {endpoint.route: endpoint for endpoint in OWN}
 
 
 def is_client(scope: Scope) -> bool:
@@ -46,9 +46,9 @@ class ClientRoutes(BaseRoute):
         """Return the first route that matches."""
         if scope["type"] == "http" and is_client(scope):
             for route in self._routes:
-                match, found = route.matches(scope)
+                match, child_scope = route.matches(scope)
                 if match is Match.FULL:
-                    return match, found
+                    return match, child_scope
         return Match.NONE, {}
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -61,7 +61,7 @@ def with_message(problem: Response) -> Response:
     body = msgspec.json.decode(problem.body)
     hint = f" ({body['hint']})" if body["hint"] else ""
     body |= {"success": False, "message": body["detail"] + hint}
-    headers = {name: it for name, it in problem.headers.items() if name != "content-length"}
+    headers = {name: value for name, value in problem.headers.items() if name != "content-length"}
     return Response(msgspec.json.encode(body), problem.status_code, headers)
 
 
@@ -98,14 +98,14 @@ async def _call_own(
     call: Call, route: str, key: object = "", *, body: Any = None, **query: object
 ) -> dict[str, Any]:
     """Return the response of Everbell's own API. Raises ForbiddenError, and errors of the route."""
-    endpoint = _OWN[route]
+    endpoint = _OWN_BY_ROUTE[route]
     if endpoint.scope is not None:
         call.actor.require(endpoint.scope)
-    given = {name: value for name, value in query.items() if value is not None}
+    parameters = {name: value for name, value in query.items() if value is not None}
     scope = {
         **call.request.scope,
         "path_params": {"id": str(key)},
-        "query_string": urlencode(given).encode(),
+        "query_string": urlencode(parameters).encode(),
     }
     raw = b"" if body is None else msgspec.json.encode(body)
     response = await endpoint.handler(replace(call, request=Request(scope), _raw=raw))
@@ -114,14 +114,15 @@ async def _call_own(
 
 def _endpoint(route: requests.Route) -> Endpoint:
     query = tuple(Param(name, "") for name in route.query)
-    return Endpoint(
+    declaration = Endpoint(
         route.name, route.name, route.scope, query=query, status=route.status, large=True
-    )(partial(_respond, route))
+    )
+    return declaration(partial(_respond, route))
 
 
 ENDPOINTS = tuple(
-    _endpoint(one)
+    _endpoint(member)
     for module in (records, jobs)
-    for one in vars(module).values()
-    if isinstance(one, requests.Route)
+    for member in vars(module).values()
+    if isinstance(member, requests.Route)
 )

@@ -56,21 +56,31 @@ async def _deliver(call: Call, job: Job) -> Response:
         return answer(None)
     if header("content-encoding", "identity").lower() != "identity":
         raise MediaTypeError("the body is compressed", hint="send it without Content-Encoding")
-    event = next(filter(None, map(header, _EVENT_HEADERS)), "")
+    event = _first_header(call, _EVENT_HEADERS) or ""
     try:
         body = await read_body(call.request, MAX_BYTES, services.settings.api.body_timeout)
         delivery = start_urls.Delivery(
             body=body,
             data=await services.offload.run(lambda: _data(body, header("content-type", ""))),
-            id=next(filter(None, map(header, DELIVERY_HEADERS)), None),
+            id=_first_header(call, DELIVERY_HEADERS),
             event=event if _EVENT.fullmatch(event) else "",
         )
         run, is_repeat = await start_urls.start(services, call.actor, job, delivery)
     except LimitError:
         message = f"the body is longer than {MAX_BYTES} bytes, as sent or as JSON"
         raise LimitError(message, hint="send an id, and let the job fetch the rest") from None
-    headers = {"location": f"/api/v1/runs/{run.id}"} | (REPLAYED if is_repeat else {})
+    headers = {"location": f"/api/v1/runs/{run.id}"}
+    if is_repeat:
+        headers |= REPLAYED
     return answer({"id": run.id, "state": run.state}, 201, headers)
+
+
+def _first_header(call: Call, names: tuple[str, ...]) -> str | None:
+    """Return the value of the first of these headers that isn't missing or empty."""
+    for name in names:
+        if value := call.request.headers.get(name):
+            return value
+    return None
 
 
 def _data(body: bytes, content_type: str) -> Any:
@@ -86,15 +96,15 @@ def _data(body: bytes, content_type: str) -> Any:
         raise MediaTypeError("the body is not text", hint=hint) from None
     if not text.strip():
         return msgspec.UNSET
-    kind = content_type.partition(";")[0].strip().lower()
-    if kind.endswith(("/json", "+json")):
+    media_type = content_type.partition(";")[0].strip().lower()
+    if media_type.endswith(("/json", "+json")):
         return decode(text.encode(), None)
-    if kind not in {"", _FORM}:
+    if media_type not in {"", _FORM}:
         return text
     # `curl -d` declares everything as a form.
     if text.lstrip().startswith(("{", "[")):
         return decode(text.encode(), None)
-    return _fields(text) if kind else text
+    return _fields(text) if media_type else text
 
 
 def _fields(text: str) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 from collections.abc import AsyncGenerator, AsyncIterator
+from typing import NamedTuple
 
 from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
@@ -28,12 +29,12 @@ async def plain(services: Services, run: Run, attempt: int, offset: int) -> Asyn
     """Yield an attempt's output from a byte offset on."""
     while True:
         chunks = await runs.output(services, run, attempt, offset)
-        fresh = list(_from(chunks, offset))
-        if not fresh:
+        pieces = _pieces_from(chunks, offset)
+        if not pieces:
             return
-        for at, chunk, data in fresh:
-            yield data
-            offset = max(at + len(data), chunk.offset + len(chunk.data))
+        for piece in pieces:
+            yield piece.data
+            offset = piece.offset + len(piece.data)
 
 
 async def follow(
@@ -47,7 +48,7 @@ async def follow(
     expires meanwhile, the stream ends with an ``error`` event.
     """
     services = call.services
-    attempt, at = start
+    attempt, offset = start
     decoders = _Decoders()
     silent_s = 0.0
     unchecked_s = 0.0
@@ -58,13 +59,13 @@ async def follow(
             # Read the state before the output, so that the output of an ended run is complete.
             run = await runs.get(services, call.actor, run.id)
             wrote = False
-            async for text, end in _events(services, run, attempt, at, decoders):
+            async for text, end in _events(services, run, attempt, offset, decoders):
                 wrote = True
-                at = end
+                offset = end
                 yield text
             if run.attempt > attempt and only is None and not wrote:
-                attempt = attempt + 1
-                at = 0
+                attempt += 1
+                offset = 0
                 decoders = _Decoders()
                 continue
             if not wrote and (run.state in FINAL or run.attempt > attempt):
@@ -101,18 +102,27 @@ class _Decoders:
 async def _events(
     services: Services, run: Run, attempt: int, offset: int, decoders: _Decoders
 ) -> AsyncIterator[tuple[bytes, int]]:
-    for at, chunk, data in _from(await runs.output(services, run, attempt, offset), offset):
-        end = at + len(data)
-        text = decoders.decode(chunk.stream, data)
-        shown = {"attempt": attempt, "offset": at, "stream": chunk.stream, "text": text}
+    chunks = await runs.output(services, run, attempt, offset)
+    for piece in _pieces_from(chunks, offset):
+        end = piece.offset + len(piece.data)
+        text = decoders.decode(piece.stream, piece.data)
+        shown = {"attempt": attempt, "offset": piece.offset, "stream": piece.stream, "text": text}
         yield event("output", shown, f"{attempt}-{end}"), end
 
 
-def _from(chunks: list[OutputChunk], offset: int) -> list[tuple[int, OutputChunk, bytes]]:
+class _Piece(NamedTuple):
+    """A stored chunk of output, or its end. ``offset`` is that of the first byte of ``data``."""
+
+    offset: int
+    stream: str
+    data: bytes
+
+
+def _pieces_from(chunks: list[OutputChunk], offset: int) -> list[_Piece]:
     """Remove the bytes before the offset."""
-    fresh = []
+    pieces = []
     for chunk in chunks:
         skip = max(0, offset - chunk.offset)
         if skip < len(chunk.data):
-            fresh.append((chunk.offset + skip, chunk, chunk.data[skip:]))
-    return fresh
+            pieces.append(_Piece(chunk.offset + skip, chunk.stream, chunk.data[skip:]))
+    return pieces

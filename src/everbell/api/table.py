@@ -53,6 +53,11 @@ _MODULES = (
     routes_setup,
 )
 ENDPOINTS: tuple[Endpoint, ...] = (
-    *(one for module in _MODULES for one in vars(module).values() if isinstance(one, Endpoint)),
+    *(
+        member
+        for module in _MODULES
+        for member in vars(module).values()
+        if isinstance(member, Endpoint)
+    ),
     openapi,
 )

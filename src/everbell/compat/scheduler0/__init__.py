@@ -22,7 +22,10 @@ def _members(replicas: Any) -> list[str]:
     """Return the Raft addresses of all nodes. One node alone needs no cluster."""
     if not isinstance(replicas, list) or len(replicas) < 2:
         return []
-    return [str(one.get("RaftAddress", "")) if isinstance(one, dict) else "" for one in replicas]
+    return [
+        str(replica.get("RaftAddress", "")) if isinstance(replica, dict) else ""
+        for replica in replicas
+    ]
 
 
 SETTINGS = {
@@ -98,9 +101,9 @@ AnyScope = Literal[Scope, "execute"]
 """A scope under either name: ``execute`` is ``run``."""
 
 
-def own_scopes(given: Iterable[AnyScope]) -> frozenset[Scope]:
+def own_scopes(scopes: Iterable[AnyScope]) -> frozenset[Scope]:
     """Return scopes with Everbell's own names."""
-    return frozenset("run" if scope == "execute" else scope for scope in given)
+    return frozenset("run" if scope == "execute" else scope for scope in scopes)
 
 
 def webhook_item(run: Run, data: Any) -> dict[str, Any]:

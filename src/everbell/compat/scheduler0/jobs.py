@@ -40,7 +40,9 @@ from everbell.domain.times import iso, parse_time
 
 EXECUTOR = "scheduler0-executor"
 """The tag of executors. Jobs that use executor 7 have the tag ``scheduler0-executor=7``."""
-_WAITS = {f"scheduler0-without-executor={status}": status for status in ("active", "inactive")}
+_STATUS_BY_TAG = {
+    f"scheduler0-without-executor={status}": status for status in ("active", "inactive")
+}
 """The tags of jobs without an executor, and the status that each stands for."""
 MAX_PASSES = 3
 """How many times the jobs of a changed executor are compared with it."""
@@ -54,10 +56,10 @@ _USES = re.compile(rf"{EXECUTOR}=([0-9]{{1,18}})")
 _TASK = re.compile(r"[0-9]{1,18}(-[0-9]{1,18})?(,[0-9]{1,18}(-[0-9]{1,18})?)*")
 
 
-def _executor(request: ClientRequest, it: Record) -> Record:
-    action = it["action"]
-    return shown(request, it) | {
-        "name": it["name"],
+def _executor(request: ClientRequest, job: Record) -> Record:
+    action = job["action"]
+    return shown(request, job) | {
+        "name": job["name"],
         "type": "webhook_url",
         "webhookUrl": action.get("url"),
         "webhookMethod": action.get("method"),
@@ -67,9 +69,10 @@ def _executor(request: ClientRequest, it: Record) -> Record:
 async def _get_executor(request: ClientRequest, key: object) -> Record:
     """Return the job that is an executor. Raises NotFoundError."""
     with contextlib.suppress(NotFoundError):
-        found: Record = (await request.own("GET /jobs/{id}", key))["data"]
-        if EXECUTOR in found["tags"]:
-            return found
+        response = await request.own("GET /jobs/{id}", key)
+        job: Record = response["data"]
+        if EXECUTOR in job["tags"]:
+            return job
     raise NotFoundError(f"no executor {str(key)[:80]!r}", hint="GET /executors lists them")
 
 
@@ -80,8 +83,8 @@ def _executor_fields(request: ClientRequest, old: Record) -> Record:
         hint = "use webhook_url; Everbell's own jobs can also run commands and write to queues"
         raise ValidationError.of(FieldProblem("/type", f"{kind!r:.40} is not supported", hint=hint))
     method = request.field("webhookMethod") or old.get("method", "POST")
-    given = request.field("webhookHeaders")
-    headers = old.get("headers", {}) if given is None else _headers(given)
+    sent_headers = request.field("webhookHeaders")
+    headers = old.get("headers", {}) if sent_headers is None else _headers(sent_headers)
     fields: Record = {
         "name": request.field("name"),
         "action": webhook(request.field("webhookUrl") or old.get("url"), method, headers),
@@ -98,17 +101,17 @@ def webhook(url: Any, method: Any = "POST", headers: Record | None = None) -> Re
     return {"kind": "http", "batch": method in ("POST", "PUT"), **fields}
 
 
-def _headers(given: Any) -> Record:
+def _headers(headers: Any) -> Record:
     """Return headers from a JSON object, or from a text with such an object or with lines.
 
     Raises ValidationError. The content type is left out, because it is always JSON.
     """
-    if isinstance(given, str):
-        given = _headers_in_text(given)
-    if not isinstance(given, dict):
+    if isinstance(headers, str):
+        headers = _headers_in_text(headers)
+    if not isinstance(headers, dict):
         hint = 'such as {"x-team": "shop"}'
         raise ValidationError.of(FieldProblem("/webhookHeaders", "must be an object", hint=hint))
-    return {name: value for name, value in given.items() if name.lower() != "content-type"}
+    return {name: value for name, value in headers.items() if name.lower() != "content-type"}
 
 
 def _headers_in_text(text: str) -> Record | None:
@@ -129,16 +132,19 @@ def _headers_in_text(text: str) -> Record | None:
 
 def _replacing(old: Record, new: Record) -> Record:
     """Return a patch that replaces an action, with all of its headers."""
-    return new | {"headers": dict.fromkeys(old.get("headers", ())) | new["headers"]}
+    removed_headers = dict.fromkeys(old.get("headers", ()))  # in a patch, None removes a key
+    return new | {"headers": removed_headers | new["headers"]}
 
 
 @route("POST /executors", "write", status=201)
 async def create_executor(request: ClientRequest) -> Record:
     """Create an executor."""
     body = _executor_fields(request, {}) | {"enabled": False, "tags": [EXECUTOR]}
-    made = _executor(request, (await request.own("POST /jobs", body=body))["data"])
-    secret = request.field("webhookSecret")
-    return made | ({"webhookSecret": secret} if secret else {})
+    response = await request.own("POST /jobs", body=body)
+    executor = _executor(request, response["data"])
+    if secret := request.field("webhookSecret"):
+        executor["webhookSecret"] = secret
+    return executor
 
 
 @route("GET /executors", "read", LIST)
@@ -159,7 +165,8 @@ async def change_executor(request: ClientRequest) -> Record:
     executor = await _get_executor(request, request.key)
     fields = _executor_fields(request, executor["action"])
     fields["action"] = _replacing(executor["action"], fields["action"])
-    changed = (await request.own("PATCH /jobs/{id}", executor["id"], body=fields))["data"]
+    response = await request.own("PATCH /jobs/{id}", executor["id"], body=fields)
+    changed = response["data"]
     for _ in range(MAX_PASSES):
         if not await _update_jobs(request, changed):
             break
@@ -174,14 +181,17 @@ async def _update_jobs(request: ClientRequest, executor: Record) -> int:
     count = 0
     offset = 0
     tag = f"{EXECUTOR}={executor['id']}"
-    while users := (await request.own("GET /jobs", tag=tag, offset=offset))["data"]:
-        offset += len(users)
-        for job in users:
+    while True:
+        response = await request.own("GET /jobs", tag=tag, offset=offset)
+        jobs = response["data"]
+        if not jobs:
+            return count
+        offset += len(jobs)
+        for job in jobs:
             if any(job[name] != executor[name] for name in ("action", "timeout")):
                 count += 1
                 with contextlib.suppress(NotFoundError):
                     await request.own("PATCH /jobs/{id}", job["id"], body=_using(executor, job))
-    return count
 
 
 @route("DELETE /executors/{id}", "write", status=204)
@@ -198,38 +208,48 @@ async def delete_executor(request: ClientRequest) -> None:
 # --- jobs ----------------------------------------------------------------------------------------
 
 
-def _job(request: ClientRequest, it: Record) -> Record:
-    schedule = it["schedule"] or ""
-    data = it["data"]
-    once = schedule.startswith("@at ")
-    executors = [found[1] for tag in it["tags"] if (found := _USES.fullmatch(tag))]
-    return shown(request, it) | {
-        "projectId": it["project_id"],
-        "executorId": int(executors[0]) if executors else None,
-        "spec": "" if once else schedule,
-        "startDate": schedule.removeprefix("@at ") if once else it["start_at"],
-        "endDate": it["end_at"],
-        "timezone": it["timezone"],
+def _job(request: ClientRequest, job: Record) -> Record:
+    schedule = job["schedule"] or ""
+    data = job["data"]
+    is_one_time = schedule.startswith("@at ")
+    own_status = "active" if job["enabled"] else "inactive"
+    return shown(request, job) | {
+        "projectId": job["project_id"],
+        "executorId": _executor_id(job),
+        "spec": "" if is_one_time else schedule,
+        "startDate": schedule.removeprefix("@at ") if is_one_time else job["start_at"],
+        "endDate": job["end_at"],
+        "timezone": job["timezone"],
         "data": data if data is None or isinstance(data, str) else _json(data),
-        "retryMax": it["retry"]["max"] if it["retry"] else 0,
-        "status": _kept_status(it) or ("active" if it["enabled"] else "inactive"),
-        "lastExecutionDate": it["last_run"],
+        "retryMax": job["retry"]["max"] if job["retry"] else 0,
+        "status": _tagged_status(job) or own_status,
+        "lastExecutionDate": job["last_run"],
     }
 
 
-def _kept_status(job: Record) -> str:
+def _executor_id(job: Record) -> int | None:
+    for tag in job["tags"]:
+        if match := _USES.fullmatch(tag):
+            return int(match[1])
+    return None
+
+
+def _tagged_status(job: Record) -> str:
     """Return the status of a job that has no executor yet; "" for all other jobs."""
-    kept = [_WAITS[tag] for tag in job["tags"] if tag in _WAITS]
-    return kept[0] if kept and job["action"]["kind"] == "external" else ""
+    statuses = [_STATUS_BY_TAG[tag] for tag in job["tags"] if tag in _STATUS_BY_TAG]
+    if statuses and job["action"]["kind"] == "external":
+        return statuses[0]
+    return ""
 
 
 def _waiting(fields: Record, tags: Sequence[str] = ()) -> Record:
     """Return the fields of a job without an executor: disabled, with its status in a tag."""
     status = fields.get("status", "active")
-    own = [tag for tag, meant in _WAITS.items() if meant == status]
-    if not own:
+    status_tags = [tag for tag, tag_status in _STATUS_BY_TAG.items() if tag_status == status]
+    if not status_tags:
         return fields  # Everbell's own API reports the problem
-    return fields | {"status": "inactive", "tags": [*(it for it in tags if it not in _WAITS), *own]}
+    other_tags = [tag for tag in tags if tag not in _STATUS_BY_TAG]
+    return fields | {"status": "inactive", "tags": [*other_tags, *status_tags]}
 
 
 def _json(value: Any) -> str:
@@ -238,21 +258,23 @@ def _json(value: Any) -> str:
 
 async def _get_job(request: ClientRequest) -> Record:
     """Return a job that is not an executor. Raises NotFoundError."""
-    found: Record = (await request.own("GET /jobs/{id}", request.key))["data"]
-    if EXECUTOR in found["tags"]:
+    response = await request.own("GET /jobs/{id}", request.key)
+    job: Record = response["data"]
+    if EXECUTOR in job["tags"]:
         raise NotFoundError(f"no job {request.key[:80]!r}", hint="it is an executor")
-    return found
+    return job
 
 
-def _fields(given: Record) -> Record:
+def _fields(sent_job: Record) -> Record:
     """Return the fields of a job that Everbell's own API reads, without those that are not set."""
     left_out = {"executorId", "callbackUrl", "executionType", *PEOPLE, *_SHOWN_ONLY}
-    return {
-        name: value
-        for name, value in given.items()
-        if name not in left_out and value is not None and (name == "data" or value != "")
-        if value != _NO_TIME
-    }
+    fields = {}
+    for name, value in sent_job.items():
+        if name in left_out or value is None or value == _NO_TIME:
+            continue
+        if value != "" or name == "data":
+            fields[name] = value
+    return fields
 
 
 def _timed(spec: Any, start: Any, now_us: int) -> Record:
@@ -261,7 +283,11 @@ def _timed(spec: Any, start: Any, now_us: int) -> Record:
     Without ``spec``, it runs only then, or at once if that time has passed. An interval counts from
     then, so that the first run is at this time.
     """
-    fields = {name: value for name, value in (("spec", spec), ("startDate", start)) if value}
+    fields = {}
+    if spec:
+        fields["spec"] = spec
+    if start:
+        fields["startDate"] = start
     if not isinstance(start, str):
         return fields
     try:
@@ -278,8 +304,8 @@ def _timed(spec: Any, start: Any, now_us: int) -> Record:
 
 def _using(executor: Record, old: Record | None = None) -> Record:
     """Return the fields of a job that uses an executor. ``old``: the job before."""
-    before = old["tags"] if old else []
-    tags = [tag for tag in before if not _USES.fullmatch(tag) and tag not in _WAITS]
+    old_tags = old["tags"] if old else []
+    tags = [tag for tag in old_tags if not _USES.fullmatch(tag) and tag not in _STATUS_BY_TAG]
     action = executor["action"]
     return {
         "action": _replacing(old["action"], action) if old else action,
@@ -291,56 +317,62 @@ def _using(executor: Record, old: Record | None = None) -> Record:
 @route("POST /jobs", "write", status=202)
 async def create_jobs(request: ClientRequest) -> str:
     """Create jobs, all or none. Return the id of the request, which names them."""
-    given = request.body if isinstance(request.body, list) else [request.body]
-    if len(given) > request.max_batch:
+    sent_jobs = request.body if isinstance(request.body, list) else [request.body]
+    if len(sent_jobs) > request.max_batch:
         hint = f"at most {request.max_batch} (setting api.max_batch)"
-        raise LimitError(f"{len(given)} jobs in one request", hint=hint)
-    ids = {str(one.get("executorId") or "") for one in given if isinstance(one, dict)} - {""}
+        raise LimitError(f"{len(sent_jobs)} jobs in one request", hint=hint)
+    records = [job for job in sent_jobs if isinstance(job, dict)]
+    ids = {str(job["executorId"]) for job in records if job.get("executorId")}
     if len(ids) > 100:
         raise LimitError(f"{len(ids)} executors in one request", hint="at most 100")
     executors = {key: await _get_executor(request, key) for key in ids}
-    bodies = await request.compute(_new_jobs, request, given, executors)
+    bodies = await request.compute(_new_jobs, request, sent_jobs, executors)
     if not bodies:
         raise ValidationError.of(FieldProblem("", "is an empty list", hint="send at least one job"))
-    made = (await request.own("POST /jobs", body=bodies))["data"]
-    return _task_id([job["id"] for job in made])
+    response = await request.own("POST /jobs", body=bodies)
+    return _task_id([job["id"] for job in response["data"]])
 
 
 def _new_jobs(request: ClientRequest, jobs: Sequence[Any], executors: Record) -> list[Any]:
-    return [_new_job(request, place, job, executors) for place, job in enumerate(jobs)]
+    return [_new_job(request, index, job, executors) for index, job in enumerate(jobs)]
 
 
-def _new_job(request: ClientRequest, place: int, given: Any, executors: Record) -> Any:
+def _new_job(request: ClientRequest, index: int, sent_job: Any, executors: Record) -> Any:
     """Return the body for a new job. Its name is that of the executor, and a random part."""
-    if not isinstance(given, dict):
-        return given  # Everbell's own API reports the problem
-    executor = executors.get(str(given.get("executorId") or ""))
-    fields = _fields(given)
+    if not isinstance(sent_job, dict):
+        return sent_job  # Everbell's own API reports the problem
+    executor = executors.get(str(sent_job.get("executorId") or ""))
+    fields = _fields(sent_job)
     if executor is not None:
         name = executor["name"]
-        used = _using(executor)
+        action_fields = _using(executor)
         if "retryMax" not in fields:
-            used["retry"] = executor["retry"]
-    elif given.get("callbackUrl"):
+            action_fields["retry"] = executor["retry"]
+    elif sent_job.get("callbackUrl"):
         name = "webhook"
-        used = {"action": webhook(given["callbackUrl"])}
+        action_fields = {"action": webhook(sent_job["callbackUrl"])}
     else:
         # This kind of action calls nothing, even if someone enables the job.
         name = "job"
-        used = {"action": {"kind": "external"}}
+        action_fields = {"action": {"kind": "external"}}
         fields = _waiting(fields)
     if not fields.get("spec") and not fields.get("startDate"):
         hint = "give `spec`, `startDate` or both"
-        raise ValidationError.of(FieldProblem(f"/{place}/spec", "is missing", hint=hint))
+        raise ValidationError.of(FieldProblem(f"/{index}/spec", "is missing", hint=hint))
     timed = _timed(fields.pop("spec", ""), fields.pop("startDate", ""), request.now_us)
-    part = hashlib.sha256(f"{request.unique} {place}".encode()).hexdigest()[:12]
-    return {"name": f"{name[:100]} {part}", **used, **timed, **fields}
+    suffix = hashlib.sha256(f"{request.unique} {index}".encode()).hexdigest()[:12]
+    return {"name": f"{name[:100]} {suffix}", **action_fields, **timed, **fields}
 
 
 def _task_id(ids: Sequence[int]) -> str:
     """Return the id of a request that created jobs: their ids, such as ``7`` or ``7-9,12``."""
-    rows = itertools.groupby(enumerate(ids), lambda one: one[1] - one[0])
-    ranges = [[job_id for _, job_id in row] for _, row in rows]
+    ranges: list[list[int]] = []
+    previous_id = None
+    for job_id in ids:
+        if previous_id != job_id - 1:
+            ranges.append([])
+        ranges[-1].append(job_id)
+        previous_id = job_id
     return ",".join(f"{row[0]}-{row[-1]}" if len(row) > 1 else str(row[0]) for row in ranges)
 
 
@@ -352,10 +384,12 @@ async def get_task(request: ClientRequest) -> Record:
         raise missing
     pairs = [part.partition("-") for part in request.key.split(",")]
     ranges = [range(int(first), int(last or first) + 1) for first, _, last in pairs]
-    if sum(map(len, ranges)) not in range(1, MAX_TASK):
+    job_count = sum(map(len, ranges))
+    if not 0 < job_count < MAX_TASK:
         raise missing
     ids = list(itertools.chain(*ranges))
-    first = (await request.own("GET /jobs/{id}", ids[0]))["data"]
+    response = await request.own("GET /jobs/{id}", ids[0])
+    first_job = response["data"]
     return {
         "id": ids[0],
         "requestId": request.key,
@@ -363,7 +397,7 @@ async def get_task(request: ClientRequest) -> Record:
         "output": _json(ids),
         "service": "create_job",
         "state": 2,
-        "dateCreated": first["created_at"],
+        "dateCreated": first_job["created_at"],
     }
 
 
@@ -387,12 +421,14 @@ async def change_job(request: ClientRequest) -> Record:
     job = await _get_job(request)
     patch = await request.compute(_fields, request.body)
     if "spec" in patch or "startDate" in patch:
-        known = _job(request, job) | patch
-        patch |= _timed(known["spec"], known["startDate"], request.now_us)
-    if status := _kept_status(job):
+        merged = _job(request, job) | patch
+        patch |= _timed(merged["spec"], merged["startDate"], request.now_us)
+    if status := _tagged_status(job):
         patch = {"status": status} | patch
-        # External jobs have another default for overlap.
-        patch = {"overlap": "skip"} | patch if executor_id else _waiting(patch, job["tags"])
+        if executor_id:
+            patch = {"overlap": "skip"} | patch  # external jobs have another default
+        else:
+            patch = _waiting(patch, job["tags"])
     if executor_id:
         patch = _using(await _get_executor(request, executor_id), job) | patch
     changed = await request.own("PATCH /jobs/{id}", job["id"], body=patch)
@@ -402,4 +438,5 @@ async def change_job(request: ClientRequest) -> Record:
 @route("DELETE /jobs/{id}", "write", status=204)
 async def delete_job(request: ClientRequest) -> None:
     """Delete a job."""
-    await request.own("DELETE /jobs/{id}", (await _get_job(request))["id"])
+    job = await _get_job(request)
+    await request.own("DELETE /jobs/{id}", job["id"])

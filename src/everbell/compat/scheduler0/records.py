@@ -33,8 +33,11 @@ _STATES: dict[str, tuple[State, ...]] = {
 """What Scheduler0 calls the states of runs. Skipped and missed runs are not executions."""
 
 
-def _project(request: ClientRequest, it: Record) -> Record:
-    return shown(request, it) | {"name": it["name"], "description": it["description"]}
+def _project(request: ClientRequest, project: Record) -> Record:
+    return shown(request, project) | {
+        "name": project["name"],
+        "description": project["description"],
+    }
 
 
 def _project_fields(request: ClientRequest) -> Record:
@@ -45,8 +48,8 @@ def _project_fields(request: ClientRequest) -> Record:
 @route("POST /projects", "write", status=201)
 async def create_project(request: ClientRequest) -> Record:
     """Create a project."""
-    made = await request.own("POST /projects", body=_project_fields(request))
-    return _project(request, made["data"])
+    response = await request.own("POST /projects", body=_project_fields(request))
+    return _project(request, response["data"])
 
 
 @route("GET /projects", "read", LIST)
@@ -58,7 +61,8 @@ async def list_projects(request: ClientRequest) -> Record:
 @route("GET /projects/{id}", "read")
 async def get_project(request: ClientRequest) -> Record:
     """Show a project."""
-    return _project(request, (await request.own("GET /projects/{id}", request.key))["data"])
+    response = await request.own("GET /projects/{id}", request.key)
+    return _project(request, response["data"])
 
 
 @route("PUT /projects/{id}", "write")
@@ -78,22 +82,24 @@ async def delete_project(request: ClientRequest) -> None:
 # --- executions ----------------------------------------------------------------------------------
 
 
-def _execution(request: ClientRequest, it: Run) -> Record:
-    slot = iso(it.key.slot_us)
+def _execution(request: ClientRequest, run: Run) -> Record:
+    slot = iso(run.key.slot_us)
+    numbered_states = enumerate(_STATES.values())
+    state_number = next(number for number, states in numbered_states if run.state in states)
     return {
         # Some clients need a number.
-        "id": int(hashlib.sha256(it.id.encode()).hexdigest()[:12], 16),
+        "id": int(hashlib.sha256(run.id.encode()).hexdigest()[:12], 16),
         "accountId": request.account,
-        "uniqueId": it.id,
-        "state": next(at for at, states in enumerate(_STATES.values()) if it.state in states),
+        "uniqueId": run.id,
+        "state": state_number,
         "nodeId": 0,
-        "jobId": it.key.job_id,
+        "jobId": run.key.job_id,
         "lastExecutionDatetime": slot,
-        "nextExecutionDatetime": iso(it.due_us or it.key.slot_us),
+        "nextExecutionDatetime": iso(run.due_us or run.key.slot_us),
         "jobQueueVersion": 1,
-        "executionVersion": it.attempt,
+        "executionVersion": run.attempt,
         "dateCreated": slot,
-        "dateModified": iso(it.finished_us or it.started_us or it.key.slot_us),
+        "dateModified": iso(run.finished_us or run.started_us or run.key.slot_us),
     }
 
 
@@ -112,12 +118,24 @@ def _time(name: str, text: str) -> int | None:
 @route(
     "GET /executions",
     "read",
-    (*LIST[:3], "orderDirection", "startDate", "endDate", "projectId", "jobId", "state"),
+    (
+        "limit",
+        "offset",
+        "orderBy",
+        "orderDirection",
+        "startDate",
+        "endDate",
+        "projectId",
+        "jobId",
+        "state",
+    ),
 )
 async def list_executions(request: ClientRequest) -> Record:
     """List runs, latest first unless the client wants the earliest."""
     query = request.query
-    state = request.choice("state", *_STATES, "completed").replace("completed", "success")
+    state = request.choice("state", *_STATES, "completed")
+    if state == "completed":
+        state = "success"
     times = ("dateCreated", "lastExecutionDateTime", "nextExecutionDateTime")
     request.choice("orderBy", *times)
     ascending = request.choice("orderDirection", "ASC", "DESC") == "ASC"
@@ -126,19 +144,24 @@ async def list_executions(request: ClientRequest) -> Record:
         "from_us": _time("startDate", query.get("startDate", "")),
         "to_us": _time("endDate", query.get("endDate", "")),
     }
-    if (project := query.get("projectId", "0")) not in ("", "0"):
-        found = await request.own("GET /projects/{id}", project)
-        where["project_ids"] = (found["data"]["id"],)
-    if (job := query.get("jobId", "0")) not in ("", "0"):
-        where["job_id"] = (await request.own("GET /jobs/{id}", job))["data"]["id"]
+    project_key = query.get("projectId", "0")
+    if project_key not in ("", "0"):
+        response = await request.own("GET /projects/{id}", project_key)
+        where["project_ids"] = (response["data"]["id"],)
+    job_key = query.get("jobId", "0")
+    if job_key not in ("", "0"):
+        response = await request.own("GET /jobs/{id}", job_key)
+        where["job_id"] = response["data"]["id"]
     runs = await _runs(request, **where)
-    part = (runs[::-1] if ascending else runs)[request.page.offset :][: request.page.limit]
+    if ascending:
+        runs = runs[::-1]
+    part = runs[request.page.offset :][: request.page.limit]
     return {"total": len(runs), "executions": [_execution(request, run) for run in part]}
 
 
 def _counts(runs: Sequence[Run]) -> dict[str, int]:
-    found = Counter(run.state for run in runs)
-    return {name: sum(found[state] for state in states) for name, states in _STATES.items()}
+    counts = Counter(run.state for run in runs)
+    return {name: sum(counts[state] for state in states) for name, states in _STATES.items()}
 
 
 @route("GET /executions/totals", "read")
@@ -155,12 +178,15 @@ async def get_analytics(request: ClientRequest) -> Record:
     start_us = _time("startDate", f"{date}T{clock}Z") or 0
     start_us -= start_us % _MINUTE_US
     end_us = start_us + 60 * _MINUTE_US
-    minutes: dict[int, list[Run]] = {at: [] for at in range(start_us, end_us, _MINUTE_US)}
+    minutes: dict[int, list[Run]] = {
+        minute_us: [] for minute_us in range(start_us, end_us, _MINUTE_US)
+    }
     for run in await _runs(request, from_us=start_us, to_us=end_us - 1):
-        minutes[run.key.slot_us - run.key.slot_us % _MINUTE_US].append(run)
+        minute_us = run.key.slot_us - run.key.slot_us % _MINUTE_US
+        minutes[minute_us].append(run)
     points = [
-        {"date": iso(at)[:10], "time": iso(at)[11:19], **_counts(runs)}
-        for at, runs in minutes.items()
+        {"date": iso(minute_us)[:10], "time": iso(minute_us)[11:19], **_counts(runs)}
+        for minute_us, runs in minutes.items()
     ]
     return {
         "accountId": request.account,
@@ -176,16 +202,17 @@ async def get_analytics(request: ClientRequest) -> Record:
 # --- credentials and health ----------------------------------------------------------------------
 
 
-def _credential(request: ClientRequest, it: Record) -> Record:
-    secret = it.get("api_secret")
-    return shown(request, it) | {
-        "archived": it["archived"],
-        "apiKey": it["api_key"],
-        "scopes": ["execute" if scope == "run" else scope for scope in it["scopes"]],
-        "expiresAt": it["expires_at"],
-        # The Python client reads the second one, older programs the first.
-        **({"apiSecret": secret, "plaintextSecret": secret} if secret else {}),
+def _credential(request: ClientRequest, credential: Record) -> Record:
+    fields = shown(request, credential) | {
+        "archived": credential["archived"],
+        "apiKey": credential["api_key"],
+        "scopes": ["execute" if scope == "run" else scope for scope in credential["scopes"]],
+        "expiresAt": credential["expires_at"],
     }
+    if secret := credential.get("api_secret"):
+        # The Python client reads the second one, older programs the first.
+        fields |= {"apiSecret": secret, "plaintextSecret": secret}
+    return fields
 
 
 @route("POST /credentials", "admin", status=201)
@@ -195,8 +222,8 @@ async def create_credential(request: ClientRequest) -> Record:
     body = {"scopes": ["read", "run", "write"] if scopes is None else scopes}
     if lasts_s := request.field("expiresInSeconds"):
         body["expires_in"] = lasts_s
-    made = await request.own("POST /credentials", body=body)
-    return _credential(request, made["data"])
+    response = await request.own("POST /credentials", body=body)
+    return _credential(request, response["data"])
 
 
 @route("GET /credentials", "admin", LIST)
@@ -212,8 +239,8 @@ async def get_credential(request: ClientRequest) -> Record:
 
 
 async def _get_credential(request: ClientRequest) -> Record:
-    found = await request.own("GET /credentials/{id}", request.key)
-    return _credential(request, found["data"])
+    response = await request.own("GET /credentials/{id}", request.key)
+    return _credential(request, response["data"])
 
 
 @route("PUT /credentials/{id}", "admin")
@@ -221,10 +248,10 @@ async def change_credential(request: ClientRequest) -> Record:
     """Revoke a credential if ``archived`` is true; nothing else can change."""
     if request.field("archived"):
         await request.own("DELETE /credentials/{id}", request.key)
-    found = await _get_credential(request)
-    if found["archived"] and request.field("archived") is False:
+    credential = await _get_credential(request)
+    if credential["archived"] and request.field("archived") is False:
         raise ConflictError("an archived credential stays archived", hint="create a new one")
-    return found
+    return credential
 
 
 async def _revoke(request: ClientRequest) -> None:

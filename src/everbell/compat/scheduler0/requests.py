@@ -63,11 +63,11 @@ class ClientRequest(NamedTuple):
             raise ValidationError.of(FieldProblem("", "must be a JSON object"))
         return self.body.get(name)
 
-    def choice(self, name: str, *known: str) -> str:
+    def choice(self, name: str, *choices: str) -> str:
         """Return a parameter; "" if it is missing. Raises ValidationError for an unknown value."""
         text = self.query.get(name, "")
-        if text and text not in known:
-            hint = f"one of {', '.join(known)}"
+        if text and text not in choices:
+            hint = f"one of {', '.join(choices)}"
             raise ValidationError.of(FieldProblem(name, f"is {text[:40]!r}", hint=hint))
         return text
 
@@ -94,9 +94,14 @@ def route(
 
 def person(body: Any) -> str:
     """Return who makes a request, for the audit log; "" if the client doesn't say."""
-    first = body[0] if isinstance(body, list) and body else body
-    names = [first.get(name) for name in PEOPLE] if isinstance(first, dict) else []
-    return next((name[:100] for name in names if isinstance(name, str) and name.isprintable()), "")
+    record = body[0] if isinstance(body, list) and body else body
+    if not isinstance(record, dict):
+        return ""
+    for field in PEOPLE:
+        name = record.get(field)
+        if isinstance(name, str) and name.isprintable():
+            return name[:100]
+    return ""
 
 
 async def page_of(
@@ -112,26 +117,27 @@ async def page_of(
     limit = request.page.limit
     offset = request.page.offset
     if descending:
-        total = (await request.own(route, limit=1, **query))["page"]["total"]
+        answer = await request.own(route, limit=1, **query)
+        total = answer["page"]["total"]
         end = max(total - offset, 0)
         offset = max(end - limit, 0)
         limit = end - offset
         if not limit:
             return {"total": total, plural: []}
     answer = await request.own(route, limit=limit, offset=offset, **query)
-    found = answer["data"]
+    records = answer["data"]
     total = answer["page"]["total"]
-    if len(found) < min(limit, total - offset):
+    if len(records) < min(limit, total - offset):
         raise LimitError(f"{limit} {plural} are too large for one page", hint="use a lower limit")
-    shown = [show(request, one) for one in found]
+    shown = [show(request, record) for record in records]
     return {"total": total, plural: shown[::-1] if descending else shown}
 
 
-def shown(request: ClientRequest, it: Record) -> Record:
+def shown(request: ClientRequest, record: Record) -> Record:
     """Return the fields that all records have."""
     return {
-        "id": it["id"],
+        "id": record["id"],
         "accountId": request.account,
-        "dateCreated": it["created_at"],
-        "dateModified": it.get("updated_at"),
+        "dateCreated": record["created_at"],
+        "dateModified": record.get("updated_at"),
     }
