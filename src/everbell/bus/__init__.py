@@ -50,6 +50,9 @@ async def serve_bus(
 
     is_local = not is_shared(services.settings.bus)
     commands = Commands(app, services, is_local=is_local)
-    async with Connections(commands.answer).accept(listener, None if is_local else certificate):
-        log.info("the control bus listens on %s:%d", *listener.getsockname()[:2])
+    if is_local:
+        certificate = None
+    async with Connections(commands.answer).accept(listener, certificate):
+        host, port, *_ = listener.getsockname()
+        log.info("the control bus listens on %s:%d", host, port)
         yield

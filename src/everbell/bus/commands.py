@@ -66,11 +66,13 @@ class _Command(NamedTuple):
 
 def _read(message: dict[str, Any]) -> _Command:
     """Return the command in a message, without its credential. Raises UserError."""
-    known = sorted({*keiji.COMMANDS, *ROUTES, "release", "subscribe"})
+    command_names = sorted({*keiji.COMMANDS, *ROUTES, "release", "subscribe"})
     name = message.pop("cmd", None)
     job = str(message.pop("job", ""))
-    if name not in known:
-        raise UserError(f"unknown command {name!r:.80}", hint=f"`cmd` is {', '.join(known)}")
+    if name not in command_names:
+        raise UserError(
+            f"unknown command {name!r:.80}", hint=f"`cmd` is {', '.join(command_names)}"
+        )
     if (not job and name != "subscribe") or "/" in job:
         raise UserError("`job` doesn't name a job", hint="send its id, uuid or name without /")
     project = message.pop("project", None)
@@ -114,7 +116,9 @@ class Commands:
             if answer["success"]:
                 client.errors = 0
             return can_continue or answer["success"]
-        if not isinstance(message, dict) or not all(isinstance(v, str) for v in message.values()):
+        if not isinstance(message, dict) or not all(
+            isinstance(value, str) for value in message.values()
+        ):
             client.write(b"ERROR: the message is not an object of texts")
             return can_continue
         try:
@@ -160,16 +164,18 @@ class Commands:
             return await self._follow(job_id, client)
         if command.name in keiji.COMMANDS:
             actor = await self._actor(client)
-            ended = await self._perform(command.name, job_id, actor, call)
-            return {"data": ended, "success": True}
-        for hold in (await call("GET /holds"))["data"]:
+            stopped_ids = await self._perform(command.name, job_id, actor, call)
+            return {"data": stopped_ids, "success": True}
+        holds = await call("GET /holds")
+        for hold in holds["data"]:
             if hold["scope"] == "job" and hold["target_id"] == job_id:
                 return await call(f"POST /holds/{hold['id']}/release", command.body)
         raise NotFoundError(f"job {command.job!r:.80} is not on hold")
 
     async def _actor(self, client: Connection) -> Actor:
         """Return the actor for the client's credential."""
-        actor = await authenticate(self._services, *client.login.values())
+        login = client.login
+        actor = await authenticate(self._services, login["x-api-key"], login["x-secret-key"])
         return replace(actor, address=client.address, request_id=self._request_id())
 
     def _request_id(self) -> str:

@@ -77,8 +77,10 @@ class Connection(asyncio.Protocol):
 
     async def _serve(self) -> None:
         try:
-            while (line := await self._line()) and await self._connections.answer(line, self):
-                pass
+            while line := await self._line():
+                can_continue = await self._connections.answer(line, self)
+                if not can_continue:
+                    break
         finally:
             self._close()
 
@@ -132,16 +134,18 @@ class Connections:
         self.waiting: dict[Connection, None] = {}
         self._all: dict[Connection, None] = {}
 
-    def enter(self, new: Connection) -> None:
+    def enter(self, connection: Connection) -> None:
         """Count a new connection, and close another one if there are too many."""
-        self._all[new] = self.waiting[new] = None
+        self._all[connection] = None
+        self.waiting[connection] = None
         if len(self._all) > MAX_CONNECTIONS:
-            next(iter(self.waiting)).leave()
+            longest_waiting = next(iter(self.waiting))
+            longest_waiting.leave()
 
-    def forget(self, old: Connection) -> None:
+    def forget(self, connection: Connection) -> None:
         """Stop counting a connection."""
-        self.waiting.pop(old, None)
-        self._all.pop(old, None)
+        self.waiting.pop(connection, None)
+        self._all.pop(connection, None)
 
     @contextlib.asynccontextmanager
     async def accept(
@@ -153,8 +157,8 @@ class Connections:
             loop = asyncio.get_running_loop()
             server = await loop.create_server(lambda: Connection(self), sock=listener)
         else:
-            new: Any = lambda: Connection(self)  # noqa: E731
-            server = TlsListener(listener, certificate, new)
+            new_connection: Any = lambda: Connection(self)  # noqa: E731
+            server = TlsListener(listener, certificate, new_connection)
         try:
             yield
         finally:
@@ -163,7 +167,8 @@ class Connections:
                 connection.leave()
             for connection in self._all:
                 connection.ended.set()
-            if busy := [one.task for one in self._all if one.task is not None]:
-                await asyncio.wait(busy, timeout=DRAIN_S)
+            tasks = [connection.task for connection in self._all if connection.task is not None]
+            if tasks:
+                await asyncio.wait(tasks, timeout=DRAIN_S)
             for connection in list(self._all):
                 connection.leave()

@@ -39,9 +39,9 @@ async def call_api(
 ) -> dict[str, Any]:
     """Return the response to a request, such as ``GET /jobs``. Raises ProblemAnswer."""
     method, _, path = route.partition(" ")
-    sent = b"" if body is None else msgspec.json.encode(body)
+    request_body = b"" if body is None else msgspec.json.encode(body)
     headers = {**caller.headers, "content-type": "application/json"}
-    given = {name: value for name, value in query.items() if value is not None}
+    parameters = {name: value for name, value in query.items() if value is not None}
     scope: Scope = {
         "type": "http",
         "asgi": {"version": "3.0", "spec_version": "2.4"},
@@ -51,7 +51,7 @@ async def call_api(
         "path": path,
         "raw_path": path.encode(),
         "root_path": "",
-        "query_string": urlencode(given).encode(),
+        "query_string": urlencode(parameters).encode(),
         "headers": [(name.encode(), value.encode()) for name, value in headers.items() if value],
         "client": (caller.address, 0),
         "server": ("localhost", 0),
@@ -61,7 +61,7 @@ async def call_api(
     parts = []
 
     async def receive() -> Message:
-        return {"type": "http.request", "body": sent}
+        return {"type": "http.request", "body": request_body}
 
     async def send(message: Message) -> None:
         nonlocal status
@@ -69,7 +69,8 @@ async def call_api(
         parts.append(message.get("body", b""))
 
     await app(scope, receive, send)
-    answer: dict[str, Any] = msgspec.json.decode(b"".join(parts) or b'{"data":null,"success":true}')
+    response_body = b"".join(parts) or b'{"data":null,"success":true}'  # 204 has no body
+    answer: dict[str, Any] = msgspec.json.decode(response_body)
     if status >= 400:
         raise ProblemAnswer(answer)
     return answer

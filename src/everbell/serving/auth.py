@@ -76,10 +76,10 @@ def given_credential(request: Request) -> tuple[str, str]:
         value = _decoded(value)
     elif scheme.lower() != "bearer":
         raise AuthenticationError("unsupported authorization scheme", hint=_HINT)
-    name, colon, rest = value.strip().partition(":")
-    if not (name and colon and rest):
+    key, _, secret = value.strip().partition(":")
+    if not (key and secret):
         raise AuthenticationError("the authorization is not <api_key>:<secret>", hint=_HINT)
-    return name, rest
+    return key, secret
 
 
 def _decoded(value: str) -> str:

@@ -45,13 +45,13 @@ async def read_end(request: Request, size: int, limit: int, timeout_s: float) ->
     header = request.headers.get
     text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
 
-    async def end() -> bytes:
-        kept = b""
+    async def read_tail() -> bytes:
+        tail = b""
         async for part in request.stream():
-            kept = (kept + text.feed(part))[-size:]
-        return (kept + text.finish())[-size:]
+            tail = (tail + text.feed(part))[-size:]
+        return (tail + text.finish())[-size:]
 
-    return await _with_timeout(end(), timeout_s)
+    return await _with_timeout(read_tail(), timeout_s)
 
 
 async def _with_timeout(body: Awaitable[bytes], timeout_s: float) -> bytes:
@@ -85,12 +85,13 @@ def decode(body: bytes, content_type: str | None) -> Any:
     Raises MediaTypeError, and the errors of ``decode_json``.
     """
     if content_type is not None:
-        kind = content_type.partition(";")[0].strip().lower()
-        if kind != "application/json" and not (
-            kind.startswith("application/") and kind.endswith("+json")
-        ):
+        media_type = content_type.partition(";")[0].strip().lower()
+        is_json = media_type == "application/json" or (
+            media_type.startswith("application/") and media_type.endswith("+json")
+        )
+        if not is_json:
             raise MediaTypeError(
-                f"the body is declared as {kind[:MAX_SHOWN]!r}",
+                f"the body is declared as {media_type[:MAX_SHOWN]!r}",
                 hint="send JSON, with the header content-type: application/json",
             )
     if not body.strip():
@@ -130,7 +131,7 @@ def read_jobs(
             invalid.append(error)
             continue
         drafts.append(draft)
-        notes += [one for one in job_notes if one not in notes]
+        notes += [note for note in job_notes if note not in notes]
     if len(invalid) == 1:
         raise invalid[0]
     if invalid:

@@ -48,14 +48,14 @@ class BoundedConnection(HttpToolsProtocol):
     closed.
     """
 
-    most: ClassVar[int]
+    max_connections: ClassVar[int]
     max_overhead: ClassVar[int]
     head_s: ClassVar[float]
     idle: ClassVar[dict[BoundedConnection, None]]
     unread: ClassVar[dict[BoundedConnection, None]]
     _head_timer: TimerHandle | None = None
     _handshake: asyncio.Task[None] | None = None
-    _begun = False
+    _is_reading_head = False
     _overhead = 0
 
     def begin_handshake(self) -> None:
@@ -78,19 +78,20 @@ class BoundedConnection(HttpToolsProtocol):
     def _enter(self) -> bool:
         """Become idle. Return False if there are too many connections and none can be closed."""
         self.idle[self] = None
-        if len(self.connections) > self.most:
+        if len(self.connections) > self.max_connections:
             oldest = next(iter(self.idle))
             if oldest is not self:
                 oldest.leave()
             elif self.unread:
-                next(iter(self.unread)).drop()
+                slowest = next(iter(self.unread))
+                slowest.drop()
             else:
                 return False
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Remove the connection from the counts."""
-        self._settle()
+        self._end_idle()
         self.unread.pop(self, None)
         super().connection_lost(exc)
 
@@ -109,7 +110,7 @@ class BoundedConnection(HttpToolsProtocol):
             message = f"more than {MAX_PIPELINED} requests wait on one connection"
             raise HttpParserError(message)
         super().on_message_begin()
-        self._begun = True
+        self._is_reading_head = True
         if self in self.idle and self._head_timer is None:
             self._expect_head()
 
@@ -126,8 +127,8 @@ class BoundedConnection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Start processing the request."""
         self._overhead = 0
-        self._begun = False
-        self._settle()
+        self._is_reading_head = False
+        self._end_idle()
         super().on_headers_complete()
 
     def on_response_complete(self) -> None:
@@ -135,17 +136,19 @@ class BoundedConnection(HttpToolsProtocol):
         super().on_response_complete()
         if self.cycle.response_complete and not self.transport.is_closing():
             self.idle[self] = None
-            if self._begun:
+            if self._is_reading_head:
                 self._expect_head()
 
     def pause_writing(self) -> None:
         """Note that the client reads slowly; drop the slowest ones if too much data waits."""
         super().pause_writing()
         self.unread[self] = None
-        total = sum(one.transport.get_write_buffer_size() for one in self.unread)
-        while total > MAX_UNREAD and len(self.unread) > 1:
+        unread_bytes = sum(
+            connection.transport.get_write_buffer_size() for connection in self.unread
+        )
+        while unread_bytes > MAX_UNREAD and len(self.unread) > 1:
             slowest = next(iter(self.unread))
-            total -= slowest.transport.get_write_buffer_size()
+            unread_bytes -= slowest.transport.get_write_buffer_size()
             slowest.drop()
 
     def resume_writing(self) -> None:
@@ -160,7 +163,7 @@ class BoundedConnection(HttpToolsProtocol):
 
     def leave(self) -> None:
         """Close an idle connection."""
-        self._settle()
+        self._end_idle()
         if self._handshake is not None:
             self._handshake.cancel()
             self.connections.discard(self)
@@ -169,7 +172,8 @@ class BoundedConnection(HttpToolsProtocol):
 
     def shutdown(self) -> None:
         """Close the connection because the server stops, after the current answer."""
-        if self._handshake is not None or ENDLESS in (getattr(self, "scope", None) or ()):
+        scope = getattr(self, "scope", None) or {}  # there is none before the first request
+        if self._handshake is not None or ENDLESS in scope:
             self.leave()
         else:
             super().shutdown()
@@ -177,7 +181,7 @@ class BoundedConnection(HttpToolsProtocol):
     def _expect_head(self) -> None:
         self._head_timer = self.loop.call_later(self.head_s, self.leave)
 
-    def _settle(self) -> None:
+    def _end_idle(self) -> None:
         self.idle.pop(self, None)
         if self._head_timer is not None:
             self._head_timer.cancel()
@@ -188,7 +192,7 @@ def bounded_protocol(settings: Settings) -> type[BoundedConnection]:
     """Return the protocol for the connections of one server."""
 
     class ConfiguredConnection(BoundedConnection):
-        most = connection_limit(settings.server)
+        max_connections = connection_limit(settings.server)
         max_overhead = settings.api.max_headers + HEAD_MARGIN
         head_s = settings.server.header_timeout
         idle: ClassVar[dict[BoundedConnection, None]] = {}

@@ -36,19 +36,20 @@ class Queue:
         self._clock = clock
         self.waiting = 0
         self._lock = asyncio.Lock()
-        self._rested_s = 0.0
+        self._rest_until_s = 0.0
 
     async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the result of ``work``."""
         now = self._clock.monotonic
         async with self._lock:
-            if self.waiting > 1 and self._rested_s > now():
-                await self._clock.sleep(self._rested_s - now())
+            if self.waiting > 1 and self._rest_until_s > now():
+                await self._clock.sleep(self._rest_until_s - now())
             begun_s = now()
             try:
                 return await asyncio.to_thread(work, *args, **kwargs)
             finally:
-                self._rested_s = now() + min(REST * (now() - begun_s), 1.0)
+                rest_s = min(REST * (now() - begun_s), 1.0)
+                self._rest_until_s = now() + rest_s
 
 
 class Guesses:
@@ -57,8 +58,8 @@ class Guesses:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._attempts: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
-        self._known = Queue(clock)
-        self._unknown = Queue(clock)
+        self._known_browsers = Queue(clock)
+        self._other_browsers = Queue(clock)
 
     @asynccontextmanager
     async def attempt(self, name: str, address: str, browser: str = "") -> AsyncIterator[Queue]:
@@ -68,15 +69,18 @@ class Guesses:
         checked, so that many at once gain nothing, and is forgiven if the block succeeds.
         """
         place = (name, browser or address or "?")
-        queue = self._known if browser else self._unknown
-        free = {place: FREE_PER_PLACE} | ({} if browser else {(name, ""): FREE_PER_NAME})
-        wait_s = max(self._wait_s(key, most) for key, most in free.items())
+        queue = self._known_browsers if browser else self._other_browsers
+        free_attempts = {place: FREE_PER_PLACE}
+        if not browser:
+            free_attempts[name, ""] = FREE_PER_NAME
+        wait_s = max(self._wait_s(key, free) for key, free in free_attempts.items())
         if wait_s > 0 or queue.waiting >= WAITING:
             wait_s = max(wait_s, 1.0)
             hint = f"try again in {wait_s:.0f} s"
             raise RateLimited("there were too many attempts", hint=hint, retry_after_s=wait_s)
-        for key in free:
-            self._attempts[key] = (self._count(key)[0] + 1, self._clock.monotonic())
+        for key in free_attempts:
+            count, _ = self._count(key)
+            self._attempts[key] = (count + 1, self._clock.monotonic())
             self._attempts.move_to_end(key)
         while len(self._attempts) > MAX_BUCKETS:
             self._attempts.popitem(last=False)
@@ -85,15 +89,21 @@ class Guesses:
             yield queue
         finally:
             queue.waiting -= 1
-        for key in free:
+        for key in free_attempts:
             self._attempts.pop(key, None)
 
     def _count(self, key: tuple[str, str]) -> tuple[int, float]:
         """Return the number of attempts, and the seconds since the last."""
         count, last_s = self._attempts.get(key, (0, 0.0))
         age_s = self._clock.monotonic() - last_s
-        return (count if age_s < FORGET_S else 0), age_s
+        if age_s >= FORGET_S:
+            count = 0
+        return count, age_s
 
     def _wait_s(self, key: tuple[str, str], free: int) -> float:
         count, age_s = self._count(key)
-        return 0.0 if count < free else min(2.0 ** min(count - free, 10), LONGEST_PAUSE_S) - age_s
+        if count < free:
+            return 0.0
+        doublings = min(count - free, 10)  # a much larger exponent would overflow
+        pause_s = min(2.0**doublings, LONGEST_PAUSE_S)
+        return pause_s - age_s

@@ -166,12 +166,13 @@ def _bad_json(body: bytes, subject: str, message: str) -> JsonError:
     where = ""
     hint = "check quotes and commas"
     if byte_number:
-        at = int(byte_number.group(1))
-        before = body[:at]
+        offset = int(byte_number.group(1))
+        before = body[:offset]
         line = before.count(b"\n") + 1
-        column = at - (before.rfind(b"\n") + 1) + 1
+        line_start = before.rfind(b"\n") + 1
+        column = offset - line_start + 1
         where = f" at line {line}, column {column}"
-        if body.startswith((b"NaN", b"Infinity"), at):  # Python's `json.dumps` writes these
+        if body.startswith((b"NaN", b"Infinity"), offset):  # Python's `json.dumps` writes these
             hint = "JSON has no NaN or Infinity; send a finite number"
     reason = _BYTE.sub("", message).removeprefix("JSON is malformed: ").strip(" :")
     return JsonError(f"{subject} is not JSON{where}: {reason}", hint=hint)

@@ -59,8 +59,8 @@ class RateLimited(UserError):
 class Quota:
     """The capacity for something that many callers do at the same time."""
 
-    def __init__(self, most: int) -> None:
-        self.most = most
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
         self.taken = 0
 
 
@@ -96,9 +96,10 @@ class Share:
 
     @contextmanager
     def _reserve(self, quota: Quota, message: str, hint: str) -> Iterator[None]:
-        own = self._taken[quota]
-        if own >= quota.most - quota.taken:
-            raise RateLimited(message.format(own), hint=hint, retry_after_s=5.0)
+        own_seats = self._taken[quota]
+        free_seats = quota.capacity - quota.taken
+        if own_seats >= free_seats:
+            raise RateLimited(message.format(own_seats), hint=hint, retry_after_s=5.0)
         self._taken[quota] += 1
         quota.taken += 1
         try:
@@ -120,12 +121,14 @@ class TokenBuckets:
         """Take a token; return 0, or the seconds until there is one. ``now_s`` is monotonic."""
         tokens, since_s = self._buckets.get(caller, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - since_s) * self.rate)
-        allowed = tokens >= 1.0
-        self._buckets[caller] = (tokens - 1.0 if allowed else tokens, now_s)
+        has_token = tokens >= 1.0
+        if has_token:
+            tokens -= 1.0
+        self._buckets[caller] = (tokens, now_s)
         self._buckets.move_to_end(caller)
         if len(self._buckets) > MAX_BUCKETS:
             self._buckets.popitem(last=False)
-        return 0.0 if allowed else (1.0 - tokens) / self.rate
+        return 0.0 if has_token else (1.0 - tokens) / self.rate
 
 
 class RateLimiter:
@@ -149,7 +152,8 @@ class RateLimiter:
         """Return what a caller (``Actor.caller``) currently uses."""
         share = self._shares.get(caller)
         if share is None:
-            share = self._shares[caller] = Share(self._requests, self._followers)
+            share = Share(self._requests, self._followers)
+            self._shares[caller] = share
         return share
 
     def take(self, caller: str, now_s: float) -> None:
@@ -158,7 +162,9 @@ class RateLimiter:
         ``now_s`` is monotonic. With ``api.rate_limit`` 0, there is no limit.
         """
         rate = self._requested.rate
-        if rate and (wait_s := self._requested.take(caller, now_s)):
+        if not rate:
+            return
+        if wait_s := self._requested.take(caller, now_s):
             raise RateLimited(
                 f"more than {rate:g} requests a second with one key",
                 hint="wait as long as retry-after says (settings api.rate_limit, api.rate_burst);"

@@ -148,8 +148,9 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
         # Include the first problem, so that the detail alone is enough for a log line or a
         # terminal.
         first = problems[0]
-        included = first.message in detail or isinstance(error, ScheduleError)
-        detail = detail if included else f"{detail}: {first.pointer} {first.message}"
+        is_included = first.message in detail or isinstance(error, ScheduleError)
+        if not is_included:
+            detail = f"{detail}: {first.pointer} {first.message}"
         hint = hint or first.hint
     return Problem(
         type=TYPE + error.code,
@@ -161,8 +162,13 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
         instance=instance,
         request_id=request_id,
         errors=tuple(
-            ProblemField(pointer=one.pointer, code=one.code, message=one.message, hint=one.hint)
-            for one in problems
+            ProblemField(
+                pointer=problem.pointer,
+                code=problem.code,
+                message=problem.message,
+                hint=problem.hint,
+            )
+            for problem in problems
         ),
         suggestions=tuple(getattr(error, "suggestions", ())),
         position=position,

@@ -25,8 +25,8 @@ class Refusals:
     secret is accepted, but one at a time, so that guessing needs only one database query at once.
     """
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, max_failures: int) -> None:
+        self._max_failures = max_failures
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._checking = asyncio.Lock()
         self._not_logged = 0
@@ -41,7 +41,8 @@ class Refusals:
         wait_s = self._wait_s(address, now_s)
         if wait_s:
             raise RateLimited(
-                f"{self._most} failed logins from this address within a minute: limit exceeded",
+                f"{self._max_failures} failed logins from this address within a minute:"
+                " limit exceeded",
                 hint="check the API key and its secret (setting api.max_failures)",
                 retry_after_s=wait_s,
             )
@@ -57,7 +58,7 @@ class Refusals:
     def _wait_s(self, address: str, now_s: float) -> float:
         """Return how long failed logins of an address still get 429, in seconds; 0 = they don't."""
         count, since_s = self._failures.get(address, (0, now_s))
-        if not self._most or count < self._most:
+        if not self._max_failures or count < self._max_failures:
             return 0.0
         return max(0.0, MINUTE_S - (now_s - since_s))
 

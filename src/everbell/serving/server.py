@@ -33,10 +33,11 @@ def listen(server: ServerSettings | Bus) -> socket.socket:
     """Bind the port of the API or the bus. Raises ConfigError with the setting to change."""
     listener: socket.socket | None = None
     try:
-        family = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)[0]
-        listener = socket.socket(family[0], socket.SOCK_STREAM)
+        candidates = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
+        family, *_, address = candidates[0]
+        listener = socket.socket(family, socket.SOCK_STREAM)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(family[4])
+        listener.bind(address)
         listener.listen(1024)
     except OSError as error:
         if listener is not None:
@@ -59,10 +60,12 @@ def _listen_hint(error: OSError, name: str) -> str:
 def is_shared(server: ServerSettings | Bus) -> bool:
     """Return whether other machines can reach the API or the bus."""
     try:
-        found = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
+        candidates = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
     except OSError:
         return False
-    return not ipaddress.ip_address(found[0][4][0]).is_loopback
+    *_, address = candidates[0]  # the one that `listen` binds
+    host = address[0]
+    return not ipaddress.ip_address(host).is_loopback
 
 
 UNENCRYPTED_HINT = (
@@ -132,17 +135,17 @@ class Server(uvicorn.Server):
             await super().startup(sockets=sockets)
         else:
             await super().startup(sockets=[])
-            for one in sockets or []:
-                listener: Any = TlsListener(one, self._certificate, self._connection)
+            for bound_socket in sockets or []:
+                listener: Any = TlsListener(bound_socket, self._certificate, self._connection)
                 self.servers.append(listener)
         self._up()
 
     def _connection(self) -> BoundedConnection:
-        kind: Any = self.config.http_protocol_class
-        made: BoundedConnection = kind(
+        protocol_class: Any = self.config.http_protocol_class
+        connection: BoundedConnection = protocol_class(
             config=self.config, server_state=self.server_state, app_state=self.lifespan.state
         )
-        return made
+        return connection
 
 
 def server_config(app: ASGIApp, settings: Settings) -> uvicorn.Config:

@@ -55,10 +55,10 @@ class Certificate:
 
 def _stamp(path: Path) -> tuple[int, int, int] | None:
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_mtime_ns
+    return status.st_ino, status.st_size, status.st_mtime_ns
 
 
 def certificate_of(server: Server, directory: str) -> Certificate | None:
@@ -70,8 +70,8 @@ def certificate_of(server: Server, directory: str) -> Certificate | None:
 
 
 def _read(cert: Path, key: Path) -> ssl.SSLContext:
-    _text(cert, "cert", b"BEGIN CERTIFICATE", "a certificate")
-    if b"ENCRYPTED" in _text(key, "key", b"PRIVATE KEY", "a private key"):
+    _read_pem(cert, "cert", b"BEGIN CERTIFICATE", "a certificate")
+    if b"ENCRYPTED" in _read_pem(key, "key", b"PRIVATE KEY", "a private key"):
         hint = f"store it without one: openssl pkey -in {key} -out NEW.key"
         raise ConfigError(f"server.tls.key: {key} has a passphrase", hint=hint)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -88,15 +88,15 @@ def _read(cert: Path, key: Path) -> ssl.SSLContext:
     return context
 
 
-def _text(path: Path, name: str, mark: bytes, what: str) -> bytes:
+def _read_pem(path: Path, setting: str, mark: bytes, description: str) -> bytes:
     try:
         text = KEYS.read_bytes(path)
     except OSError as error:
-        message = f"server.tls.{name}: can't read {path}: {error.strerror or error}"
+        message = f"server.tls.{setting}: can't read {path}: {error.strerror or error}"
         hint = "the user that runs the node must be able to read the file"
         raise ConfigError(message, hint=hint) from error
     if mark not in text:
-        message = f"server.tls.{name}: {path} does not contain {what}"
+        message = f"server.tls.{setting}: {path} does not contain {description}"
         raise ConfigError(message, hint="it must be a PEM file")
     return text
 
