@@ -215,6 +215,6 @@ def __getattr__(name: str) -> Any:
     from importlib import import_module
 
     clients = {"Client": "sync.client", "AsyncClient": "aio.client"}
-    names = (clients[name],) if name in clients else _MODULES
-    modules = (import_module(f"everbell.client.{one}") for one in names)
+    module_names = (clients[name],) if name in clients else _MODULES
+    modules = (import_module(f"everbell.client.{module_name}") for module_name in module_names)
     return next(vars(module)[name] for module in modules if name in vars(module))

@@ -87,7 +87,7 @@ class ApiError(ClientError):
     @property
     def where(self) -> tuple[str, ...]:
         """JSON pointers of the invalid fields, or the URL if there are none."""
-        return tuple(one.pointer for one in self.fields) or (self.problem.instance,)
+        return tuple(field.pointer for field in self.fields) or (self.problem.instance,)
 
 
 class BadRequest(ApiError):
@@ -193,7 +193,8 @@ def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> Ap
     if not problem.code:
         detail = f"the server returned {status}, not in this API's format"
         problem = Problem(status=status, detail=detail, hint="is this an Everbell server?")
-    kind = _BY_STATUS.get(status, ServerFailed if status >= 500 else ApiError)
+    default_kind = ServerFailed if status >= 500 else ApiError
+    kind = _BY_STATUS.get(status, default_kind)
     if problem.code == "invalid_schedule":
         kind = InvalidSchedule
     return kind(msgspec.structs.replace(problem, status=status), retry_after_s)

@@ -46,13 +46,13 @@ class LocalTransport(Transport):
     async def _open(self, opened: AbstractAsyncContextManager[App]) -> App:
         ready: asyncio.Future[App] = asyncio.get_running_loop().create_future()
 
-        async def keep() -> None:
+        async def keep_open() -> None:
             """Enter and leave the application in one task, as cancel scopes require."""
             async with opened as app:
                 ready.set_result(app)
                 await self._closing.wait()
 
-        self._app_task = asyncio.create_task(keep())
+        self._app_task = asyncio.create_task(keep_open())
         both: set[asyncio.Future[Any]] = {self._app_task, ready}
         await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
         if not ready.done():
@@ -86,7 +86,7 @@ class LocalStream(Stream):
         super().__init__(request, transport)
         self._local = transport
         self._messages: asyncio.Queue[Message | None] = asyncio.Queue()
-        self._gone = asyncio.Event()
+        self._disconnected = asyncio.Event()
 
     def __enter__(self) -> Self:
         """Wait for the head of the response. Raises AnswerLost."""
@@ -98,7 +98,7 @@ class LocalStream(Stream):
         self._local.runner.run(self._end())
 
     async def _begin(self) -> None:
-        self._sent = False
+        self._was_body_sent = False
         self._task = asyncio.create_task(self._call())
         head = await self._messages.get()
         if head is None:
@@ -108,21 +108,20 @@ class LocalStream(Stream):
 
     async def _call(self) -> None:
         try:
-            await self._local.app(
-                _scope(self._request, self._local.user), self._receive, self._messages.put
-            )
+            scope = _scope(self._request, self._local.user)
+            await self._local.app(scope, self._receive, self._messages.put)
         finally:
             self._messages.put_nowait(None)
 
     async def _receive(self) -> Message:
-        if not self._sent:
-            self._sent = True
+        if not self._was_body_sent:
+            self._was_body_sent = True
             return {"type": "http.request", "body": self._request.body or b""}
-        await self._gone.wait()
+        await self._disconnected.wait()
         return {"type": "http.disconnect"}
 
     async def _end(self) -> None:
-        self._gone.set()
+        self._disconnected.set()
         if not self._task.done():
             await asyncio.wait({self._task}, timeout=1.0)
         self._task.cancel()

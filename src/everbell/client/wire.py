@@ -57,10 +57,10 @@ def options(
 
     Raises ValueError for an invalid address.
     """
-    given = url or os.environ.get("EVERBELL_SERVER") or DEFAULT_URL
-    parts = urlsplit(given if "://" in given else f"http://{given}")
+    server = url or os.environ.get("EVERBELL_SERVER") or DEFAULT_URL
+    parts = urlsplit(server if "://" in server else f"http://{server}")
     if parts.scheme not in {"http", "https"} or not parts.hostname or parts.query:
-        raise ValueError(f"{given!r} is not a server address, such as http://127.0.0.1:9091")
+        raise ValueError(f"{server!r} is not a server address, such as http://127.0.0.1:9091")
     base = parts.path.rstrip("/").removesuffix(PREFIX)
     headers = {"user-agent": USER_AGENT}
     # Key and secret from the environment are only used together, never with another key.
@@ -109,15 +109,17 @@ class Ask(NamedTuple):
     headers: Mapping[str, str] = {}
 
 
-def request(at: Options, ask: Ask) -> Request:
+def request(server: Options, ask: Ask) -> Request:
     """Build the request. Raises ValueError for invalid arguments."""
     operation = OPERATIONS[ask.operation]
     path = operation.path
     if "{id}" in path:
         path = path.replace("{id}", segment(ask.key))
-    given = {name: _text(value) for name, value in ask.query.items() if value is not None}
-    url = at.url + path + ("?" + urlencode(given) if given else "")
-    headers = {"accept": "application/json", **at.headers, **ask.headers}
+    parameters = {name: _text(value) for name, value in ask.query.items() if value is not None}
+    url = server.url + path
+    if parameters:
+        url += "?" + urlencode(parameters)
+    headers = {"accept": "application/json", **server.headers, **ask.headers}
     body = None
     if ask.body is not UNSET:
         sent = definition(ask.body) if isinstance(ask.body, Job) else ask.body
@@ -230,10 +232,10 @@ def _envelope(raw: bytes, kind: Any) -> Any:
 
 def data(reply: Reply, kind: Any) -> Any:
     """Return the response's data. A project gets its ETag. Raises AnswerUnreadable."""
-    found = _envelope(reply.body, kind).data
-    if isinstance(found, Project):
-        return msgspec.structs.replace(found, etag=reply.headers.get("etag", ""))
-    return found
+    records = _envelope(reply.body, kind).data
+    if isinstance(records, Project):
+        return msgspec.structs.replace(records, etag=reply.headers.get("etag", ""))
+    return records
 
 
 def header_notes(reply: Reply) -> tuple[str, ...]:
@@ -256,19 +258,25 @@ def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
 
 def page(reply: Reply, kind: Any) -> Page[Any]:
     """Return a page of a list. Raises AnswerUnreadable."""
-    found = _envelope(reply.body, list[kind])
-    at = found.page or _PageInfo(limit=len(found.data))
-    return Page(items=found.data, limit=at.limit, offset=at.offset, total=at.total, next=at.next)
+    envelope = _envelope(reply.body, list[kind])
+    position = envelope.page or _PageInfo(limit=len(envelope.data))
+    return Page(
+        items=envelope.data,
+        limit=position.limit,
+        offset=position.offset,
+        total=position.total,
+        next=position.next,
+    )
 
 
-def following(query: Mapping[str, Any], got: Page[Any]) -> dict[str, Any] | None:
+def following(query: Mapping[str, Any], previous: Page[Any]) -> dict[str, Any] | None:
     """Return the query of the next page; None after the last one."""
-    if got.next:
-        return {**query, "cursor": got.next}
-    if got.total is None or got.offset is None or not got.items:
+    if previous.next:
+        return {**query, "cursor": previous.next}
+    if previous.total is None or previous.offset is None or not previous.items:
         return None
-    offset = got.offset + len(got.items)
-    return {**query, "offset": offset} if offset < got.total else None
+    offset = previous.offset + len(previous.items)
+    return {**query, "offset": offset} if offset < previous.total else None
 
 
 # --- repetitions ---------------------------------------------------------------------------------
@@ -285,9 +293,9 @@ def retry_after(headers: Mapping[str, str]) -> float | None:
     if text.isascii() and text.isdigit():
         return float(text[:9])
     try:
-        at = parsedate_to_datetime(text)
+        retry_at = parsedate_to_datetime(text)
         now = parsedate_to_datetime(headers.get("date", ""))
-        return max(0.0, (at - now).total_seconds())
+        return max(0.0, (retry_at - now).total_seconds())
     except (ValueError, TypeError):
         return None
 
@@ -334,7 +342,8 @@ class Events:
         for raw in lines:
             line = raw.removesuffix(b"\r").decode("utf-8", "replace")
             if line:
-                self._field(*line.partition(":")[::2])
+                name, _, value = line.partition(":")
+                self._field(name, value)
             else:
                 if self._data:
                     yield Event(self._name, "\n".join(self._data), self._id)

@@ -49,8 +49,8 @@ class AsyncClient:
         transport: AsyncTransport | None = None,
         on_note: Callable[[str], object] | None = None,
     ) -> None:
-        at = options(url, api_key, api_secret, timeout, retries)
-        self._core = AsyncCore(at, transport or AsyncTransport(timeout, tls), on_note)
+        server = options(url, api_key, api_secret, timeout, retries)
+        self._core = AsyncCore(server, transport or AsyncTransport(timeout, tls), on_note)
         self.projects = AsyncProjects(self._core)
         self.credentials = AsyncCredentials(self._core)
         self.people = AsyncPeople(self._core)

@@ -36,8 +36,8 @@ class AsyncCore:
 
     async def data(self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
-        found: T = wire.data(await self.reply(ask), kind)
-        return found
+        records: T = wire.data(await self.reply(ask), kind)
+        return records
 
     async def nothing(self, ask: wire.Ask) -> None:
         """Send a request whose response has no data. Raises ClientError."""
@@ -80,12 +80,12 @@ class AsyncCore:
     ) -> AsyncGenerator[Output | End]:
         """Yield a run's output and its end; reconnect if necessary. Raises ClientError."""
         attempts = Attempts(OPERATIONS["runs_output"].repeat)
-        failed = 0
+        failures = 0
         while True:
             try:
                 async with aclosing(self._events(run, attempt, after)) as events:
                     async for event in events:
-                        failed = 0
+                        failures = 0
                         if isinstance(event, Output):
                             after = event.id
                         yield event
@@ -94,16 +94,16 @@ class AsyncCore:
                 raise AnswerLost("the stream ended before the run did")
             except (Unreachable, AnswerLost) as connection_error:
                 attempts.record(connection_error)
-                if failed == self.at.retries:
+                if failures == self.at.retries:
                     raise attempts.final_error(connection_error)  # noqa: B904 - it has its cause
                 least_s = None
             except ApiError as error:
-                passing = error.status in wire.RETRY_CODES or error.code in _TRANSIENT
-                if failed == self.at.retries or not passing:
+                is_transient = error.status in wire.RETRY_CODES or error.code in _TRANSIENT
+                if failures == self.at.retries or not is_transient:
                     raise
                 least_s = error.retry_after_s
-            await self.pause(failed, least_s)
-            failed += 1
+            await self.pause(failures, least_s)
+            failures += 1
 
     async def _events(
         self, run: object, attempt: int | None, after: str

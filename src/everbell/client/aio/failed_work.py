@@ -101,8 +101,10 @@ class AsyncFailedWorkList:
     ) -> FailedChange:
         total: FailedChange | None = None
         while total is None or total.next:
-            ask = Ask(operation, body=given(**body, cursor=total.next if total else cursor))
-            total = (await self._core.data(ask, FailedChange)).added_to(total)
+            ask = Ask(operation, body=given(**body, cursor=cursor))
+            change = await self._core.data(ask, FailedChange)
+            total = change.added_to(total)
+            cursor = total.next
             if progress is not None:
                 progress(total)
         return total

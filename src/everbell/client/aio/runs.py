@@ -112,25 +112,26 @@ class AsyncRuns:
         ``after`` is the ``id`` of the last ``Output`` that you have.
         """
         # Always start with the first attempt, whichever is running now.
-        place = after or f"{attempt or 1}-0"
-        async with aclosing(self._core.follow(run, attempt, place)) as events:
+        position = after or f"{attempt or 1}-0"
+        async with aclosing(self._core.follow(run, attempt, position)) as events:
             async for event in events:
                 yield event
 
     async def wait(self, run: RunRef, *, timeout: float | None = None) -> Run:
         """Return the run when it has ended. Raises WaitTimeout after ``timeout`` seconds."""
         transport = self._core.transport
-        until = None if timeout is None else transport.monotonic() + timeout
+        deadline_s = None if timeout is None else transport.monotonic() + timeout
         pause_s = FIRST_PAUSE_S
         while True:
-            found = await self.get(run)
-            if found.ended:
-                return found
-            if until is not None:
-                left_s = until - transport.monotonic()
+            current_run = await self.get(run)
+            if current_run.ended:
+                return current_run
+            if deadline_s is not None:
+                left_s = deadline_s - transport.monotonic()
                 if left_s <= 0:
                     raise WaitTimeout(
-                        f"run {found.id} is still {found.state}", hint="it continues; wait again"
+                        f"run {current_run.id} is still {current_run.state}",
+                        hint="it continues; wait again",
                     )
                 pause_s = min(pause_s, left_s)
             await transport.sleep(pause_s)
@@ -307,5 +308,5 @@ class AsyncSecrets:
         await self._core.nothing(Ask("secrets_delete", name, query))
 
 
-def _words(given: str | Collection[str] | None) -> Collection[str] | None:
-    return [given] if isinstance(given, str) else given
+def _words(words: str | Collection[str] | None) -> Collection[str] | None:
+    return [words] if isinstance(words, str) else words

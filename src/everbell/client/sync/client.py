@@ -50,8 +50,8 @@ class Client:
         transport: Transport | None = None,
         on_note: Callable[[str], object] | None = None,
     ) -> None:
-        at = options(url, api_key, api_secret, timeout, retries)
-        self._core = Core(at, transport or Transport(timeout, tls), on_note)
+        server = options(url, api_key, api_secret, timeout, retries)
+        self._core = Core(server, transport or Transport(timeout, tls), on_note)
         self.projects = Projects(self._core)
         self.credentials = Credentials(self._core)
         self.people = People(self._core)

@@ -37,8 +37,8 @@ class Core:
 
     def data(self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
-        found: T = wire.data(self.reply(ask), kind)
-        return found
+        records: T = wire.data(self.reply(ask), kind)
+        return records
 
     def nothing(self, ask: wire.Ask) -> None:
         """Send a request whose response has no data. Raises ClientError."""
@@ -79,12 +79,12 @@ class Core:
     def follow(self, run: object, attempt: int | None, after: str) -> Generator[Output | End]:
         """Yield a run's output and its end; reconnect if necessary. Raises ClientError."""
         attempts = Attempts(OPERATIONS["runs_output"].repeat)
-        failed = 0
+        failures = 0
         while True:
             try:
                 with closing(self._events(run, attempt, after)) as events:
                     for event in events:
-                        failed = 0
+                        failures = 0
                         if isinstance(event, Output):
                             after = event.id
                         yield event
@@ -93,16 +93,16 @@ class Core:
                 raise AnswerLost("the stream ended before the run did")
             except (Unreachable, AnswerLost) as connection_error:
                 attempts.record(connection_error)
-                if failed == self.at.retries:
+                if failures == self.at.retries:
                     raise attempts.final_error(connection_error)  # noqa: B904 - it has its cause
                 least_s = None
             except ApiError as error:
-                passing = error.status in wire.RETRY_CODES or error.code in _TRANSIENT
-                if failed == self.at.retries or not passing:
+                is_transient = error.status in wire.RETRY_CODES or error.code in _TRANSIENT
+                if failures == self.at.retries or not is_transient:
                     raise
                 least_s = error.retry_after_s
-            self.pause(failed, least_s)
-            failed += 1
+            self.pause(failures, least_s)
+            failures += 1
 
     def _events(self, run: object, attempt: int | None, after: str) -> Generator[Output | End]:
         headers = {"accept": "text/event-stream", "last-event-id": after}

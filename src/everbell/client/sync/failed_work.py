@@ -102,8 +102,10 @@ class FailedWorkList:
     ) -> FailedChange:
         total: FailedChange | None = None
         while total is None or total.next:
-            ask = Ask(operation, body=given(**body, cursor=total.next if total else cursor))
-            total = (self._core.data(ask, FailedChange)).added_to(total)
+            ask = Ask(operation, body=given(**body, cursor=cursor))
+            change = self._core.data(ask, FailedChange)
+            total = change.added_to(total)
+            cursor = total.next
             if progress is not None:
                 progress(total)
         return total

@@ -265,9 +265,9 @@ class Jobs:
         while total.next is not None:
             ask = Ask("jobs_delete_finished", query={**query, "cursor": total.next})
             part = self._core.data(ask, DeletedJobs)
-            deleted = total.deleted + part.deleted
-            kept = total.kept + part.kept
-            total = DeletedJobs(deleted=deleted, kept=kept, next=part.next)
+            deleted_count = total.deleted + part.deleted
+            kept_count = total.kept + part.kept
+            total = DeletedJobs(deleted=deleted_count, kept=kept_count, next=part.next)
         return total
 
     def enable(

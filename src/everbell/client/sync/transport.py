@@ -70,7 +70,8 @@ class Transport:
                     connection.sock.settimeout(timeout_s)
                     return connection
                 connection.close()
-        url, limit_s = urlsplit(request.url), min(CONNECT_S, timeout_s)
+        url = urlsplit(request.url)
+        limit_s = min(CONNECT_S, timeout_s)
         assert url.hostname is not None, "checked when the client was made"
         if url.scheme == "https":
             connection = HTTPSConnection(url.hostname, url.port, timeout=limit_s, context=self._tls)
@@ -157,7 +158,7 @@ class Stream:
             try:
                 chunk = self._answer.read1(65536)
             except (OSError, HTTPException) as error:
-                self._left_s()
+                self._left_s()  # raises TimeoutError if the deadline ended the read
                 raise answer_lost(self._request, error) from error
             if not chunk:
                 return
