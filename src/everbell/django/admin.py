@@ -97,7 +97,7 @@ class JobAdmin(JobPages):
     @admin.display(ordering="name")
     def job(self, job: Job) -> str:
         """Name, application and description."""
-        about = [one for one in (job.app, job.record.description) if one]
+        about = [text for text in (job.app, job.record.description) if text]
         url = self._url("change", job.pk)
         return format_html(
             '<a href="{}">{}</a><div class="everbell-quiet">{}</div>', url, job, ": ".join(about)
@@ -133,15 +133,17 @@ class JobAdmin(JobPages):
         if record.last_run is None:
             return "-"
         state = state_words(record.last_status or "")
-        kind = ""
+        css_class = ""
         icon = ""
         if is_failing(job):
-            state = f"{state} {record.failures} times" if record.failures > 1 else state
-            state = "Stopped after failures" if record.parked else state
-            kind = "everbell-failed"
+            if record.parked:
+                state = "Stopped after failures"
+            elif record.failures > 1:
+                state = f"{state} {record.failures} times"
+            css_class = "everbell-failed"
             icon = format_html('<img src="{}" alt=""> ', static("admin/img/icon-no.svg"))
-        shown = '<span class="{}">{}{}</span><div class="everbell-quiet">{}</div>'
-        return format_html(shown, kind, icon, state, when(record.last_run))
+        template = '<span class="{}">{}{}</span><div class="everbell-quiet">{}</div>'
+        return format_html(template, css_class, icon, state, when(record.last_run))
 
     @admin.display(ordering="last_skipped")
     def last_skipped(self, job: Job) -> str:
@@ -211,10 +213,12 @@ class JobAdmin(JobPages):
         """Return what deleting removes; no rows of the project's database depend on a job."""
         lines = []
         for job in jobs:
-            names = ", ".join(it.name for it in request.everbell.jobs.list(refers_to=job.record.id))
-            lines.append(
-                f"{job} and its runs" + (f" (still referred to by {names})" if names else "")
-            )
+            referrers = request.everbell.jobs.list(refers_to=job.record.id)
+            names = ", ".join(referrer.name for referrer in referrers)
+            line = f"{job} and its runs"
+            if names:
+                line += f" (still referred to by {names})"
+            lines.append(line)
         return lines, {}, set(), []
 
     # --- actions ---------------------------------------------------------------------------------
@@ -281,7 +285,8 @@ class JobAdmin(JobPages):
         # The page stops updating when no run is active, so nothing on it may be older than these.
         is_task = bool(task_of(record))
         runs = list(with_output(client, latest_runs(client, record), with_calls=is_task))
-        (listed,) = (one for one in read_jobs(client) if one.pk == job.pk)
+        # Only jobs from the list have all attributes of the model.
+        [listed] = [other_job for other_job in read_jobs(client) if other_job.pk == job.pk]
         can_run = self.has_run_permission(request)
         facts = {"Last run": self.last_run(listed)}
         if not is_unscheduled_task(record):

@@ -52,11 +52,14 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
     except EverbellError as error:
         raise command_error(error, "the scheduled jobs can't be stored: ") from error
     if verbosity:
-        for what in ("created", "changed", "retired"):
-            if names := getattr(report, what):
-                stdout.write(f"  Scheduled jobs {what}: {', '.join(names)}\n")
+        for change in ("created", "changed", "retired"):
+            if names := getattr(report, change):
+                stdout.write(f"  Scheduled jobs {change}: {', '.join(names)}\n")
 
 
 def command_error(error: EverbellError, prefix: str = "") -> CommandError:
     """Return an error that ``manage.py`` prints without a traceback."""
-    return CommandError(prefix + error.message + (f"\nhint: {error.hint}" if error.hint else ""))
+    message = prefix + error.message
+    if error.hint:
+        message += f"\nhint: {error.hint}"
+    return CommandError(message)

@@ -185,9 +185,8 @@ class EverbellBackend(BaseTaskBackend):
             kwargs=normalize_json(kwargs),
         )
         due = max(now, task.run_after or now)
-        result = _result(
-            call, request_run(self.job_name(call.path), due, call.encode(), task.priority)
-        )
+        request_id = request_run(self.job_name(call.path), due, call.encode(), task.priority)
+        result = _result(call, request_id)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -200,10 +199,10 @@ class EverbellBackend(BaseTaskBackend):
         request = RequestedRun.objects.using(primary).filter(id=result_id).first()
         if request is not None:
             return _result(Call.decode(request.input), result_id)
-        found = asyncio.run(_read(result_id))
-        if found is None:
+        recorded = asyncio.run(_read(result_id))
+        if recorded is None:
             raise TaskResultDoesNotExist(result_id)
-        return _recorded(found, result_id)
+        return _recorded(recorded, result_id)
 
 
 # --- in the runner -------------------------------------------------------------------------------
@@ -251,9 +250,9 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
     result_id = run.run_id.partition("-")[2]
     with fresh_connections():
         result = _result(call, result_id)
-        used = result.task.get_backend()
+        task_backend = result.task.get_backend()
         if run.attempt > 1 and stored is not None:
-            result = used.get_result(result_id)
+            result = task_backend.get_result(result_id)
         now = timezone.now()
         _set(
             result,
@@ -262,24 +261,30 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
             last_attempted_at=now,
             worker_ids=[*result.worker_ids[: run.attempt - 1], run.node],
         )
-        task_started.send_robust(type(used), task_result=result)
-        first = (TaskContext(task_result=result),) if result.task.takes_context else ()
+        task_started.send_robust(type(task_backend), task_result=result)
+        context_args = (TaskContext(task_result=result),) if result.task.takes_context else ()
         try:
-            returned = refuse_unstarted(result.task.call(*first, *result.args, **result.kwargs))
+            returned = refuse_unstarted(
+                result.task.call(*context_args, *result.args, **result.kwargs)
+            )
         except BaseException as error:
             kind = type(error)
-            found = TaskError(
+            task_error = TaskError(
                 exception_class_path=f"{kind.__module__}.{kind.__qualname__}",
                 traceback="".join(format_exception(error))[-TRACE_CHARS:],
             )
-            errors = [*result.errors, found]
+            errors = [*result.errors, task_error]
             _set(result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors)
-            _signal_failure(type(used), result)
-            raise Failure(dataclasses.asdict(found)) from error
+            _signal_failure(type(task_backend), result)
+            raise Failure(dataclasses.asdict(task_error)) from error
         value = _storable(returned)
-        ended = {"status": TaskResultStatus.SUCCESSFUL, "finished_at": timezone.now()}
-        _set(result, **ended, _return_value=value)
-        task_finished.send_robust(type(used), task_result=result)
+        _set(
+            result,
+            status=TaskResultStatus.SUCCESSFUL,
+            finished_at=timezone.now(),
+            _return_value=value,
+        )
+        task_finished.send_robust(type(task_backend), task_result=result)
         return value
 
 
@@ -356,22 +361,24 @@ async def _read(result_id: str) -> Recorded | None:
         return None
     async with services(changes=False) as opened:
         run = await find_run(opened, result_id)
-        given = "" if run is None else await opened.store.read_input(run.key)
-        if run is None or not given:
+        if run is None:
+            return None
+        run_input = await opened.store.read_input(run.key)
+        if not run_input:
             return None  # without input, a person has run the job
         attempts: list[Attempt | Run] = [*await opened.store.attempts(run.key), run]
         results = [
-            await read_result(opened, msgspec.structs.replace(run, attempt=one.attempt))
-            for one in attempts
+            await read_result(opened, msgspec.structs.replace(run, attempt=attempt.attempt))
+            for attempt in attempts
         ]
-        return Recorded(Call.decode(given), run, attempts, results)
+        return Recorded(Call.decode(run_input), run, attempts, results)
 
 
-def _recorded(found: Recorded, result_id: str) -> TaskResult:
+def _recorded(recorded: Recorded, result_id: str) -> TaskResult:
     """Return the result of a run."""
-    run = found.run
-    result = _result(found.call, result_id)
-    started = [one for one in found.attempts if one.started_us is not None]
+    run = recorded.run
+    result = _result(recorded.call, result_id)
+    started = [attempt for attempt in recorded.attempts if attempt.started_us is not None]
     if started:
         _set(
             result,
@@ -379,22 +386,22 @@ def _recorded(found: Recorded, result_id: str) -> TaskResult:
             last_attempted_at=_time(started[-1].started_us),
         )
     # Django counts attempts by their workers. A runner may die before it has stored a start.
-    tried = [one for one in found.attempts if one is not run or one in started]
-    _set(result, worker_ids=[one.node for one in tried])
+    tried = [attempt for attempt in recorded.attempts if attempt is not run or attempt in started]
+    _set(result, worker_ids=[attempt.node for attempt in tried])
     if run.state == "running":
         _set(result, status=TaskResultStatus.RUNNING)
     elif run.state == "succeeded":
-        _set(result, status=TaskResultStatus.SUCCESSFUL, _return_value=found.results[-1])
+        _set(result, status=TaskResultStatus.SUCCESSFUL, _return_value=recorded.results[-1])
     elif run.state in FINAL:
         _set(result, status=TaskResultStatus.FAILED)
     if run.state in FINAL:
         _set(result, finished_at=_time(run.finished_us))
-    failed = [
-        (one, raised)
-        for one, raised in zip(found.attempts, found.results, strict=True)
-        if one is not run or result.status == TaskResultStatus.FAILED
-    ]
-    _set(result, errors=[_error(one, raised) for one, raised in failed])
+    errors = []
+    for attempt, raised in zip(recorded.attempts, recorded.results, strict=True):
+        is_earlier_attempt = attempt is not run
+        if is_earlier_attempt or result.status == TaskResultStatus.FAILED:
+            errors.append(_error(attempt, raised))
+    _set(result, errors=errors)
     return result
 
 

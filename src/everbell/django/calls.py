@@ -35,7 +35,7 @@ from everbell.domain.run import PLANNED
 
 DECLARED_AS = ":#"
 """In a path, this comes before the name of a job; see ``function_at``."""
-_asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+_should_run_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 """For each command: held while its ``should_run`` is running."""
 
 
@@ -58,7 +58,8 @@ def run_command(name: str, *args: str) -> None:
 
 def _may_run(name: str) -> bool:
     """Return whether a command has work to do; True if ``should_run`` fails or hangs."""
-    declared = getattr(load_command_class(get_commands()[name], name), "ScheduledJob", None)
+    command = load_command_class(get_commands()[name], name)
+    declared = getattr(command, "ScheduledJob", None)
     should_run = getattr(declared, "should_run", None)
     if should_run is None:
         return True
@@ -161,8 +162,10 @@ def leads_to(path: str, function: Callable[..., Any]) -> bool:
 
 def is_another_job(path: str, function: Callable[..., Any]) -> bool:
     """Return whether a path gives a wrapper of a function that was declared as a job itself."""
-    named = function_at(path)
-    return named != function and any(declared.function is named for declared in DECLARED)
+    function_of_path = function_at(path)
+    return function_of_path != function and any(
+        declared.function is function_of_path for declared in DECLARED
+    )
 
 
 def job_name(declared: Declared) -> str:
@@ -182,13 +185,17 @@ def _find_command(name: str) -> None:
         raise LookupError(f"there is no command {name}")
 
 
+def _celery_target(action: PythonAction) -> Target:
+    has_routing = len(action.args) > 3  # the fourth parameter of `run_celery_task`
+    # With a routing, only Celery's workers need the task.
+    task_name = "" if has_routing else action.args[0]
+    return Target(_find_celery_task, task_name)
+
+
 TARGETS: dict[str, Callable[[PythonAction], Target]] = {
     f"{__name__}:run_command": lambda action: Target(_find_command, action.args[0]),
     f"{__name__}:run_function": lambda action: Target(function_at, action.args[0]),
-    # With a routing, only Celery's workers need the task.
-    f"{__name__}:run_celery_task": lambda action: Target(
-        _find_celery_task, "" if action.args[3:] else action.args[0]
-    ),
+    f"{__name__}:run_celery_task": _celery_target,
     "everbell.django.backend:run_with_context": lambda action: Target(imported, action.args[0]),
     "everbell.django.backend:run_task": lambda action: Target(import_string, action.kwargs["task"]),
 }
@@ -206,8 +213,8 @@ def has_function(path: str) -> bool:
 
 def target(function: Any) -> Callable[..., Any]:
     """Return the function of a task of ``django.tasks``; other functions are returned unchanged."""
-    found: Callable[..., Any] = function.func if hasattr(function, "enqueue") else function
-    return found
+    plain_function: Callable[..., Any] = function.func if hasattr(function, "enqueue") else function
+    return plain_function
 
 
 def with_connections(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -229,8 +236,8 @@ def as_check(function: Callable[..., Any]) -> Callable[..., bool]:
     @functools.wraps(function)
     def check(**kwargs: Any) -> bool:
         with fresh_connections():
-            found = function(**kwargs)
-            return bool(found.exists() if isinstance(found, QuerySet) else found)
+            work = function(**kwargs)
+            return bool(work.exists() if isinstance(work, QuerySet) else work)
 
     return check
 
@@ -252,9 +259,9 @@ def both_checks(check: Callable[..., Any], should_run: Callable[[], bool]) -> Ca
 def has_work(name: str, should_run: Callable[[], Any]) -> bool:
     """Return whether a command has something to do. Raises what ``should_run`` raises."""
     # A thread can't be killed. Without this, a query that hangs would use up all threads.
-    if not _asking[name].acquire(blocking=False):
+    if not _should_run_locks[name].acquire(blocking=False):
         raise RuntimeError("an earlier call of should_run has not returned yet")
     try:
         return as_check(should_run)()
     finally:
-        _asking[name].release()
+        _should_run_locks[name].release()

@@ -27,7 +27,9 @@ def check_jobs(**_: Any) -> list[checks.CheckMessage]:
     command = django_command()
     if command is not None and command not in COMMANDS:
         return []
-    return [*_settings()] or [*_runner(), *_jobs()]
+    if settings_errors := list(_settings()):
+        return settings_errors
+    return [*_runner(), *_jobs()]
 
 
 def _settings() -> Iterator[checks.CheckMessage]:
@@ -38,8 +40,8 @@ def _settings() -> Iterator[checks.CheckMessage]:
         conf.load(may_connect=False)
         conf.read_dict("SCHEDULED_JOBS")
     except ConfigError as error:
-        for one in error.problems or (error,):
-            yield checks.Error(one.message, hint=one.hint, id="everbell.E001")
+        for problem in error.problems or (error,):
+            yield checks.Error(problem.message, hint=problem.hint, id="everbell.E001")
         return
     for address in conf.mail_to():
         if not MAIL.fullmatch(address):
@@ -65,6 +67,6 @@ def _jobs() -> Iterator[checks.CheckMessage]:
     except EverbellError as error:
         yield checks.Error(error.message, hint=error.hint, id="everbell.E002")
         return
-    for one in problems:
-        message = f"{one.source}: {one.message}"
-        yield checks.Warning(message, hint=one.hint or None, id="everbell.W002")
+    for problem in problems:
+        message = f"{problem.source}: {problem.message}"
+        yield checks.Warning(message, hint=problem.hint or None, id="everbell.W002")

@@ -50,8 +50,8 @@ class ProjectOutbox:
         request = waiting.get_request(request_id)
         if request is None:
             return None
-        given = RunInput(args=(request.call,)) if request.input else None
-        return _as_run(request) | {"input": msgspec.to_builtins(given)}
+        run_input = RunInput(args=(request.call,)) if request.input else None
+        return _as_run(request) | {"input": msgspec.to_builtins(run_input)}
 
     def run_id(self, given_id: str) -> str:
         """Return the id of a request's run. Raises NotFoundError."""

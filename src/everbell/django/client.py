@@ -91,9 +91,13 @@ def list_jobs(client: Client, include: Collection[str] | None = None) -> list[Jo
 
 def runners(client: Client) -> list[Node]:
     """Return the running ``scheduled_jobs_runner`` processes; without one, no job starts."""
-    gone = {"dead", "left"}
+    ended_states = {"dead", "left"}
     label = conf.named().label
-    return [one for one in client.nodes.list() if one.state not in gone and label in one.labels]
+    return [
+        node
+        for node in client.nodes.list()
+        if node.state not in ended_states and label in node.labels
+    ]
 
 
 def hold_all(client: Client, reason: str = "") -> Hold:
@@ -115,9 +119,9 @@ def can_release(hold: Hold) -> bool:
 
 def release(client: Client, missed: str, job: Job | None = None) -> list[Hold]:
     """Release the hold of a job, or those of all jobs of this project; return them."""
-    found = [
-        one
-        for one in held_by(client, job)
-        if (one.scope == "job") == (job is not None) and can_release(one)
-    ]
-    return [client.holds.release(hold, missed) for hold in found]
+    holds = held_by(client, job)
+    if job is None:
+        holds = [hold for hold in holds if hold.scope != "job" and can_release(hold)]
+    else:
+        holds = [hold for hold in holds if hold.scope == "job"]
+    return [client.holds.release(hold, missed) for hold in holds]

@@ -60,10 +60,10 @@ class Named(Record, frozen=True):
 
 def read_dict(name: str) -> dict[str, Any]:
     """Return an optional setting of the project. Raises ConfigError if it is not a dict."""
-    found = getattr(settings, name, {})
-    if not isinstance(found, dict):
-        raise ConfigError(f"the setting {name} must be a dict, not {type(found).__name__}")
-    return found
+    value = getattr(settings, name, {})
+    if not isinstance(value, dict):
+        raise ConfigError(f"the setting {name} must be a dict, not {type(value).__name__}")
+    return value
 
 
 def local_now() -> datetime:
@@ -78,11 +78,12 @@ def named() -> Named:
     Raises ConfigError.
     """
     project = read_dict("EVERBELL").get("project", "default")
-    found = Named(project=project, app="django" if project == "default" else f"django-{project}")
-    if not project or not LABEL.fullmatch(found.label):
+    app = "django" if project == "default" else f"django-{project}"
+    names = Named(project=project, app=app)
+    if not project or not LABEL.fullmatch(names.label):
         message = f"EVERBELL: `project` is {project!r}"
         raise ConfigError(message, hint="use letters, digits, and . _ -")
-    return found
+    return names
 
 
 def load(*, may_connect: bool = True) -> Loaded:
@@ -91,38 +92,48 @@ def load(*, may_connect: bool = True) -> Loaded:
     With PostgreSQL's option ``service``, the first call connects to find the database. A caller
     that only checks the settings passes ``may_connect=False``, and must not use ``database.url``.
     """
-    given = {k: v for k, v in read_dict("EVERBELL").items() if k != "project"}
+    entries = {name: value for name, value in read_dict("EVERBELL").items() if name != "project"}
     home = Path(getattr(settings, "BASE_DIR", ".")).absolute()
-    first = load_settings(None, os.environ, given, cwd=home, origin="EVERBELL")
-    is_file = first.settings.database.url.startswith(("sqlite:", "memory:"))
-    if not is_file and named().project == "default":
+    # The first load shows what the user has set, in EVERBELL, the environment or a file. The
+    # second adds the defaults for Django, which must not replace any of those settings.
+    configured = load_settings(None, os.environ, entries, cwd=home, origin="EVERBELL")
+    is_local_database = configured.settings.database.url.startswith(("sqlite:", "memory:"))
+    if not is_local_database and named().project == "default":
         message = "EVERBELL names a database that other projects may use"
         raise ConfigError(message, hint='add "project": "NAME", a name for this Django project')
 
-    def is_open(name: str) -> bool:
-        return first.origins[name] == "default"
-
-    sender = pgeu.read_settings(settings).get("notifications.sender", settings.DEFAULT_FROM_EMAIL)
-    own: dict[str, Any] = {
-        "engine.max_workers": WORKERS,
-        "log.format": "text",
-        "notifications.sender": parseaddr(sender)[1],
-    }
+    defaults = _django_defaults(configured)
     test_url = under_test.database_url()
-    if is_open("database.url") and not test_url:
-        own["database.url"] = database_url()
-    own = {name: value for name, value in own.items() if is_open(name)}
-    labels = {"node.labels": [*first.settings.node.labels, named().label]}
-    overrides = {**given, **own, **labels}
+    derives_database = _is_unset(configured, "database.url") and not test_url
+    if derives_database:
+        defaults["database.url"] = database_url()
+    labels = [*configured.settings.node.labels, named().label]
+    overrides = {**entries, **defaults, "node.labels": labels}
     loaded = load_settings(None, os.environ, overrides, cwd=home, origin="EVERBELL")
     if test_url:
         return _for_tests(loaded, test_url)
-    if may_connect and "database.url" in own and _is_named_by_service():
+    if may_connect and derives_database and _is_named_by_service():
         from everbell.django.pg_service import with_database_in_use
 
         names = named()
         return with_database_in_use(loaded, names.project, names.place_key)
     return loaded
+
+
+def _django_defaults(configured: Loaded) -> dict[str, Any]:
+    """Return the defaults that differ in a Django project, for settings that aren't set."""
+    sender = pgeu.read_settings(settings).get("notifications.sender", settings.DEFAULT_FROM_EMAIL)
+    _, sender_address = parseaddr(sender)
+    defaults = {
+        "engine.max_workers": WORKERS,
+        "log.format": "text",
+        "notifications.sender": sender_address,
+    }
+    return {name: value for name, value in defaults.items() if _is_unset(configured, name)}
+
+
+def _is_unset(configured: Loaded, name: str) -> bool:
+    return configured.origins[name] == "default"
 
 
 def _is_named_by_service() -> bool:
@@ -159,21 +170,21 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
 
     temporary = under_test.temporary_database()
     if temporary is None:
-        of_server = load_secrets(loaded.directory, os.environ)
-        if of_server is not None:
-            return of_server
+        server_secrets = load_secrets(loaded.directory, os.environ)
+        if server_secrets is not None:
+            return server_secrets
     elif not temporary.has_jobs and not create:
         await apps.get_app_config("everbell").store_jobs()
         temporary.has_jobs = True
     keys = (
-        salted_hmac("everbell.secrets", "", secret=one, algorithm="sha256").hexdigest()
-        for one in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
+        salted_hmac("everbell.secrets", "", secret=django_key, algorithm="sha256").hexdigest()
+        for django_key in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
     )
     try:
-        found = await read_or_create_key(loaded, create=create)
+        secrets = await read_or_create_key(loaded, create=create)
     except DatabaseMissing as error:
         raise DatabaseMissing(error.message, hint="`manage.py migrate` creates it") from None
-    return replace(found, encryption_keys=tuple(keys))
+    return replace(secrets, encryption_keys=tuple(keys))
 
 
 def database_url() -> str:
@@ -181,35 +192,42 @@ def database_url() -> str:
 
     Raises ConfigError for other databases.
     """
-    own = connection.settings_dict
+    database = connection.settings_dict
     if connection.vendor == "postgresql":
-        return _postgres_url(own)
+        return _postgres_url(database)
     if connection.vendor == "sqlite":
-        name = str(own["NAME"])
+        name = str(database["NAME"])
         if ":memory:" in name or "mode=memory" in name:
             return "memory:"
         path = Path(name).absolute()
-        return f"sqlite:///{path.with_name(f'{path.stem}-everbell.sqlite3')}"
+        everbell_file = path.with_name(f"{path.stem}-everbell.sqlite3")
+        return f"sqlite:///{everbell_file}"
     message = f"Everbell can't store its jobs in {connection.display_name}"
     hint = 'name a file: EVERBELL = {"database.url": "sqlite:////var/lib/shop/everbell.db"}'
     raise ConfigError(message, hint=hint)
 
 
-def _postgres_url(own: dict[str, Any]) -> str:
+def _postgres_url(database: dict[str, Any]) -> str:
     """Return the URL of a connection; HOST can be the directory of a socket, or be empty."""
-    login = quote(str(own["USER"] or ""), safe="")
-    if own["PASSWORD"]:
-        login += f":{quote(str(own['PASSWORD']), safe='')}"
-    query = {name: own["OPTIONS"][name] for name in _POSTGRES_OPTIONS if name in own["OPTIONS"]}
-    query |= {name.lower(): own[name] for name in ("HOST", "PORT") if own[name]}
-    name = quote(str(own["NAME"] or ""), safe="")
-    at = f"{login}@" if login else ""
+    login = quote(str(database["USER"] or ""), safe="")
+    if database["PASSWORD"]:
+        login += ":" + quote(str(database["PASSWORD"]), safe="")
+    options = database["OPTIONS"]
+    query = {name: options[name] for name in _POSTGRES_OPTIONS if name in options}
+    query |= {name.lower(): database[name] for name in ("HOST", "PORT") if database[name]}
+
+    url = "postgresql://"
+    if login:
+        url += f"{login}@"
     # For the driver, even an empty path names a database, and overrides that of the service.
-    path = "" if _is_named_by_service() else f"/{name}"
-    return f"postgresql://{at}{path}" + (f"?{urlencode(query, safe='/')}" if query else "")
+    if not _is_named_by_service():
+        url += "/" + quote(str(database["NAME"] or ""), safe="")
+    if query:
+        url += "?" + urlencode(query, safe="/")
+    return url
 
 
 def mail_to() -> tuple[str, ...]:
     """Return the addresses in ``SCHEDULED_JOBS_EMAIL``, also in the spelling of its old manual."""
-    found = pgeu.read_settings(settings).get("notifications.to", ())
-    return tuple(found)
+    addresses = pgeu.read_settings(settings).get("notifications.to", ())
+    return tuple(addresses)

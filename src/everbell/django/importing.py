@@ -54,21 +54,24 @@ def import_celery_beat(
     now = conf.local_now()
 
     def convert(task: Row) -> Converted:
-        called = celery_beat.call(task)
+        arguments = celery_beat.call(task)
         routing = celery_beat.routing(task)
         body = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now)
-        lost = []
+        differences = []
         if keep_workers:
-            called.append(routing | celery_beat.expiry(task))
+            arguments.append(routing | celery_beat.expiry(task))
         else:
-            lost += [f"its {', '.join(routing)} has no effect"] if routing else []
-            if (code := calls.celery_task(task["task"])) is None:
-                lost.append(f"its runs wait for a runner that has the task {task['task']}")
+            if routing:
+                differences.append(f"its {', '.join(routing)} has no effect")
+            celery_task = calls.celery_task(task["task"])
+            if celery_task is None:
+                differences.append(f"its runs wait for a runner that has the task {task['task']}")
             else:
-                lost += celery_beat.differences(code)
-                body |= {"timeout": limit} if (limit := celery_beat.time_limit(code)) else {}
-        body["action"] = _action(calls.run_celery_task, called)
-        return body, [f"without Celery's workers, {text}" for text in lost]
+                differences += celery_beat.differences(celery_task)
+                if time_limit := celery_beat.time_limit(celery_task):
+                    body["timeout"] = time_limit
+        body["action"] = _action(calls.run_celery_task, arguments)
+        return body, [f"without Celery's workers, {text}" for text in differences]
 
     rows = _rows(database, celery_beat.TABLE, celery_beat.TASKS)
     return _import(client, "django-celery-beat", rows, convert, dry_run=dry_run)
@@ -77,17 +80,17 @@ def import_celery_beat(
 def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Imported:
     """Import the jobs of APScheduler's SQLAlchemy job store, or of django-apscheduler."""
     tables = connections[database].introspection.table_names()
-    table = next((one for one in apscheduler.TABLES if one in tables), apscheduler.TABLES[0])
+    table = next((name for name in apscheduler.TABLES if name in tables), apscheduler.TABLES[0])
     query = f"SELECT id AS name, job_state FROM {table} ORDER BY id"  # noqa: S608  (a constant)
 
     def convert(row: Row) -> Converted:
         state = apscheduler.read_state(bytes(row["job_state"]))
-        called = apscheduler.call(state)
+        arguments = apscheduler.call(state)
         body = apscheduler.job_body(state)
         differences = list(apscheduler.differences(state, conf.local_now()))
         if not calls.has_function(state["func"]):
             differences.append(f"its runs wait for a runner that has the function {state['func']}")
-        return {**body, "action": _action(calls.run_function, called)}, differences
+        return {**body, "action": _action(calls.run_function, arguments)}, differences
 
     return _import(client, "apscheduler", _rows(database, table, query), convert, dry_run=dry_run)
 
@@ -165,23 +168,26 @@ def _import(
 
     def apply(batch: Rows) -> list[Plan]:
         try:
-            return [
-                client.jobs.apply(
-                    batch, owner=owner, project=names.project, prune=False, plan=dry_run
-                )
-            ]
+            plan = client.jobs.apply(
+                batch, owner=owner, project=names.project, prune=False, plan=dry_run
+            )
         except _REFUSALS as error:
-            if half := len(batch) // 2:
+            # One bad job refuses its whole batch, so halve the batch until that job is alone.
+            if len(batch) > 1:
+                half = len(batch) // 2
                 return apply(batch[:half]) + apply(batch[half:])
-            notes[batch[0]["name"]] = [refusal(batch[0]["name"], error)]
+            name = batch[0]["name"]
+            notes[name] = [refusal(name, error)]
             return []
+        return [plan]
 
     for row in rows:
         try:
             body, differences = convert(row)
             if body["name"] in bodies or owners.get(body["name"], owner) != owner:
                 raise NotImported("another job has this name")
-            declare.check(to_draft(declare.as_json(body))[0])
+            draft, _ = to_draft(declare.as_json(body))
+            declare.check(draft)
         except Exception as error:  # noqa: BLE001  (a damaged row can raise anything)
             notes.setdefault(row["name"], []).append(refusal(row["name"], error))
         else:

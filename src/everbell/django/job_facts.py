@@ -75,7 +75,8 @@ def _missing_arguments(record: Record) -> list[str]:
     if path := task_of(record):
         task = import_string(path)
         function = describe(path, inspect.unwrap(task.func))
-        return missing_arguments(function, [None] * task.takes_context, ())
+        context = [None] if task.takes_context else []
+        return missing_arguments(function, context, ())
     # The functions of other programs must not be imported here.
     if not isinstance(action, PythonAction) or action.app != conf.named().app:
         return []

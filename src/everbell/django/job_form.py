@@ -110,16 +110,19 @@ class JobForm(forms.ModelForm):
         if self.errors:  # such as a NUL character; the field is then missing
             return self.cleaned_data
         texts = {kind: self.cleaned_data[f"override_{kind}"] for kind in OVERRIDES}
-        typed = {f"override_{kind}": f"{kind} {text}" for kind, text in texts.items() if text}
-        if len(typed) > 1:
-            for field in typed:
+        overrides_by_field = {
+            f"override_{kind}": f"{kind} {text}" for kind, text in texts.items() if text
+        }
+        if len(overrides_by_field) > 1:
+            for field in overrides_by_field:
                 self.add_error(field, "Give either times or an interval, not both.")
         elif any(f"override_{kind}" in self.changed_data for kind in OVERRIDES):
-            self.override = next(iter(typed.values()), None)
+            self.override = next(iter(overrides_by_field.values()), None)
             if self.record.override not in {self.shown.override, self.override}:
                 self._refuse_outdated_override()
-            for field in typed:
-                if problem := argument_problem(self.record) or self._schedule_problem():
+            for field in overrides_by_field:
+                problem = argument_problem(self.record) or self._schedule_problem()
+                if problem:
                     self.add_error(field, problem)
                     self.override = self.record.override
         return self.cleaned_data
@@ -179,6 +182,8 @@ class JobForm(forms.ModelForm):
             patch["enabled"] = self.cleaned_data["enabled"]
         if "notify_on_success" in self.changed_data:
             tags = [tag for tag in record.tags if tag != OUTPUT_TAG]
-            patch["tags"] = [*tags, OUTPUT_TAG] if self.cleaned_data["notify_on_success"] else tags
+            if self.cleaned_data["notify_on_success"]:
+                tags.append(OUTPUT_TAG)
+            patch["tags"] = tags
         if patch:
             self.client.jobs.change(record, patch, if_match=record.etag)

@@ -25,7 +25,7 @@ from everbell.django.job_facts import task_of
 from everbell.django.models import Job
 
 RUNS = 15
-NOT_SKIPPED = {"queued", "claimed", "running"} | FINAL_STATES - {"skipped"}
+NOT_SKIPPED = {"queued", "claimed", "running"} | (FINAL_STATES - {"skipped"})
 
 
 class JobList(list[Job]):
@@ -91,9 +91,12 @@ def read_jobs(client: Client) -> JobList:
         job.app = _app_of(job.record)
         job.is_held = any(hold.scope == "job" for hold in job.record.held_by)
         job.before = before.get(job.name, [])
-        runs = latest_runs(client, job.record) if job.before else []
-        if last := next((run for run in runs if run.started_at), None):
-            job.record = replace(job.record, last_run=last.started_at, last_status=last.state)
+        if not job.before:
+            continue
+        started_runs = [run for run in latest_runs(client, job.record) if run.started_at]
+        if started_runs:
+            latest = started_runs[0]
+            job.record = replace(job.record, last_run=latest.started_at, last_status=latest.state)
     return jobs
 
 
@@ -150,20 +153,20 @@ class JobChangeList(ChangeList):
 
     def get_queryset(self, request: HttpRequest, *_: Any, **__: Any) -> JobList:
         """Return the jobs that match filters and search, in the chosen order."""
-        self.filter_specs, self.has_filters, _, _, self.has_active_filters = self.get_filters(
-            request
-        )
+        filters = self.get_filters(request)
+        self.filter_specs, self.has_filters, _, _, self.has_active_filters = filters
         self.clear_all_filters_qs = self.get_query_string(remove=self.get_filters_params())
         jobs = self.root_queryset
-        for chosen in self.filter_specs:
-            jobs = chosen.queryset(request, jobs)
+        for list_filter in self.filter_specs:
+            jobs = list_filter.queryset(request, jobs)
         words = self.query.lower().split()
-        found = [job for job in jobs if all(word in _text(job) for word in words)]
+        matching_jobs = [job for job in jobs if all(word in _text(job) for word in words)]
+        # Sorting is stable, so the most important column comes last.
         for column, direction in reversed(self.get_ordering_field_columns().items()):
             if 0 <= column < len(self.list_display):
                 field = self.get_ordering_field(self.list_display[column])
-                _sort(found, field, backwards=direction == "desc")
-        return JobList(found)
+                _sort(matching_jobs, field, backwards=direction == "desc")
+        return JobList(matching_jobs)
 
 
 def _text(job: Job) -> str:
@@ -174,6 +177,7 @@ def _sort(jobs: list[Job], field: str | None, *, backwards: bool) -> None:
     """Sort by a field of the records; jobs without a value come last."""
     if field is None:
         return
-    known = [job for job in jobs if getattr(job.record, field) is not None]
-    rest = [job for job in jobs if getattr(job.record, field) is None]
-    jobs[:] = sorted(known, key=lambda job: getattr(job.record, field), reverse=backwards) + rest
+    with_value = [job for job in jobs if getattr(job.record, field) is not None]
+    without_value = [job for job in jobs if getattr(job.record, field) is None]
+    with_value.sort(key=lambda job: getattr(job.record, field), reverse=backwards)
+    jobs[:] = with_value + without_value

@@ -102,17 +102,24 @@ def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = Non
     """Return whether ``jobs`` start, or one ``job``."""
     connected = len(runners(client))
     holds = held_by(client, job)
+    records = [listed_job.record for listed_job in jobs]
+    overdue = [record for record in records if record.overdue]
     return Situation(
         runners=connected,
         holds=holds,
-        late=sum(bool(one.record.overdue) for one in jobs) if connected else 0,
-        last_run=max((one.record.last_run for one in jobs if one.record.last_run), default=None),
+        late=len(overdue) if connected else 0,
+        last_run=max((record.last_run for record in records if record.last_run), default=None),
     )
 
 
 def _due_before(jobs: Iterable[Record], limit: datetime) -> set[int]:
     """Return the ids of the jobs whose next planned run is before ``limit``."""
-    return {job.id for job in jobs if (at := next_run_of(job)) is not None and at < limit}
+    job_ids = set()
+    for job in jobs:
+        next_run = next_run_of(job)
+        if next_run is not None and next_run < limit:
+            job_ids.add(job.id)
+    return job_ids
 
 
 class ShownRun(NamedTuple):
@@ -148,8 +155,8 @@ def with_output(
 
 def _call_of(client: Client, run: Run) -> dict[str, Any] | None:
     """Return the stored call of a task's run; None = a person has started it without one."""
-    given = client.runs.get(run).input  # lists of runs don't have it
-    call = given.args[0] if given and given.args else None
+    run_input = client.runs.get(run).input  # lists of runs don't have it
+    call = run_input.args[0] if run_input and run_input.args else None
     return call if isinstance(call, dict) else None
 
 
@@ -178,11 +185,11 @@ class JobPages(admin.ModelAdmin):
             "<int:job_id>/reset/": self.reset_view,
             "<int:job_id>/preview/": self.preview_view,
         }
-        own = [
-            path(route, self.admin_site.admin_view(view), name=f"everbell_job_{view.__name__[:-5]}")
-            for route, view in pages.items()
-        ]
-        return own + super().get_urls()
+        urls = []
+        for route, view in pages.items():
+            page = view.__name__.removesuffix("_view")
+            urls.append(path(route, self.admin_site.admin_view(view), name=f"everbell_job_{page}"))
+        return urls + super().get_urls()
 
     def get_object(self, request: HttpRequest, object_id: str, _: Any = None) -> Job | None:
         """Return a job of this project by its id."""
@@ -190,8 +197,9 @@ class JobPages(admin.ModelAdmin):
             record = request.everbell.jobs.get(int(object_id))
         except (ValueError, NotFound):
             return None
-        is_own = record.project == conf.named().project
-        return as_model(record) if is_own and not isinstance(record.action, NotifyAction) else None
+        if record.project != conf.named().project or isinstance(record.action, NotifyAction):
+            return None
+        return as_model(record)
 
     def _each(
         self, request: HttpRequest, jobs: JobList, done: str, change: Callable[[Record], Any]
@@ -207,15 +215,18 @@ class JobPages(admin.ModelAdmin):
                 self.log_change(request, job, done.capitalize())
                 changed.append(job.name)
         if changed:
-            what = f"{len(changed)} jobs" if len(changed) > 3 else ", ".join(changed)
-            self.message_user(request, f"{done.capitalize()}: {what}", messages.SUCCESS)
+            names = f"{len(changed)} jobs" if len(changed) > 3 else ", ".join(changed)
+            self.message_user(request, f"{done.capitalize()}: {names}", messages.SUCCESS)
 
     @with_client
     def preview_view(self, request: HttpRequest, job_id: int) -> HttpResponse:
         """Explain a schedule while it is typed."""
         job = self._job(request, job_id)
-        form = self.get_form(request, job, change=True)(request.GET, instance=job)
-        errors = dict.fromkeys(text for found in form.errors.values() for text in found)
+        form_class = self.get_form(request, job, change=True)
+        form = form_class(request.GET, instance=job)
+        errors = dict.fromkeys(
+            text for field_errors in form.errors.values() for text in field_errors
+        )
         context = {"errors": errors, "preview": None if errors else form.explain()}
         return TemplateResponse(request, "admin/everbell/job/preview.html", context)
 
@@ -327,10 +338,10 @@ class JobPages(admin.ModelAdmin):
         jobs = self._chosen(request)
         missed = request.POST.get("missed")
         if missed not in CHOICES:
-            found = [one.record for one in jobs] or list_jobs(client)
+            records = [job.record for job in jobs] or list_jobs(client)
             context = {
                 "choices": CHOICES,
-                "late": len(_due_before(found, conf.local_now())),
+                "late": len(_due_before(records, conf.local_now())),
                 "is_missing": request.method == "POST",
                 "back": self._back(jobs),
             }
@@ -353,16 +364,20 @@ class JobPages(admin.ModelAdmin):
         states = {"": NOT_SKIPPED, "failed": FAILED, "skipped": "skipped"}.get(kind, NOT_SKIPPED)
         page = client.runs.list(
             project=conf.named().project,
-            job=job and job.record,
+            job=job.record if job else None,
             state=states,
             future=False,
             limit=RUNS_ON_PAGE,
             cursor=query.get("cursor") or None,
         ).first()
-        kept = {"job": job.pk} if job else {}
-        shown = {one.id for one in list_jobs(client)}  # alerts send messages, which are runs too
-        runs = [run for run in page.items if run.job_id in shown]
+        job_query = {"job": job.pk} if job else {}
+        # Alerts are left out: they send messages, which are runs too.
+        job_ids = {record.id for record in list_jobs(client)}
+        runs = [run for run in page.items if run.job_id in job_ids]
         is_task = job is not None and bool(task_of(job.record))
+        older_query = None
+        if page.next:
+            older_query = urlencode(job_query | {"state": kind, "cursor": page.next})
         context = {
             "job": job,
             "runs": list(with_output(client, runs, with_calls=is_task)),
@@ -370,8 +385,8 @@ class JobPages(admin.ModelAdmin):
             "can_retry": is_task and self.has_run_permission(request),
             "state": kind,
             "kinds": {"": "All", "failed": "Failed", "skipped": "Skipped"},
-            "kept": urlencode(kept),
-            "older": page.next and urlencode(kept | {"state": kind, "cursor": page.next}),
+            "kept": urlencode(job_query),
+            "older": older_query,
         }
         return self._page(request, "runs", f"Runs of {job or 'all jobs'}", **context)
 
@@ -423,7 +438,7 @@ class JobPages(admin.ModelAdmin):
         return job
 
     def _chosen(self, request: HttpRequest) -> JobList:
-        return JobList(self._job(request, one) for one in request.GET.getlist("job"))
+        return JobList(self._job(request, job_id) for job_id in request.GET.getlist("job"))
 
     def _url(self, page: str, *args: Any, jobs: Iterable[Job] = ()) -> str:
         name = f"admin:everbell_job_{page}"
@@ -440,4 +455,8 @@ class JobPages(admin.ModelAdmin):
 
 
 def _names(jobs: JobList) -> str:
-    return "all jobs" if not jobs else str(jobs[0]) if len(jobs) == 1 else f"{len(jobs)} jobs"
+    if not jobs:
+        return "all jobs"
+    if len(jobs) == 1:
+        return str(jobs[0])
+    return f"{len(jobs)} jobs"

@@ -57,7 +57,8 @@ class ProjectSchedules:
         from everbell.telemetry.clock import SystemClock
 
         attached = self._of_job.app.link.current  # the test kit has its own clock
-        now_us = (attached.services.clock if attached else SystemClock()).now_us()
+        clock = attached.services.clock if attached else SystemClock()
+        now_us = clock.now_us()
         _, problem = schedule_problem(draft.definition, "", now_us, now_us)
         if not isinstance(problem, FieldProblem):
             return

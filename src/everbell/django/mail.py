@@ -26,29 +26,30 @@ async def keep_alerts(services: Services) -> None:
     """
     names = conf.named()
     to = conf.mail_to()
-    about = "Created from the setting SCHEDULED_JOBS_EMAIL."
+    description = "Created from the setting SCHEDULED_JOBS_EMAIL."
     actions = {
         # Each restart of the runner can miss runs of frequent jobs.
         "scheduled-jobs-email": NotifyAction(to=to, on=("failure", "recovered", "parked", "long")),
         "scheduled-jobs-output": NotifyAction(to=to, on=("output",), tags=(OUTPUT_TAG,)),
     }
     for name, action in actions.items():
-        wanted = Definition(
+        definition = Definition(
             name=name,
             action=action,
-            description=about,
+            description=description,
             timezone=settings.TIME_ZONE or "UTC",
             run_on=names.label,
         )
         try:
-            await keep_alert(services, wanted, names.project)
+            await keep_alert(services, definition, names.project)
         except UserError as error:
             log.warning("can't mail to SCHEDULED_JOBS_EMAIL: %s", error)
 
 
 def send_mail(message: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:
     """Send a message; see ``ports.executor.SendMail``."""
-    text, html = (message.get_body((kind,)) for kind in ("plain", "html"))
+    text = message.get_body(("plain",))
+    html = message.get_body(("html",))
     headers = {name: message[name] for name in ("Message-ID", "Auto-Submitted")}
     mail = EmailMultiAlternatives(
         message["Subject"],

@@ -71,15 +71,15 @@ class Forwarder:
     def run(self) -> None:
         """Forward until ``stop`` is called."""
         problem = ""
-        next_s = 0.0
+        next_poll_s = 0.0
         clock = self._app.services.clock
         while not self._stop.is_set():
             try:
-                free = self._app.call(self._free_workers())
+                free_workers = self._app.call(self._free_workers())
                 count = 0
-                if free or clock.monotonic() >= next_s:
-                    count = self._forward(free)
-                    next_s = clock.monotonic() + IDLE_S
+                if free_workers or clock.monotonic() >= next_poll_s:
+                    count = self._forward(free_workers)
+                    next_poll_s = clock.monotonic() + IDLE_S
                 problem = ""
             except (Error, EverbellError) as error:
                 if str(error) != problem:
@@ -89,7 +89,7 @@ class Forwarder:
                 self._stop.wait(RETRY_S)
             else:
                 if not count:
-                    self._stop.wait(IDLE_S if free else FULL_S)
+                    self._stop.wait(IDLE_S if free_workers else FULL_S)
         connections.close_all()
 
     async def _free_workers(self) -> int:
@@ -97,25 +97,26 @@ class Forwarder:
         assert self._app.node is not None
         return self._app.node.engine.free_workers()
 
-    def _forward(self, free: int) -> int:
+    def _forward(self, free_workers: int) -> int:
         """Pass on what is due, and return the number of requests."""
         using = router.db_for_write(RequestedRun)
         table = RequestedRun.objects.using(using)
         features = connections[using].features
         now_us = round(timezone.now().timestamp() * US)
         due = table.filter(due_us__lte=now_us)
-        if not free:
+        if not free_workers:
             due = due.filter(priority=FIRST)
         # Other runners skip locked rows. SQLite has no such locks, but the same id starts one run.
         due = due.select_for_update(skip_locked=features.has_select_for_update_skip_locked)
         is_locking = features.has_select_for_update
         with transaction.atomic(using) if is_locking else nullcontext():
-            found = list(due.order_by("-priority", "due_us")[: free or BATCH])
-            if found:
-                refused = self._app.call(self._pass_on(found))
-                table.filter(id__in=refused).update(due_us=now_us + REFUSED_US)
-                table.filter(id__in={one.id for one in found} - refused).delete()
-        return len(found)
+            requests = list(due.order_by("-priority", "due_us")[: free_workers or BATCH])
+            if requests:
+                postponed_ids = self._app.call(self._pass_on(requests))
+                table.filter(id__in=postponed_ids).update(due_us=now_us + REFUSED_US)
+                passed_ids = {request.id for request in requests} - postponed_ids
+                table.filter(id__in=passed_ids).delete()
+        return len(requests)
 
     async def _pass_on(self, requests: list[RequestedRun]) -> set[str]:
         """Queue the runs in Everbell's database, and start tasks on this node.
@@ -166,9 +167,8 @@ class Forwarder:
         # will see all of them.
         waiting = RunFilter(job_id=job.id, states=("queued",), triggers=("manual",), future=False)
         for run in await services.store.list_runs(waiting, BATCH, None):
-            if run.due_us <= services.clock.now_us() and not await services.store.read_input(
-                run.key
-            ):
+            is_due = run.due_us <= services.clock.now_us()
+            if is_due and not await services.store.read_input(run.key):
                 return _Passed(request=request)
         queued = await runs.trigger(services, job, _key(request.id, job), actor=actor)
         return _Passed(request=request, run=queued.key)
@@ -176,13 +176,13 @@ class Forwarder:
     async def _queue_task(self, request: RequestedRun) -> RunKey:
         services = self._app.services
         job = await self._job_of(request)
-        new = new_run(request.id, request.input, job)
+        run = new_run(request.id, request.input, job)
         try:
-            await services.store.enqueue(new, services.clock.now_us())
+            await services.store.enqueue(run, services.clock.now_us())
         except NotFoundError:
             self._tasks.pop(request.job, None)  # the job was deleted: the next try adds it again
             raise
-        return new.key
+        return run.key
 
     async def _job_of(self, request: RequestedRun) -> Job:
         """Return the job that has the runs of a task; store it if this is the first one."""
@@ -199,7 +199,8 @@ async def store_task_job(services: Services, name: str, call: str) -> Job:
 
     names = conf.named()
     stored_jobs = StoredJobs(services, names.task_app, names.project)
-    stored = (await stored_jobs.named([name])).get(name)
+    jobs_by_name = await stored_jobs.named([name])
+    stored = jobs_by_name.get(name)
     draft = job_of(call, stored.definition.timezone if stored else "")
     await stored_jobs.store({name: draft})
     return await jobs.find(services, LOCAL, name, names.project)

@@ -101,22 +101,25 @@ class ProjectJobs(Everbell):
         self.functions.targets.update(calls.TARGETS)
         self.callables: dict[str, Callable[..., Any]] = {}
         """The function of each job that has one, without what Everbell puts around it."""
-        called: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]
+        shared_functions: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]
         if getattr(settings, "TASKS", None):
             from everbell.django.backend import run_task
 
-            called.append(run_task)
-        for function in called:
+            shared_functions.append(run_task)
+        for function in shared_functions:
             self.functions.add(names.task_app, describe(function_name(function), function))
         self.sharing = Sharing()
         self.problems: list[Problem] = []
         sources = chain(_modules(), _commands(), _functions(), _settings())
-        broken = {source.job for source in sources if not self._declare(source)}
-        self._broken = broken
+        self._broken: set[str | None] = set()
+        """The jobs whose declaration failed; None = a module, which may declare any job."""
+        for source in sources:
+            if not self._declare(source):
+                self._broken.add(source.job)
         while unmet := self._impossible_need():
             # Without its needs it would run too early, so it counts as a job that can't be read.
             self.problems.append(unmet)
-            broken.add(unmet.source)
+            self._broken.add(unmet.source)
             del self.jobs[unmet.source]
         self._check_followers()
 
@@ -126,13 +129,16 @@ class ProjectJobs(Everbell):
 
     def job_of(self, function: Callable[..., Any]) -> str:
         """Return the name of the first job of a function; "" = it has none."""
-        return next((job for job, own in self.callables.items() if own == function), "")
+        for job, job_function in self.callables.items():
+            if job_function == function:
+                return job
+        return ""
 
     def _may_retire(self, name: str) -> bool:
         if not self.sharing.may_retire(name):
             return False
         # A job that can't be imported right now must not be disabled.
-        return self._broken.isdisjoint((name, None))
+        return name not in self._broken and None not in self._broken
 
     def _wait_for_node(self) -> None:
         """Return at once: only the runner is a node, and other processes open the database."""
@@ -175,21 +181,22 @@ class ProjectJobs(Everbell):
     def _check_followers(self) -> None:
         """Drop followers that don't exist, or that would start a chain without an end."""
         for name, job in self.jobs.items():
-            for one in job.draft.definition.then:
-                if one.job not in self.jobs:
-                    message = f"it should start {one.job!r}, which is not a scheduled job"
-                    self._drop_follower(name, one.job, message, close_to(one.job, self.jobs))
+            for follower in job.draft.definition.then:
+                if follower.job not in self.jobs:
+                    message = f"it should start {follower.job!r}, which is not a scheduled job"
+                    hint = close_to(follower.job, self.jobs)
+                    self._drop_follower(name, follower.job, message, hint)
         while cycle := find_cycle({name: self._followers(name) for name in self.jobs}):
             message = f"the jobs start each other in a cycle: {' > '.join([*cycle, cycle[0]])}"
             self._drop_follower(cycle[-1], cycle[0], message, "use a schedule to repeat a job")
 
     def _followers(self, name: str) -> list[str]:
-        return [one.job for one in self.jobs[name].draft.definition.then]
+        return [follower.job for follower in self.jobs[name].draft.definition.then]
 
     def _drop_follower(self, name: str, follower: str, message: str, hint: str) -> None:
         self.problems.append(Problem(source=name, message=message, hint=hint))
         job = self.jobs[name]
-        then = tuple(one for one in job.draft.definition.then if one.job != follower)
+        then = tuple(link for link in job.draft.definition.then if link.job != follower)
         job.draft = replace(job.draft, definition=replace(job.draft.definition, then=then))
 
     @property
@@ -292,9 +299,9 @@ def project_jobs() -> ProjectJobs:
     return ProjectJobs()
 
 
-def close_to(name: str, known: Iterable[str]) -> str:
+def close_to(name: str, names: Iterable[str]) -> str:
     """Return a hint with the most similar name, or an empty string."""
-    near = difflib.get_close_matches(name, list(known), n=1)
+    near = difflib.get_close_matches(name, list(names), n=1)
     return f"did you mean {near[0]!r}?" if near else ""
 
 
@@ -303,8 +310,9 @@ def close_to(name: str, known: Iterable[str]) -> str:
 
 def commands() -> Iterator[tuple[str, str]]:
     """Yield application and name of the project's management commands, without Django's own."""
-    for name, app in sorted(get_commands().items(), key=lambda pair: (str(pair[1]), pair[0])):
-        if isinstance(app, str) and not app.startswith(("django.", "everbell.")):
+    app_commands = [(app, name) for name, app in get_commands().items() if isinstance(app, str)]
+    for app, name in sorted(app_commands):
+        if not app.startswith(("django.", "everbell.")):
             yield app, name
 
 
@@ -313,21 +321,25 @@ def _commands() -> Iterator[Source]:
         yield Source(f"{app}.{name}", name, functools.partial(_add_command, app, name))
 
 
-def _add_command(app: str, name: str, to: ProjectJobs) -> None:
+def _add_command(app: str, name: str, project: ProjectJobs) -> None:
     command = load_command_class(app, name)
     declared = getattr(command, "ScheduledJob", None)
     if declared is None:
         return
     for attribute in vars(declared):
-        if attribute not in ATTRIBUTES and (hint := close_to(attribute, ATTRIBUTES)):
+        if attribute in ATTRIBUTES:
+            continue
+        if hint := close_to(attribute, ATTRIBUTES):
             message = f"ScheduledJob has an unknown attribute {attribute!r}"
-            to.problems.append(Problem(source=f"{app}.{name}", message=message, hint=hint))
+            project.problems.append(Problem(source=f"{app}.{name}", message=message, hint=hint))
     for attribute, (is_valid, expected) in ATTRIBUTES.items():
-        if (value := getattr(declared, attribute, None)) is not None and not is_valid(value):
+        value = getattr(declared, attribute, None)
+        if value is not None and not is_valid(value):
             raise ValidationError(f"ScheduledJob.{attribute} must be {expected}, not {value!r}")
     is_internal = getattr(declared, "internal", False)
     minutes = getattr(declared, "timeout", TIMEOUT_MINUTES)
-    to.add(
+    followers = _job_names(declared, "trigger_next_jobs")
+    project.add(
         calls.run_command,
         _schedule(declared),
         name=name,
@@ -336,37 +348,39 @@ def _add_command(app: str, name: str, to: ProjectJobs) -> None:
         check=_check(declared, name),
         description=command.help,
         timeout=None if is_internal or minutes is None else minutes * 60,
-        then=[{"job": one, "on": "always"} for one in _job_names(declared, "trigger_next_jobs")],
+        then=[{"job": follower, "on": "always"} for follower in followers],
         needs=_job_names(declared, "needs"),
-        expect=_expect(declared, f"{app}.{name}", to),
+        expect=_expect(declared, f"{app}.{name}", project),
         tags=[OUTPUT_TAG] if getattr(declared, "default_notify_on_success", False) else [],
     )
 
 
-def _expect(declared: Any, source: str, to: ProjectJobs) -> dict[str, Any] | None:
+def _expect(declared: Any, source: str, project: ProjectJobs) -> dict[str, Any] | None:
     """Return the rules for success; None if ``expect`` is the project's own attribute.
 
     Before 1.1, the name had no meaning. A text is reported, because it may be meant as a rule.
     """
     value = getattr(declared, "expect", None)
     if isinstance(value, dict):
-        rules = [public_name(it) for it in Expect.__struct_fields__]
+        rules = [public_name(field) for field in Expect.__struct_fields__]
         return value if any(close_to(str(key), rules) for key in value) else None
     if value and _has_only(str, value):
         message = f"ScheduledJob.expect is ignored, because {value!r:.80} is not a dict"
         hint = 'write rules such as {"no_text": ["ERROR"]}, or rename the attribute'
-        to.problems.append(Problem(source=source, message=message, hint=hint))
+        project.problems.append(Problem(source=source, message=message, hint=hint))
     return None
 
 
 def _job_names(declared: Any, attribute: str) -> list[str]:
     """Return the jobs in an attribute, which names commands with or without their application."""
     names = getattr(declared, attribute, None) or ()
-    return [one.rpartition(".")[2] for one in ([names] if isinstance(names, str) else names)]
+    if isinstance(names, str):
+        names = [names]
+    return [name.rpartition(".")[2] for name in names]
 
 
 def _has_only(kind: type, value: Any) -> bool:
-    return isinstance(value, Collection) and all(isinstance(one, kind) for one in value)
+    return isinstance(value, Collection) and all(isinstance(member, kind) for member in value)
 
 
 def _schedule(declared: Any) -> str | When | None:
@@ -374,9 +388,12 @@ def _schedule(declared: Any) -> str | When | None:
 
     Besides pgeu-system's attributes, there is ``schedule``, such as a cron expression.
     """
-    return getattr(declared, "schedule", None) or pgeu.schedule(
-        getattr(declared, "scheduled_interval", None), getattr(declared, "scheduled_times", None)
-    )
+    schedule: str | When | None = getattr(declared, "schedule", None)
+    if schedule:
+        return schedule
+    interval = getattr(declared, "scheduled_interval", None)
+    times = getattr(declared, "scheduled_times", None)
+    return pgeu.schedule(interval, times)
 
 
 def _check(declared: Any, name: str) -> Callable[[], bool] | None:
@@ -421,33 +438,37 @@ def _add_function(
     declared_path: str,
     schedule: Any,
     options: dict[str, Any],
-    to: ProjectJobs,
+    project: ProjectJobs,
 ) -> None:
     """Add the job of a function. ``declared_path`` leads to it if its own name doesn't."""
-    is_partial = isinstance(function, functools.partial)
-    description = first_paragraph(function) if is_partial else inspect.getdoc(function) or ""
+    if isinstance(function, functools.partial):
+        description = first_paragraph(function)
+    else:
+        description = inspect.getdoc(function) or ""
     options = {"name": default_name(function), "description": description, **options}
-    if callable(check := options.get("check")) and not inspect.iscoroutinefunction(check):
+    check = options.get("check")
+    if callable(check) and not inspect.iscoroutinefunction(check):
         options["check"] = calls.as_check(check)
     args = tuple(options.pop("args", ()))
     kwargs = dict(options.pop("kwargs", {}))
     own_path = function_name(function)
-    about = describe(own_path, function)
+    described = describe(own_path, function)
     if _takes_task_context(function):
         from everbell.django.backend import run_with_context
 
-        to.add(run_with_context, schedule, args=(own_path, args, kwargs), **options)
-    elif about.is_async or options.get("mode") == "subprocess":
+        project.add(run_with_context, schedule, args=(own_path, args, kwargs), **options)
+    elif described.is_async or options.get("mode") == "subprocess":
+        if calls.leads_to(own_path, function) and not calls.is_another_job(own_path, function):
+            path = own_path
+        else:
+            path = declared_path
+        arguments = (path, args, kwargs, described.wants_context)
         # In a thread, an async function uses database connections as in a view.
-        has_own_path = calls.leads_to(own_path, function)
-        if has_own_path and calls.is_another_job(own_path, function):
-            has_own_path = False
-        path = own_path if has_own_path else declared_path
-        called = (path, args, kwargs, about.wants_context)
-        to.add(calls.run_function, schedule, args=called, **{"mode": "thread", **options})
+        options.setdefault("mode", "thread")
+        project.add(calls.run_function, schedule, args=arguments, **options)
     else:
-        to.add(calls.with_connections(function), schedule, args=args, kwargs=kwargs, **options)
-    to.callables[options["name"]] = function
+        project.add(calls.with_connections(function), schedule, args=args, kwargs=kwargs, **options)
+    project.callables[options["name"]] = function
 
 
 def _takes_task_context(function: Callable[..., Any]) -> bool:
@@ -464,7 +485,7 @@ def _settings() -> Iterator[Source]:
         )
 
 
-def _add_setting(name: str, options: Any, to: ProjectJobs) -> None:
+def _add_setting(name: str, options: Any, project: ProjectJobs) -> None:
     if not isinstance(options, dict):
         hint = 'such as {"command": "clearsessions", "schedule": "@daily"}'
         raise ValidationError(f"it must be a dict, not {options!r}", hint=hint)
@@ -477,18 +498,25 @@ def _add_setting(name: str, options: Any, to: ProjectJobs) -> None:
         raise ValidationError(message, hint='such as "command": "clearsessions"')
     if command is None:
         path = ":".join(function.rsplit(".", 1))
-        _add_function(calls.target(import_string(function)), path, schedule, options, to)
+        _add_function(calls.target(import_string(function)), path, schedule, options, project)
         return
-    if command not in (known := get_commands()):
-        raise ValidationError(f"there is no command {command!r}", hint=close_to(command, known))
+    apps_by_command = get_commands()
+    if command not in apps_by_command:
+        hint = close_to(command, apps_by_command)
+        raise ValidationError(f"there is no command {command!r}", hint=hint)
     if options.get("kwargs"):
         hint = 'give its options as on the command line: "args": ["--days", "7"]'
         raise ValidationError("a command takes no `kwargs`", hint=hint)
-    loaded = load_command_class(known[command], command)
+    command_object = load_command_class(apps_by_command[command], command)
     timeout = TIMEOUT_MINUTES * 60
-    options = {"mode": "subprocess", "timeout": timeout, "description": loaded.help, **options}
-    if should_run := _check(getattr(loaded, "ScheduledJob", None), command):
+    options = {
+        "mode": "subprocess",
+        "timeout": timeout,
+        "description": command_object.help,
+        **options,
+    }
+    if should_run := _check(getattr(command_object, "ScheduledJob", None), command):
         own_check = options.get("check")
         options["check"] = calls.both_checks(own_check, should_run) if own_check else should_run
     args = (command, *options.pop("args", ()))
-    to.add(calls.run_command, schedule, args=args, **options)
+    project.add(calls.run_command, schedule, args=args, **options)

@@ -28,11 +28,11 @@ def request_run(job: str, due: datetime, call: str = "", priority: int = FIRST) 
     from everbell.django.models import RequestedRun
 
     due_us = round(due.timestamp() * 1_000_000)
-    found = RequestedRun.objects.create(
+    request = RequestedRun.objects.create(
         id=f"{due_us}-{get_random_string(16)}",
         job=job,
         due_us=due_us,
         priority=priority,
         input=call,
     )
-    return str(found.id)
+    return str(request.id)

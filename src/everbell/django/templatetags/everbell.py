@@ -29,16 +29,18 @@ def when(at: datetime | None) -> str:
     today = local_now()
     text = f"{local:%H:%M:%S}" if local.second else f"{local:%H:%M}"
     if local.date() != today.date():
-        day = "MONTH_DAY_FORMAT" if local.year == today.year else "DATE_FORMAT"
-        text = f"{naturalday(local, day)}, {text}"
-    whole = f"{local:%Y-%m-%d %H:%M:%S %Z}"
-    return format_html('<time datetime="{}" title="{}">{}</time>', local.isoformat(), whole, text)
+        date_format = "MONTH_DAY_FORMAT" if local.year == today.year else "DATE_FORMAT"
+        text = f"{naturalday(local, date_format)}, {text}"
+    title = f"{local:%Y-%m-%d %H:%M:%S %Z}"
+    return format_html('<time datetime="{}" title="{}">{}</time>', local.isoformat(), title, text)
 
 
 @register.filter
 def state_words(state: str) -> str:
     """Return the state of a run for people."""
-    return {"claimed": "Starting"}.get(state, state.replace("_", " ").capitalize())
+    if state == "claimed":
+        return "Starting"
+    return state.replace("_", " ").capitalize()
 
 
 @register.filter
@@ -63,5 +65,6 @@ def schedule_words(job: Job, schedule: str | None) -> str:
     if schedule is None:
         return "no schedule"
     # The words don't depend on the start, but a schedule that counts weeks needs one.
-    words = parse_schedule(schedule, job.timezone, start_us=0).core()[0].describe()
+    core, _ = parse_schedule(schedule, job.timezone, start_us=0).core()
+    words = core.describe()
     return words.removesuffix(f" ({get_current_timezone_name()})")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import groupby
 from typing import Any
 
 from django.core.management import load_command_class
@@ -19,10 +18,13 @@ class Command(BaseCommand):
     def handle(self, **_: Any) -> None:
         """Print each command with its help text."""
         scheduled = project_jobs().commands
-        found = ((app, name) for app, name in commands() if name not in scheduled)
-        for app, group in groupby(found, key=lambda pair: pair[0]):
+        names_by_app: dict[str, list[str]] = {}
+        for app, name in commands():
+            if name not in scheduled:
+                names_by_app.setdefault(app, []).append(name)
+        for app, names in names_by_app.items():
             self.stdout.write(f"* {app}")
-            for _app, name in group:
+            for name in names:
                 self.stdout.write(f"   {name} -- {_describe(app, name)}")
             self.stdout.write("")
 

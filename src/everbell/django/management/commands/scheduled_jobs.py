@@ -43,27 +43,31 @@ class Command(BaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the subcommands."""
         parser.add_argument("--check", action="store_true", help="the same as the command check")
-        kinds = parser.add_subparsers(dest="action", metavar="COMMAND")
+        subcommands = parser.add_subparsers(dest="action", metavar="COMMAND")
         parser.set_defaults(action="list", json=False)
 
         def add(name: str, text: str, *, job: bool = True) -> ArgumentParser:
-            one: ArgumentParser = kinds.add_parser(name, help=text, description=text)
-            one.add_argument("--json", action="store_true", help="print JSON")
+            subcommand: ArgumentParser = subcommands.add_parser(name, help=text, description=text)
+            subcommand.add_argument("--json", action="store_true", help="print JSON")
             if job:
-                one.add_argument("name", help="name of the job")
-            return one
+                subcommand.add_argument("name", help="name of the job")
+            return subcommand
 
         add("list", "List the jobs", job=False)
-        number = add("next", "Show what runs next", job=False)
-        number.add_argument("-n", type=int, default=10, help="how many runs (default: 10)")
+        next_runs = add("next", "Show what runs next", job=False)
+        next_runs.add_argument("-n", type=int, default=10, help="how many runs (default: 10)")
         add("run", "Run a job now")
         add("enable", "Enable a job")
         add("disable", "Disable a job")
         override = add("override", "Replace the schedule of a job until it is cleared")
-        which = override.add_mutually_exclusive_group(required=True)
-        which.add_argument("interval", nargs="?", help="MM:SS or HH:MM:SS, such as 05:30")
-        which.add_argument("--times", metavar="TIMES", help="times of day, such as 02:00,14:30")
-        which.add_argument("--clear", action="store_true", help="use the schedule in the code")
+        new_schedule = override.add_mutually_exclusive_group(required=True)
+        new_schedule.add_argument("interval", nargs="?", help="MM:SS or HH:MM:SS, such as 05:30")
+        new_schedule.add_argument(
+            "--times", metavar="TIMES", help="times of day, such as 02:00,14:30"
+        )
+        new_schedule.add_argument(
+            "--clear", action="store_true", help="use the schedule in the code"
+        )
         hold = add("hold", "Start no new runs of a job, or of all jobs, until `release`", job=False)
         hold.add_argument("name", nargs="?", help="name of a job (default: all jobs)")
         hold.add_argument("--reason", default="", help="reason, shown with the hold")
@@ -117,25 +121,16 @@ class Command(BaseCommand):
         jobs = list_jobs(client)
         backlogs = {backlog.job: backlog for backlog in waiting.backlogs()}
         unstored = sorted(backlogs.keys() - {job.name for job in jobs})
-        rows = [["NAME", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATUS", "LAST SKIPPED"]]
-        for job in jobs:
-            schedule = f"{job.override} (override)" if job.override else job.schedule or "-"
-            status = job.last_status or "-"
-            if job.parked:
-                status = "parked"
-            if not job.enabled:
-                status = "disabled"
-            times = [_shown(at) for at in (next_run_of(job), job.last_run, job.last_skipped)]
-            rows.append([job.name, schedule, times[0], times[1], status, times[2]])
+        header = ["NAME", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATUS", "LAST SKIPPED"]
+        rows = [_job_row(job) for job in jobs]
         rows += [[name, "-", "-", "-", "-", "-"] for name in unstored]
         if backlogs:
-            rows[0].append("OUTBOX")
-            for row in rows[1:]:
-                row.append(backlogs[row[0]].summary if row[0] in backlogs else "-")
-        widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-        for row in rows:
-            cells = (text.ljust(width) for text, width in zip(row, widths, strict=True))
-            self.say(options, "  ".join(cells).rstrip())
+            header.append("OUTBOX")
+            for row in rows:
+                name = row[0]
+                row.append(backlogs[name].summary if name in backlogs else "-")
+        for line in _table_lines([header, *rows]):
+            self.say(options, line)
         self._warn(client)
         records = msgspec.to_builtins(jobs)
         no_job = dict.fromkeys(Job.__struct_encode_fields__)
@@ -147,15 +142,17 @@ class Command(BaseCommand):
 
     def next(self, client: Client, options: dict[str, Any]) -> Any:
         """Print the next planned runs of all jobs."""
-        found = []
+        planned_runs = []
         for job in list_jobs(client):
             if next_run_of(job) is not None:
-                found += [(slot.at, job.name) for slot in client.jobs.next(job, n=options["n"])]
-        found = sorted(found)[: options["n"]]
-        for at, name in found:
+                planned_runs += [
+                    (slot.at, job.name) for slot in client.jobs.next(job, n=options["n"])
+                ]
+        planned_runs = sorted(planned_runs)[: options["n"]]
+        for at, name in planned_runs:
             self.say(options, f"{_shown(at)}  {name}")
         self._warn(client)
-        return [{"at": at, "job": name} for at, name in found]
+        return [{"at": at, "job": name} for at, name in planned_runs]
 
     def run(self, client: Client, options: dict[str, Any]) -> Any:
         """Queue a run."""
@@ -192,8 +189,8 @@ class Command(BaseCommand):
         else:
             patch = {"override_interval": options["interval"]}
         job = client.jobs.change(job, patch)
-        used = job.override or job.schedule or "no schedule"
-        self.say(options, f"{job.name} runs on `{used}`, next run {_shown(next_run_of(job))}")
+        schedule = job.override or job.schedule or "no schedule"
+        self.say(options, f"{job.name} runs on `{schedule}`, next run {_shown(next_run_of(job))}")
         if job.override:
             self._warn_of_arguments(job)
         return job
@@ -204,11 +201,11 @@ class Command(BaseCommand):
         reason = options["reason"]
         if name:
             hold = client.jobs.hold(_job(client, name), reason=reason)
+            text = f"{name} is held; to release it: manage.py scheduled_jobs release {name}"
         else:
             hold = hold_all(client, reason)
-        what, them, one = (f"{name} is", "it", f" {name}") if name else ("all jobs are", "them", "")
-        again = f"manage.py scheduled_jobs release{one} --missed once|each|skip"
-        self.say(options, f"{what} held; to release {them}: {again}")
+            text = "all jobs are held; to release them: manage.py scheduled_jobs release"
+        self.say(options, f"{text} --missed once|each|skip")
         return hold
 
     def release(self, client: Client, options: dict[str, Any]) -> Any:
@@ -226,24 +223,26 @@ class Command(BaseCommand):
         from everbell.django import importing
         from everbell.django.registry import project_jobs
 
-        given = {"database": options["database"], "dry_run": options["dry_run"]}
+        arguments = {"database": options["database"], "dry_run": options["dry_run"]}
         program = project_jobs().program()
         with connect("manage.py", program, changes=not options["dry_run"]) as client:
             if options["source"] == "celery-beat":
                 keep_workers = options["keep_workers"]
-                found = importing.import_celery_beat(client, **given, keep_workers=keep_workers)
+                imported = importing.import_celery_beat(
+                    client, **arguments, keep_workers=keep_workers
+                )
             elif options["source"] == "apscheduler":
-                found = importing.import_apscheduler(client, **given)
+                imported = importing.import_apscheduler(client, **arguments)
             else:
-                found = importing.import_pgeu(client, **given)
+                imported = importing.import_pgeu(client, **arguments)
         would = "would be " if options["dry_run"] else ""
-        for what in ("added", "changed"):
-            for name in getattr(found, what):
-                self.say(options, f"{would}{what}: {name}")
-        self.say(options, f"unchanged: {found.unchanged}")
-        for text in found.notes:
+        for change in ("added", "changed"):
+            for name in getattr(imported, change):
+                self.say(options, f"{would}{change}: {name}")
+        self.say(options, f"unchanged: {imported.unchanged}")
+        for text in imported.notes:
             self.say(options, f"note: {text}")
-        return found
+        return imported
 
     def check_jobs(self, options: dict[str, Any]) -> None:
         """Print differences between code and database; exit with 1 if there are any."""
@@ -251,15 +250,15 @@ class Command(BaseCommand):
 
         jobs = project_jobs()
         report = asyncio.run(jobs.compare())
-        changes = {what: getattr(report, what) for what in ("created", "changed", "retired")}
+        changes = {change: getattr(report, change) for change in ("created", "changed", "retired")}
         if options["json"]:
-            found = {**changes, "problems": jobs.problems}
-            self.stdout.write(msgspec.json.format(msgspec.json.encode(found)).decode())
+            differences = {**changes, "problems": jobs.problems}
+            self.stdout.write(msgspec.json.format(msgspec.json.encode(differences)).decode())
         for problem in jobs.problems:
             self.say(options, f"{problem.source}: {problem.message}")
-        for what, names in changes.items():
+        for change, names in changes.items():
             if names:
-                self.say(options, f"`migrate` would have {what}: {', '.join(names)}")
+                self.say(options, f"`migrate` would have {change}: {', '.join(names)}")
         if jobs.problems or any(changes.values()):
             sys.exit(1)
         self.say(options, f"{len(jobs.jobs)} jobs are stored as in the code")
@@ -274,13 +273,38 @@ class Command(BaseCommand):
         if not runners(client):
             self.stderr.write("no runner is connected: start `manage.py scheduled_jobs_runner`")
         for hold in held_by(client, job):
-            what = "the job is" if hold.scope == "job" else "all jobs are"
+            subject = "the job is" if hold.scope == "job" else "all jobs are"
             why = f" ({hold.reason})" if hold.reason else ""
-            self.stderr.write(f"{what} held by {hold.who}{why}: see `scheduled_jobs release`")
+            self.stderr.write(f"{subject} held by {hold.who}{why}: see `scheduled_jobs release`")
 
 
 def _job(client: Client, name: str) -> Job:
     return client.jobs.get(name, project=conf.named().project)
+
+
+def _job_row(job: Job) -> list[str]:
+    schedule = job.schedule or "-"
+    if job.override:
+        schedule = f"{job.override} (override)"
+    if not job.enabled:
+        status = "disabled"
+    elif job.parked:
+        status = "parked"
+    else:
+        status = job.last_status or "-"
+    next_run = _shown(next_run_of(job))
+    return [job.name, schedule, next_run, _shown(job.last_run), status, _shown(job.last_skipped)]
+
+
+def _table_lines(rows: list[list[str]]) -> list[str]:
+    """Return rows as lines, with aligned columns."""
+    columns = zip(*rows, strict=True)
+    widths = [max(map(len, column)) for column in columns]
+    lines = []
+    for row in rows:
+        cells = (text.ljust(width) for text, width in zip(row, widths, strict=True))
+        lines.append("  ".join(cells).rstrip())
+    return lines
 
 
 def _shown(at: datetime | None) -> str:

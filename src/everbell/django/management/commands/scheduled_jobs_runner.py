@@ -48,8 +48,8 @@ class Command(BaseCommand):
 
 
 def _log_problems() -> None:
-    for one in project_jobs().problems:
-        log.warning("%s: %s", one.source, one.message)
+    for problem in project_jobs().problems:
+        log.warning("%s: %s", problem.source, problem.message)
 
 
 def _watch_jobs(sender: autoreload.BaseReloader, **_: Any) -> None:

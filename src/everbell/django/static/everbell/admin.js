@@ -13,15 +13,16 @@ document.addEventListener('DOMContentLoaded', () => {
 function explainWhileTyping(preview) {
     const fields = [...document.querySelectorAll('[name=override_times], [name=override_interval]')];
     let timer = 0;
-    let latest = 0;
+    let latestRequest = 0;
 
     async function show() {
-        const number = ++latest;
+        latestRequest += 1;
+        const request = latestRequest;
         const query = new URLSearchParams(fields.map(field => [field.name, field.value]));
         const answer = await fetch(`${preview.dataset.url}?${query}`);
         const text = await answer.text();
         // A redirect leads to the login page.
-        if (answer.ok && !answer.redirected && number === latest) {
+        if (answer.ok && !answer.redirected && request === latestRequest) {
             preview.innerHTML = text;
         }
     }
@@ -51,12 +52,12 @@ function replace(old, fresh) {
     if (!fresh) {
         return;
     }
-    const focused = old.contains(document.activeElement) && document.activeElement.id;
+    const focusedId = old.contains(document.activeElement) ? document.activeElement.id : '';
     for (const open of old.querySelectorAll('details[open]')) {
         fresh.querySelector(`#${open.id}`)?.setAttribute('open', '');
     }
     old.replaceWith(fresh);
-    if (focused) {
-        document.getElementById(focused)?.focus();
+    if (focusedId) {
+        document.getElementById(focusedId)?.focus();
     }
 }
