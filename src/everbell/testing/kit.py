@@ -99,7 +99,7 @@ class Time:
     def __init__(self, app: Everbell, at: datetime) -> None:
         self._app = app
         self._loop = KitLoop()
-        self._base_us = round((at - datetime(1970, 1, 1, tzinfo=UTC)) / timedelta(microseconds=1))
+        self._base_us = _microseconds(at)
         self._at_us = self._base_us
         self._executor = _Inline(app.functions)
         self._dependencies = _dependencies(self._executor, SimClock(self._base_us))
@@ -157,9 +157,9 @@ class Time:
 
     def last(self, job: JobLike) -> Ran:
         """Return the newest run. AssertionError if there is none."""
-        found = self.runs(job)
-        assert found, f"{_name(job)} has no run up to {self.now.isoformat()}"
-        return found[-1]
+        job_runs = self.runs(job)
+        assert job_runs, f"{_name(job)} has no run up to {self.now.isoformat()}"
+        return job_runs[-1]
 
     def assert_ran(
         self, job: JobLike, *, times: int | None = None, at: list[When] | None = None
@@ -177,7 +177,8 @@ class Time:
         self, job: JobLike, *, times: int | None = None, at: list[When] | None = None
     ) -> None:
         """Like ``assert_ran``, but also raise AssertionError if a run has failed."""
-        for run in self._failed(job):
+        if failed_runs := self._failed(job):
+            run = failed_runs[0]
             message = f"{run.job} failed at {run.slot}: {run.error}\n{run.output}"
             raise AssertionError(message)
         self._assert_slots(job, times, at)
@@ -201,7 +202,7 @@ class Time:
         slots = self.ran(job)
         message = f"{_name(job)} ran {len(slots)} times up to {self.now.isoformat()}: {slots}"
         if at is not None:
-            assert slots == [_iso(self._us(one, past=True)) for one in at], message
+            assert slots == [_iso(self._us(slot, past=True)) for slot in at], message
         elif times is not None:
             assert len(slots) == times, message
         else:
@@ -288,11 +289,13 @@ class Time:
         name = _name(job)
         if name in app.jobs:
             return app.jobs[name]
-        named = self._drive(StoredJobs(self._services, app.name, app.project).named([name]))
-        if name not in named or (parent := app.jobs.get(action_of(named[name]).of)) is None:
-            known = ", ".join(sorted(app.jobs)) or "none"
-            raise UserError(f"there is no job {name!r}", hint=f"jobs: {known}")
-        return AppJob(app, parent.function, following(parent.draft, named[name]))
+        stored_jobs = StoredJobs(self._services, app.name, app.project)
+        stored = self._drive(stored_jobs.named([name])).get(name)
+        parent = None if stored is None else app.jobs.get(action_of(stored).of)
+        if stored is None or parent is None:
+            job_names = ", ".join(sorted(app.jobs)) or "none"
+            raise UserError(f"there is no job {name!r}", hint=f"jobs: {job_names}")
+        return AppJob(app, parent.function, following(parent.draft, stored))
 
     def _call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a call of the program. The runs that a job starts begin when it returns or waits."""
@@ -345,24 +348,26 @@ class Time:
         return engine
 
     async def _pass(self, target_us: int) -> None:
-        seconds = (target_us - self._base_us) / US + NUDGE_S - asyncio.get_running_loop().time()
+        loop = asyncio.get_running_loop()
+        target_s = (target_us - self._base_us) / US + NUDGE_S
+        wait_s = target_s - loop.time()
         self._at_us = target_us
-        await asyncio.get_running_loop().create_task(self._dependencies.clock.sleep(seconds))
+        await loop.create_task(self._dependencies.clock.sleep(wait_s))
         await _settle()
         await self._engine.finisher.flush()
         if self._engine.failure:
             message = f"the engine failed: {self._engine.failure}"
             raise AssertionError(message)
 
-    async def _runs_of(self, wanted: AppJob[..., Any]) -> list[Run]:
-        job = await wanted.stored()
+    async def _runs_of(self, app_job: AppJob[..., Any]) -> list[Run]:
+        job = await app_job.stored()
         where = RunFilter(job_id=job.id, future=False, now_us=self._at_us)
-        found = list[Run]()
-        while page := await runs.list_all(
-            self._services, LOCAL, where, PAGE, found[-1].key if found else None
-        ):
-            found += page
-        return found[::-1]
+        latest_first: list[Run] = []
+        last_key = None
+        while page := await runs.list_all(self._services, LOCAL, where, PAGE, last_key):
+            latest_first += page
+            last_key = page[-1].key
+        return latest_first[::-1]
 
     def _read(self, name: str, run: Run) -> Ran:
         async def read() -> tuple[Any, str]:
@@ -386,19 +391,19 @@ class Time:
         if self._called_slots(job):
             return f"{_name(job)} was called, but no run has succeeded or failed: {others}"
         stored = self._drive(self._job(job).stored())
-        following = _iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
+        next_slot = _iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
         return (
-            f"{_name(job)} did not run up to {self.now.isoformat()}; its next slot is {following}, "
+            f"{_name(job)} did not run up to {self.now.isoformat()}; its next slot is {next_slot}, "
             f"its other runs are {others}"
         )
 
     def _us(self, at: When, *, past: bool = False) -> int:
         moment = _moment(at)
-        found = round((moment - datetime(1970, 1, 1, tzinfo=UTC)) / timedelta(microseconds=1))
-        if found < self._at_us and not past:
+        at_us = _microseconds(moment)
+        if at_us < self._at_us and not past:
             message = f"{moment.isoformat()} is in the past: the time is {self.now.isoformat()}"
             raise ValueError(message)
-        return found
+        return at_us
 
     def _drive(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the virtual loop; in a new thread if this thread already runs another loop."""
@@ -446,8 +451,9 @@ class _Inline(PythonExecutor):
         if isinstance(work.action, PythonAction) and work.action.mode == "subprocess":
             route = self._functions.route_of(work.action)
             has_problem = route is not None and route.problem  # then a node refuses it too
-            here = work.action if has_problem else msgspec.structs.replace(work.action, mode="auto")
-            work = msgspec.structs.replace(work, action=here)
+            if not has_problem:
+                action = msgspec.structs.replace(work.action, mode="auto")
+                work = msgspec.structs.replace(work, action=action)
         return await super().run(work, cancel, sink)
 
     async def _run_in_process(
@@ -501,13 +507,13 @@ def _services(dependencies: NodeDependencies, hints: Hints) -> Services:
 
 async def _settle() -> None:
     loop = asyncio.get_running_loop()
-    ended = -1
+    seen_calls = -1
     assert isinstance(loop, KitLoop)
     # A function that calls the node uses up passes, so count again after it.
     for _ in range(SETTLE_ROUNDS):
-        if ended == loop.nested_calls:
+        if seen_calls == loop.nested_calls:
             return
-        ended = loop.nested_calls
+        seen_calls = loop.nested_calls
         for _ in range(SETTLE_PASSES):
             await asyncio.sleep(0)
         await loop.outside_of_calls()
@@ -524,6 +530,11 @@ def _warn(message: str) -> None:
 def _moment(at: When) -> datetime:
     moment = datetime.fromisoformat(at) if isinstance(at, str) else at
     return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
+
+
+def _microseconds(moment: datetime) -> int:
+    since_epoch = moment - datetime(1970, 1, 1, tzinfo=UTC)
+    return round(since_epoch / timedelta(microseconds=1))
 
 
 def _iso(at_us: int) -> str:

@@ -35,7 +35,8 @@ class KitLoop(VirtualLoop):
         self._calls: _Calls = deque()
         self._turn = threading.Lock()
         self._task: asyncio.Task[Any] | None = None
-        self.depth = self.nested_calls = 0
+        self.depth = 0
+        self.nested_calls = 0
         self._outside = asyncio.Event()
 
     async def outside_of_calls(self) -> None:
@@ -57,7 +58,8 @@ class KitLoop(VirtualLoop):
         """Run the loop until a coroutine has ended, and return its result."""
         with self._turn:
             task = self.create_task(work)
-            self.nested_calls += bool(self.depth)
+            if self.depth:
+                self.nested_calls += 1
         while not task.done() or (self._calls and not self.depth):
             with self._turn:
                 self._task = task
@@ -73,15 +75,15 @@ class KitLoop(VirtualLoop):
     def _call(self, function: Callable[[], Any], future: asyncio.Future[Any]) -> None:
         self.depth += 1
         try:
-            end = partial(future.set_result, function())
+            resolve = partial(future.set_result, function())
         except Exception as error:  # noqa: BLE001  (raised where the future is awaited)
-            end = partial(future.set_exception, error)
+            resolve = partial(future.set_exception, error)
         finally:
             self.depth -= 1
         with self._turn:
             self._outside.set()
             if not future.done():
-                end()
+                resolve()
 
     def _run_once(self) -> None:
         # Inside a function, others start only if it waits. Otherwise thousands could be nested.

@@ -62,9 +62,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, **kwargs)
         context = kwargs.get("context")
         owner = context.get(OWNER) if context is not None else OWNER.get()
-        kept = self.owned.setdefault(owner, set())
-        kept.add(task)
-        task.add_done_callback(kept.discard)
+        tasks = self.owned.setdefault(owner, set())
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
         return task
 
     def _run_once(self) -> None:
@@ -105,6 +105,7 @@ class SimClock:
     def __init__(self, base_us: int, skew_us: int = 0) -> None:
         self.base_us = base_us
         self.skew_us = skew_us
+        # Lists of one number, so that all clocks of a simulated cluster can share them.
         self.jump: list[int] = [0]
         self.peak: list[int] = [0]
         # The time that the node runs by, once there is one.
@@ -113,8 +114,8 @@ class SimClock:
     def now_us(self) -> int:
         """Return the wall clock. A node reads it before it runs by its own time."""
         self.peak[0] = max(self.peak[0], self.node_us())
-        passed = round(asyncio.get_running_loop().time() * US)
-        return self.base_us + passed + self.skew_us + self.jump[0]
+        passed_us = round(asyncio.get_running_loop().time() * US)
+        return self.base_us + passed_us + self.skew_us + self.jump[0]
 
     def leap(self, step_us: int) -> None:
         """Set the wall clock of the whole cluster forward or back."""
