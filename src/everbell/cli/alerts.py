@@ -50,7 +50,7 @@ def alert() -> None:
     """
 
 
-_OFF_BY_DEFAULT = [one for one in get_args(AlertOn) if one not in NEW_ALERT_ON]
+_OFF_BY_DEFAULT = [event for event in get_args(AlertOn) if event not in NEW_ALERT_ON]
 _RULES = (
     click.option(
         "--to",
@@ -101,30 +101,33 @@ def _body(tz: str | None, quiet_hours: str | None, **rules: Any) -> dict[str, An
     """Return the fields of a job for the given options."""
     rules["quiet"] = quiet_hours  # an option with this name would be -q
     action = {key: value for key, value in rules.items() if value not in (None, ())}
-    return {"action": {"kind": "notify", **action}, **({"timezone": tz} if tz else {})}
+    body: dict[str, Any] = {"action": {"kind": "notify", **action}}
+    if tz:
+        body["timezone"] = tz
+    return body
 
 
-def _note_unknown_jobs(api: Api, stored: dict[str, Any]) -> None:
-    for job in stored["action"]["jobs"]:
-        query = {"name": job, "project": stored["project"], "limit": 1}
+def _note_unknown_jobs(api: Api, stored_alert: dict[str, Any]) -> None:
+    for job in stored_alert["action"]["jobs"]:
+        query = {"name": job, "project": stored_alert["project"], "limit": 1}
         if not api.call("jobs_list", query=query)["data"]:
             note(f"there is no job `{job}` yet")
 
 
-def _say_covered(api: Api, stored: dict[str, Any]) -> None:
+def _say_covered(api: Api, stored_alert: dict[str, Any]) -> None:
     """Say how many jobs an alert covers. The server itself warns if there is none."""
     with contextlib.suppress(BadRequest, Invalid):  # a server before 1.4
-        answer = api.call("jobs_get", stored["id"], query={"include": "covers"})
-        if number := answer["data"].get("covers"):
-            say(f"it covers {covered_text(number)}")
+        answer = api.call("jobs_get", stored_alert["id"], query={"include": "covers"})
+        if job_count := answer["data"].get("covers"):
+            say(f"it covers {covered_text(job_count)}")
 
 
 def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
     """Return an alert. Raises NotFoundError, and UsageError for any other job."""
-    found = get_job(api, key, project)
-    if found["action"]["kind"] != "notify":
-        raise UsageError(f"job `{found['name']}` is not an alert", hint="see `everbell alert list`")
-    return found
+    job = get_job(api, key, project)
+    if job["action"]["kind"] != "notify":
+        raise UsageError(f"job `{job['name']}` is not an alert", hint="see `everbell alert list`")
+    return job
 
 
 def _create_usual(api: Api, body: dict[str, Any]) -> Any:
@@ -144,13 +147,15 @@ def _create_usual(api: Api, body: dict[str, Any]) -> Any:
 @click.argument("name")
 @project_option
 @_rule_options
-def create(name: str, project: str | None, **given: Any) -> None:
+def create(name: str, project: str | None, **options: Any) -> None:
     """Create an alert for the jobs of a project."""
-    if not given["to"]:
+    if not options["to"]:
         raise UsageError("an alert needs an address", hint="add --to ops@example.com")
     api = connect(state(), changes=True)
-    body = {"name": name, **_body(**given), **({"project": project} if project else {})}
-    answer = api.call("jobs_create", body=body) if given["on"] else _create_usual(api, body)
+    body = {"name": name, **_body(**options)}
+    if project:
+        body["project"] = project
+    answer = api.call("jobs_create", body=body) if options["on"] else _create_usual(api, body)
     _note_unknown_jobs(api, answer["data"])
     show_notes(answer)
     if state().form != "table":
@@ -165,12 +170,13 @@ def create(name: str, project: str | None, **given: Any) -> None:
 @job_argument
 @project_option
 @_rule_options
-def edit(key: str, project: str | None, **given: Any) -> None:
+def edit(key: str, project: str | None, **options: Any) -> None:
     """Change an alert. Each option replaces its stored values."""
-    if all(value in (None, ()) for value in given.values()):
+    if all(value in (None, ()) for value in options.values()):
         raise UsageError("nothing to change", hint="see `everbell alert edit --help`")
     api = connect(state(), changes=True)
-    answer = api.call("jobs_change", _get_alert(api, key, project)["id"], body=_body(**given))
+    stored_alert = _get_alert(api, key, project)
+    answer = api.call("jobs_change", stored_alert["id"], body=_body(**options))
     _note_unknown_jobs(api, answer["data"])
     show_changed(answer, "changed")
     _say_covered(api, answer["data"])
@@ -195,29 +201,32 @@ def list_(project: str | None) -> None:
 def test(key: str, project: str | None) -> int:
     """Send a test message, without retries; exit with 3 if it fails."""
     api = connect(state(), changes=True)
-    stored = _get_alert(api, key, project)
-    started = api.call("jobs_run", stored["id"], body={})
+    stored_alert = _get_alert(api, key, project)
+    started = api.call("jobs_run", stored_alert["id"], body={})
     show_notes(started)
     run_id = started["data"]["id"]
-    shown = ""
-    while (run := api.call("runs_get", run_id)["data"])["state"] not in FINAL:
-        if run["attempts"]:
+    shown_reason = ""
+    while True:
+        run = api.call("runs_get", run_id)["data"]
+        if run["state"] in FINAL:
+            break
+        if run["attempts"]:  # an attempt has failed, and a test is not retried
             with contextlib.suppress(Conflict):  # it has just ended
                 api.call("runs_cancel", run_id)
             run |= {"state": "failed", "why": run["attempts"][-1]["error"]}
             break
-        if run["state"] == "queued" and run["why"] not in {"", shown}:
-            shown = run["why"]
-            say(f"the test message is queued: {shown}")
+        if run["state"] == "queued" and run["why"] not in {"", shown_reason}:
+            shown_reason = run["why"]
+            say(f"the test message is queued: {shown_reason}")
         api.sleep(POLL_S)
     is_sent = run["state"] == "succeeded"
     if not is_sent:
         say(f"test message not sent: {run['why']}")
-    elif limits := read_reason(run["reason"]).note:
-        say(f"test message handed over: {limits}")
+    elif caveat := read_reason(run["reason"]).note:
+        say(f"test message handed over: {caveat}")
     else:
         say("test message sent")
-    _say_covered(api, stored)
+    _say_covered(api, stored_alert)
     if state().form != "table":
         print_answer({"data": run}, [("ID", "id"), ("STATE", "state")])
     return EXIT_OK if is_sent else EXIT_RUN_FAILED
@@ -227,7 +236,7 @@ def test(key: str, project: str | None) -> int:
 @job_argument
 @project_option
 @yes_option
-def delete(**given: Any) -> None:
+def delete(**options: Any) -> None:
     """Delete an alert."""
-    _get_alert(connect(state(), reads=True), given["key"], given["project"])
-    click.get_current_context().invoke(delete_job, **given | {"key": (given["key"],)})
+    _get_alert(connect(state(), reads=True), options["key"], options["project"])
+    click.get_current_context().invoke(delete_job, **options | {"key": (options["key"],)})

@@ -140,6 +140,7 @@ def is_crowded_out(run: Run) -> bool:
 
 def period_us(action: NotifyAction) -> int:
     """Return the length of an alert's periods in microseconds, without quiet hours."""
+    # A period has two messages.
     return 2 * HOUR_US // (action.per_hour - urgent_per_hour(action))
 
 
@@ -179,24 +180,28 @@ def is_collecting(summary: Run, alert: Job, now_us: int) -> bool:
 
 def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
     """Return the quiet hours that contain a time."""
-    found = QUIET.fullmatch(quiet)
-    if found is None:
+    match = QUIET.fullmatch(quiet)
+    if match is None:
         return None
-    hours = [int(number) for number in found.groups()]
-    begin = time(hours[0], hours[1])
-    end = time(hours[2], hours[3])
+    begin_hour, begin_minute, end_hour, end_minute = map(int, match.groups())
+    begin = time(begin_hour, begin_minute)
+    end = time(end_hour, end_minute)
     try:
         zone = ZoneInfo(timezone)
     except KeyError:  # this node lacks the zone: a message at night is better than none
         return None
     today = datetime.fromtimestamp(at_us / US, zone).date()
-    for day in (today - timedelta(days=1), today):
-        last = day if begin < end else day + timedelta(days=1)
-        bounds = (datetime.combine(day, begin, zone), datetime.combine(last, end, zone))
-        start_us, end_us = (int(it.astimezone(UTC).timestamp()) * US for it in bounds)
+    for day in (today - timedelta(days=1), today):  # yesterday's may last past midnight
+        end_day = day if begin < end else day + timedelta(days=1)
+        start_us = _instant_us(datetime.combine(day, begin, zone))
+        end_us = _instant_us(datetime.combine(end_day, end, zone))
         if start_us <= at_us < end_us:
             return Period(start_us, end_us, is_quiet=True)
     return None
+
+
+def _instant_us(moment: datetime) -> int:
+    return int(moment.astimezone(UTC).timestamp()) * US
 
 
 def scope_of(key: RunKey) -> Topic:
@@ -221,8 +226,8 @@ def reported_scope(alert: Job, on: AlertOn, run: Run | RunKey) -> Topic:
 
 def first_of(events: Iterable[AlertEvent], run_id: str) -> AlertEvent | None:
     """Return the event that a run caused first; the message about it names the run as parent."""
-    found = (event for event in events if event.run == run_id)
-    return min(found, key=lambda event: event.at_us, default=None)
+    run_events = (event for event in events if event.run == run_id)
+    return min(run_events, key=lambda event: event.at_us, default=None)
 
 
 def encode_event(event: AlertEvent) -> bytes:

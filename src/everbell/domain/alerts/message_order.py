@@ -13,28 +13,29 @@ def earlier_messages(key: RunKey, events: Mapping[RunKey, Sequence[AlertEvent]])
 
     ``events``: what each unfinished message reports. Messages about different jobs have no order.
     """
-    times = {
-        message: {
-            it.job_id: it.at_us
-            for it in sorted(found, key=lambda it: it.at_us)
-            if it.on in OF_HEALTH
-        }
-        for message, found in events.items()
-    }
+    times_us = {message: _latest_times_us(reported) for message, reported in events.items()}
 
-    def is_before(one: RunKey, other: RunKey) -> bool:
-        shared = times[one].keys() & times[other].keys()
-        gaps = [times[other][job] - times[one][job] for job in shared]
-        return bool(gaps) and min(gaps) >= 0 and max(gaps) > 0
+    def is_before(message: RunKey, other: RunKey) -> bool:
+        """Return whether a message is older for some job that both report, and newer for none."""
+        job_ids = times_us[message].keys() & times_us[other].keys()
+        gaps_us = [times_us[other][job_id] - times_us[message][job_id] for job_id in job_ids]
+        return bool(gaps_us) and min(gaps_us) >= 0 and max(gaps_us) > 0
 
+    # A depth-first search: each message is listed after those that come before it.
     ordered: list[RunKey] = []
     path = [key]
-    unseen = sorted(times.keys() - {key})
+    unseen = sorted(times_us.keys() - {key})
     while path:
-        before = next((one for one in unseen if is_before(one, path[-1])), None)
-        if before is None:
+        earlier = next((message for message in unseen if is_before(message, path[-1])), None)
+        if earlier is None:
             ordered.append(path.pop())
         else:
-            unseen.remove(before)
-            path.append(before)
-    return ordered[:-1]
+            unseen.remove(earlier)
+            path.append(earlier)
+    return ordered[:-1]  # the last one is ``key``
+
+
+def _latest_times_us(events: Sequence[AlertEvent]) -> dict[int, int]:
+    """Return the time of the latest event about each job's health, by the id of the job."""
+    oldest_first = sorted(events, key=lambda event: event.at_us)
+    return {event.job_id: event.at_us for event in oldest_first if event.on in OF_HEALTH}

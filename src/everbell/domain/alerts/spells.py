@@ -59,10 +59,11 @@ def knows_failure(spell: Spell | None, job: Job, success_us: int, resolved_us: i
     if success_us > spell.at_us and not spell.is_lasting:
         return False
     # Earlier releases only reset the count when they resolve a job.
-    return not (spell.is_counted and not job.failures and job.updated_us > spell.at_us)
+    was_resolved = spell.is_counted and not job.failures and job.updated_us > spell.at_us
+    return not was_resolved
 
 
 def knows_stall(spell: Spell, since_us: int, success_us: int, acted_us: int) -> bool:
     """Return whether an open spell covers a stall: no success and no person came between them."""
-    ends = (acted_us, 0 if spell.is_lasting else success_us)
-    return not any(spell.at_us < at_us <= since_us for at_us in ends)
+    ends_us = (acted_us, 0 if spell.is_lasting else success_us)
+    return not any(spell.at_us < at_us <= since_us for at_us in ends_us)

@@ -27,13 +27,18 @@ def action_text(action: Action) -> tuple[str, str] | None:
         return "Command", _shown(_line(action.argv))
     if isinstance(action, ContainerAction):
         place = action.container or action.service
-        return "Container", f"{place}: {_shown(_line(action.argv))}" if action.argv else place
+        if not action.argv:
+            return "Container", place
+        return "Container", f"{place}: {_shown(_line(action.argv))}"
     if isinstance(action, ScriptAction):
         lines = (line.strip() for line in action.text[:SEARCHED].splitlines())
-        return "Script", _shown("; ".join(it for it in lines if it and not it.startswith("#")))
+        code_lines = (line for line in lines if line and not line.startswith("#"))
+        return "Script", _shown("; ".join(code_lines))
     if isinstance(action, PythonAction):
         return "Function", _shown(action.function)
-    return ("Queue", _shown(action.driver)) if isinstance(action, QueueAction) else None
+    if isinstance(action, QueueAction):
+        return "Queue", _shown(action.driver)
+    return None
 
 
 def _line(argv: tuple[str, ...]) -> str:

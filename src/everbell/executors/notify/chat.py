@@ -34,8 +34,9 @@ _CLASSES = {
     "workflows": "NotifyWorkflows",
 }
 """The library's class for each scheme."""
-_MOST = {"discord": 1700, "pagerduty": 1000, "pover": 1000, "workflows": 950}
-"""Characters of a message that a service takes, with some room for escapes; others take 3,500."""
+_MAX_CHARACTERS = {"discord": 1700, "pagerduty": 1000, "pover": 1000, "workflows": 950}
+"""Characters of a message that a service takes, with some room for escapes."""
+_DEFAULT_MAX_CHARACTERS = 3500
 _PASTED = {
     r"https://hooks\.slack\.com/services/(\w+/\w+/\w+)/?": "slack",
     r"https://(?:(?:ptb|canary)\.)?discord(?:app)?\.com/api(?:/v\d+)?/webhooks/(\d+/[\w-]+)/?": (
@@ -75,8 +76,8 @@ class ChatMessage(msgspec.Struct, frozen=True):
 def converted(url: str) -> str:
     """Return the library's address for a URL that a service shows; "" for other text."""
     for pattern, scheme in _PASTED.items():
-        if found := re.fullmatch(pattern, url, re.ASCII):
-            return f"{scheme}://{found[1]}"
+        if match := re.fullmatch(pattern, url, re.ASCII):
+            return f"{scheme}://{match[1]}"
     return ""
 
 
@@ -90,12 +91,15 @@ def address_of(target: str) -> str:
 
 def most_characters(address: str) -> int:
     """Return how long a message to this address may be."""
-    return _MOST.get(address.partition(":")[0], 3500)
+    scheme = address.partition(":")[0]
+    return _MAX_CHARACTERS.get(scheme, _DEFAULT_MAX_CHARACTERS)
 
 
 def teams_card(message: Message) -> dict[str, Any]:
     """Return the fields of a request that the workflows of Microsoft Teams post."""
-    lines = [line.strip() for line in message.for_chat(3500)[:3500].split("\n") if line.strip()]
+    # ``for_chat`` only shortens the output, so the rest may still be too long.
+    body = message.for_chat(_DEFAULT_MAX_CHARACTERS)[:_DEFAULT_MAX_CHARACTERS]
+    lines = [line.strip() for line in body.split("\n") if line.strip()]
     blocks: list[dict[str, Any]] = [
         {"type": "TextBlock", "text": _inert(text), "wrap": True, "spacing": "None"}
         for text in (message.title, *lines)
@@ -127,18 +131,19 @@ async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
         return Outcome(state="failed", error=f"{service}: can't start Python: {error.strerror}")
     deadline = Deadline(cancel, TIMEOUT_S)
     try:
-        done = await deadline.run(process.communicate(msgspec.json.encode(message)))
+        output = await deadline.run(process.communicate(msgspec.json.encode(message)))
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    if done is None:
+    if output is None:
         if deadline.timed_out:
             return Outcome(state="timed_out", error=f"{service}: no response in {TIMEOUT_S:g} s")
         return Outcome(state="cancelled")
     if process.returncode == 0:
         return Outcome(state="succeeded")
-    lines = done[1].decode("utf-8", "replace").split("\n")
+    _, stderr = output
+    lines = stderr.decode("utf-8", "replace").split("\n")
     reason = next((line.strip() for line in reversed(lines) if line.strip()), "it gave no reason")
     return Outcome(state="failed", error=f"{service}: {reason[:300]}")
 
@@ -147,11 +152,13 @@ def main() -> int:
     """Send the message on stdin; return the exit code."""
     logging.basicConfig(format="%(message)s", level=logging.WARNING)
     message = msgspec.json.decode(sys.stdin.buffer.read(), type=ChatMessage)
+    if not message.incidents:
+        return 0 if _notify(message, {}) else 1
     for incident in message.incidents:
         options = {"dedup": incident.key, "action": "map", "source": incident.machine}
         if not _notify(ChatMessage(message.url, "", incident.text, incident.level), options):
             return 1
-    return 0 if message.incidents or _notify(message, {}) else 1
+    return 0
 
 
 def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
@@ -166,9 +173,12 @@ def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
     body_format = "text"
     if scheme == "slack":
         # Escaped here, because older versions of the library restore mentions and links.
-        options["format"], text, body_format = "text", html.escape(text, quote=False), ""
+        text = html.escape(text, quote=False)
+        options["format"] = "text"
+        body_format = ""
     elif scheme == "discord":
-        title, text = (_inert(_MARKDOWN.sub(r"\\\g<0>", one)) for one in (title, text))
+        title = _inert(_escape_markdown(title))
+        text = _inert(_escape_markdown(text))
     elif scheme == "workflows":
         title = _inert(title)
         text = _inert(text)
@@ -176,7 +186,8 @@ def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
             options["pa"] = "yes"  # these hosts have another path
     elif scheme == "pagerduty" and "@" not in url:
         url += "@unused"  # the library wants an API key, which PagerDuty doesn't need for events
-    query = "&".join(filter(None, (query, urlencode(options, quote_via=quote))))
+    added_query = urlencode(options, quote_via=quote)
+    query = f"{query}&{added_query}" if query else added_query
     # ``Apprise.add`` would split a text into several addresses, of any service that it knows.
     service = apprise.Apprise.instantiate(f"{url}?{query}")
     is_expected = CHAT.fullmatch(message.url) and type(service).__name__ == _CLASSES.get(scheme)
@@ -187,6 +198,10 @@ def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
     services.add(service)
     level = apprise.NotifyType(message.level)
     return bool(services.notify(text, title, notify_type=level, body_format=body_format or None))
+
+
+def _escape_markdown(text: str) -> str:
+    return _MARKDOWN.sub(r"\\\g<0>", text)
 
 
 def _inert(text: str) -> str:

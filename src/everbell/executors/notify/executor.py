@@ -185,8 +185,8 @@ class NotifyExecutor:
         alert's only place, which this message holds. Their own runs later find the receipts.
         """
         assert self._store is not None
-        own = sending.work.run
-        alerts = await self._store.get_jobs([own.key.job_id])
+        current = sending.work.run
+        alerts = await self._store.get_jobs([current.key.job_id])
         if not alerts:
             return _SentFirst(waiting, None)
         alert = alerts[0]
@@ -198,7 +198,9 @@ class NotifyExecutor:
             wait_us = run.due_us - now_us
             is_due_soon = wait_us <= SOON_US
             if not is_collecting(run, alert, now_us):
-                is_blocked = run.state == "queued" and (has_one_place or _is_passed_over(run, own))
+                is_blocked = run.state == "queued" and (
+                    has_one_place or _is_passed_over(run, current)
+                )
                 starts_soon = is_due_soon and not is_blocked
                 # After a failure, each attempt would read the whole backlog of an outage in vain.
                 is_left_to_retry = failure is not None and run.attempt > 1
@@ -237,9 +239,9 @@ class NotifyExecutor:
         stored = await read_receipts(self._store, {scope, *shared_scopes, *shared_scopes.values()})
         receipts = stored[scope]
         # A retry by hand shares what has arrived, but tries again where an address has refused.
-        of_earlier = [
-            Receipts(stored[own].keys | stored[shared].reached)
-            for own, shared in shared_scopes.items()
+        earlier_receipts = [
+            Receipts(stored[run_scope].keys | stored[shared_scope].reached)
+            for run_scope, shared_scope in shared_scopes.items()
         ]
         sending = sending._replace(scope=scope, receipts=receipts)
 
@@ -249,7 +251,7 @@ class NotifyExecutor:
         for address in addresses:
             name = address.name
             is_in_order = all(
-                other.is_settled(name, is_mail=address.is_mail) for other in of_earlier
+                other.is_settled(name, is_mail=address.is_mail) for other in earlier_receipts
             )
             if receipts.has_received(name, is_mail=address.is_mail):
                 outcomes[address] = _SENT
@@ -329,12 +331,13 @@ class NotifyExecutor:
         if is_pager and sending.reader and sending.reader.events:
             return await self._page(sending, url, address.name)
         text = message.for_chat(chat.most_characters(url))
-        note = chat.ChatMessage(url, message.title, text, message.level)
-        if is_pager and (node := message.node):
+        chat_message = chat.ChatMessage(url, message.title, text, message.level)
+        node = message.node
+        if is_pager and node:
             key = f"everbell-{sending.work.project_uuid}-{node.name}-{node.problem}"
             incident = chat.Incident(key, message.level, f"{message.title}\n{text}", node.name)
-            note = chat.ChatMessage(url, "", "", incidents=(incident,))
-        return await chat.send(note, sending.cancel)
+            chat_message = chat.ChatMessage(url, "", "", incidents=(incident,))
+        return await chat.send(chat_message, sending.cancel)
 
     async def _page(self, sending: _Sending, url: str, name: str) -> Outcome:
         """Open or resolve an incident for each job of a message."""
@@ -352,8 +355,8 @@ class NotifyExecutor:
                 text = f"{message.title}\n{message.for_chat(chat.most_characters(url))}"
                 machine = message.events[0]["machine"]
                 part.append(incidents.incident_of(event, sending.work.project_uuid, text, machine))
-            note = chat.ChatMessage(url, "", "", incidents=tuple(part))
-            outcome = await chat.send(note, sending.cancel)
+            chat_message = chat.ChatMessage(url, "", "", incidents=tuple(part))
+            outcome = await chat.send(chat_message, sending.cancel)
             if outcome.state != "succeeded":
                 return outcome
             await note_received(self._store, sending.scope, part_name, self._clock.now_us())
@@ -365,13 +368,15 @@ class NotifyExecutor:
         """Send one email to all recipients. All attempts have the same Message-ID."""
         work = sending.work
         people = [address.text for address in group]
-        run = f"{work.run.id}.{work.job_uuid}", self._clock.now_us() / US
+        identity = f"{work.run.id}.{work.job_uuid}"
+        now_s = self._clock.now_us() / US
 
         def call() -> dict[str, str]:
             assert self._send_mail is not None, "checked before"
             bodies = (message.text(), message.html())
-            composed = mail.compose(self._sender, people, message.title, bodies, run)
-            return self._send_mail(composed, mail.split_sender(self._sender)[1], people)
+            composed = mail.compose(self._sender, people, message.title, bodies, (identity, now_s))
+            _, sender_address = mail.split_sender(self._sender)
+            return self._send_mail(composed, sender_address, people)
 
         deadline = Deadline(sending.cancel, work.timeout_s)
         place = self._place
@@ -380,7 +385,7 @@ class NotifyExecutor:
             refusals = await deadline.run(loop.run_in_executor(self._threads, call))
         except smtplib.SMTPRecipientsRefused as error:
             answers = [mail.answer(code, text) for code, text in error.recipients.values()]
-            is_final = all(answer.startswith("5") for answer in answers)
+            is_final = all(mail.is_permanent(answer) for answer in answers)
             text = f"{place} refused all recipients: {answers[0]}"
             return dict.fromkeys(group, Outcome(state="failed", error=text, retryable=not is_final))
         except OSError as error:
@@ -393,7 +398,7 @@ class NotifyExecutor:
         for address in group:
             if answer := refusals.get(address.text):
                 text = f"{place} refused {address.text} ({answer})"
-                is_final = answer.startswith("5")
+                is_final = mail.is_permanent(answer)
                 outcomes[address] = Outcome(state="failed", error=text, retryable=not is_final)
         return outcomes
 
@@ -402,11 +407,10 @@ class NotifyExecutor:
         if work.run.trigger != "manual":
             return _SENT
         # Whoever sends a test wants to know what it proves. Mail can bounce after this point.
-        advice = (
-            _LOCAL_ADVICE
-            if self._place == mail.SENDMAIL
-            else "check the spam folder, and the sender's mailbox"
-        )
+        if self._place == mail.SENDMAIL:
+            advice = _LOCAL_ADVICE
+        else:
+            advice = "check the spam folder, and the sender's mailbox"
         return Outcome(
             state="succeeded",
             reason=f"the mail was accepted for delivery; if it doesn't arrive, {advice}",
@@ -443,13 +447,13 @@ class NotifyExecutor:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def _is_passed_over(earlier: Run, own: Run) -> bool:
-    """Return whether a message hasn't started, although it was due before the retry of ``own``.
+def _is_passed_over(earlier: Run, current: Run) -> bool:
+    """Return whether a message hasn't started, though it was due before the retry of ``current``.
 
-    Then ``own`` holds the alert's only place, whatever ``active_limit`` says: the limit is stored
-    with the alert, and a node of 1.4 stores 1 for an alert with several mail addresses.
+    Then ``current`` holds the alert's only place, whatever ``active_limit`` says: the limit is
+    stored with the alert, and a node of 1.4 stores 1 for an alert with several mail addresses.
     """
-    return own.attempt > 1 and earlier.attempt == 1 and earlier.due_us < own.due_us
+    return current.attempt > 1 and earlier.attempt == 1 and earlier.due_us < current.due_us
 
 
 def _in_groups(addresses: Sequence[Address], attempt: int) -> list[list[Address]]:
@@ -483,8 +487,10 @@ def _mail_error(place: str, error: OSError) -> str:
 def _has_all_mail_arrived(outcomes: Mapping[Address, Outcome]) -> bool:
     """Return whether a message has mail addresses, and all of them have received it."""
     # An unusable address may be a secret that holds a mail address.
-    of_mail = [outcomes[address] for address in outcomes if address.is_mail or address.refusal]
-    return bool(of_mail) and all(outcome.state == "succeeded" for outcome in of_mail)
+    mail_outcomes = [
+        outcomes[address] for address in outcomes if address.is_mail or address.refusal
+    ]
+    return bool(mail_outcomes) and all(outcome.state == "succeeded" for outcome in mail_outcomes)
 
 
 def _outcome_of_all(outcomes: Sequence[Outcome]) -> Outcome:

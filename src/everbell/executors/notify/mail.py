@@ -28,6 +28,8 @@ SENDMAIL = "/usr/sbin/sendmail"
 LOCAL_SERVER = Smtp(host="127.0.0.1", port=25, encryption="none")
 _LOCAL = re.compile(r"(\w[\w.+-]*)@localhost")
 STATUS = Path("/proc/self/status")
+_LOGIN_CONTINUES = 334
+_LOGIN_ACCEPTED = 235
 
 
 def compose(
@@ -41,12 +43,13 @@ def compose(
     # A hash, because anyone who knows the uuid of a job can delete it through the control bus.
     message_id = hashlib.blake2b(identity.encode(), digest_size=12).hexdigest()
     mail = EmailMessage(policy=LINES.clone(cte_type="7bit"))
-    name, sender = split_sender(sender)
+    name, address = split_sender(sender)
+    user, _, domain = address.rpartition("@")
     mail["Subject"] = _header_text(subject)[:SUBJECT_MAX]
-    mail["From"] = Address(_header_text(name), *sender.rpartition("@")[::2])
+    mail["From"] = Address(_header_text(name), user, domain)
     mail["To"] = ", ".join(to)
     mail["Date"] = formatdate(at_s)
-    mail["Message-ID"] = f"<{message_id}@{sender.rpartition('@')[2]}>"
+    mail["Message-ID"] = f"<{message_id}@{domain}>"
     mail["Auto-Submitted"] = "auto-generated"
     text, html = bodies
     mail.set_content(text)
@@ -110,10 +113,11 @@ def send_locally(
         # can't write their queue. Both listen on this port. Relays such as msmtp need neither.
         with contextlib.suppress(ConnectionRefusedError):
             return send(LOCAL_SERVER, mail, sender, to)
-    names = [local[1] if (local := _LOCAL.fullmatch(it)) else it for it in to]
+    recipients = [_without_localhost(address) for address in to]
+    sender_options = ("-f", sender) if sets_sender else ()
     try:
-        done = subprocess.run(
-            [SENDMAIL, "-i", *(("-f", sender) if sets_sender else ()), "--", *names],
+        process = subprocess.run(
+            [SENDMAIL, "-i", *sender_options, "--", *recipients],
             input=mail.as_bytes(policy=mail.policy.clone(linesep="\n")),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
@@ -123,9 +127,14 @@ def send_locally(
         )
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"did not finish in {ANSWER_S:.0f} s") from None
-    if done.returncode:
-        raise OSError(f"exit code {answer(done.returncode, done.stderr)}")
+    if process.returncode:
+        raise OSError(f"exit code {answer(process.returncode, process.stderr)}")
     return {}
+
+
+def _without_localhost(address: str) -> str:
+    match = _LOCAL.fullmatch(address)
+    return match[1] if match else address
 
 
 def _can_gain_privileges() -> bool:
@@ -145,21 +154,26 @@ def _log_in(connection: smtplib.SMTP, user: str, password: str) -> None:
         return b64encode(text.encode("utf-8", "surrogateescape")).decode()
 
     connection.ehlo_or_helo_if_needed()
-    offered = connection.esmtp_features.get("auth", "").upper().split()
-    if "PLAIN" in offered:
+    methods = connection.esmtp_features.get("auth", "").upper().split()
+    if "PLAIN" in methods:
         code, text = connection.docmd("AUTH PLAIN", encoded(f"\0{user}\0{password}"))
-    elif "LOGIN" in offered:
+    elif "LOGIN" in methods:
         code, text = connection.docmd("AUTH LOGIN")
         for part in (user, password):
-            if code == 334:
+            if code == _LOGIN_CONTINUES:
                 code, text = connection.docmd(encoded(part))
     else:
         raise smtplib.SMTPNotSupportedError("offers no login with characters outside ASCII")
-    if code != 235:
+    if code != _LOGIN_ACCEPTED:
         raise smtplib.SMTPAuthenticationError(code, text)
+
+
+def is_permanent(reply: str) -> bool:
+    """Return whether a reply has a code 5xx, with which a mail server refuses for good."""
+    return reply.startswith("5")
 
 
 def answer(code: int, text: bytes | str) -> str:
     """Return a reply from the mail server in one line."""
-    shown = text.decode("utf-8", "replace") if isinstance(text, bytes) else text
-    return f"{code} {' '.join(shown.split())[:300]}"
+    decoded = text.decode("utf-8", "replace") if isinstance(text, bytes) else text
+    return f"{code} {' '.join(decoded.split())[:300]}"

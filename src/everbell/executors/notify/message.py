@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Sequence
 from html import escape
 from shlex import quote
@@ -108,7 +107,9 @@ class Report(NamedTuple):
     @property
     def kind(self) -> str:
         """The event as people see it."""
-        return "repeated" if self.was_taken_over and self.event.on == "late" else _kind(self.event)
+        if self.was_taken_over and self.event.on == "late":
+            return "repeated"
+        return _kind(self.event)
 
 
 class NodeNews(NamedTuple):
@@ -171,21 +172,28 @@ class Message(NamedTuple):
     def level(self) -> Level:
         """The level of the most serious event."""
         if self.node is not None:
-            level: Level = "warning" if self.node.problem == "low_disk" else "failure"
-            return "success" if self.node.is_over else level
+            if self.node.is_over:
+                return "success"
+            return "warning" if self.node.problem == "low_disk" else "failure"
         levels = {level_of(event["event"]) for event in self.events} | self.unlisted_levels
+        # ``Level`` lists the most serious one first.
         return next((level for level in get_args(Level) if level in levels), "info")
 
     def for_mail(self) -> Message:
         """Return the message with the longer output, if there is one."""
         return self._replace(output=self.mailed or self.output)
 
-    def for_chat(self, most: int) -> str:
+    def for_chat(self, max_characters: int) -> str:
         """Return the text below the title, without the first lines of output if it is too long."""
         message = self
-        while len(text := message.text()) > most and message.output:
-            rest = message.output.partition("\n")[2]
-            message = message._replace(output=rest or message.output[len(text) - most :])
+        text = message.text()
+        while len(text) > max_characters and message.output:
+            _, _, rest = message.output.partition("\n")
+            if not rest:  # the last line only loses its beginning
+                excess = len(text) - max_characters
+                rest = message.output[excess:]
+            message = message._replace(output=rest)
+            text = message.text()
         return text.partition("\n\n")[2]
 
     def text(self) -> str:
@@ -201,7 +209,8 @@ class Message(NamedTuple):
         if self.output:
             lines = "\n".join(f"    {line}" for line in self.output.splitlines())
             is_all = self.is_whole and self.output == self.mailed
-            parts.append(f"{'The output' if is_all else 'The end of the output'}:\n\n{lines}")
+            heading = "The output" if is_all else "The end of the output"
+            parts.append(f"{heading}:\n\n{lines}")
         if self.commands:
             parts.append("\n".join(f"{name:{width}}{line}" for name, line in self.commands))
         return "\n\n".join(parts) + "\n"
@@ -220,14 +229,14 @@ class Message(NamedTuple):
             )
             return f'<table style="border-collapse:collapse;margin:16px 0">{"".join(lines)}</table>'
 
-        line = f"border-top:4px solid {_COLORS[self.level]}"
+        border = f"border-top:4px solid {_COLORS[self.level]}"
         wrap = "white-space:pre-wrap;word-break:break-word"
         box = f"{mono};background:#f4f5f7;color:#223;padding:12px;{wrap}"
         return "".join(
             (
                 '<!doctype html><html lang="en"><head><meta charset="utf-8">',
                 '<meta name="viewport" content="width=device-width"></head>',
-                f'<body style="{page}"><div style="max-width:640px;padding-top:16px;{line}">',
+                f'<body style="{page}"><div style="max-width:640px;padding-top:16px;{border}">',
                 f'<h1 style="font-size:20px;margin:0">{escape(self.title)}</h1>',
                 f'<p style="{wrap}">{escape(self.note)}</p>' if self.note else "",
                 table(self.facts) if self.facts else "",
@@ -264,7 +273,8 @@ def about_node(problem: ServerProblem, *, is_over: bool) -> Message:
 def with_links(message: Message, pages: str) -> Message:
     """Return a message that links to its run, or else to the overview, which is at ``pages``."""
     events = [event | {"url": _page_of(event, pages)} for event in message.events]
-    return message._replace(events=events, link=events[0]["url"] if len(events) == 1 else pages)
+    link = events[0]["url"] if len(events) == 1 else pages
+    return message._replace(events=events, link=link)
 
 
 def _page_of(event: dict[str, Any], pages: str) -> str:
@@ -284,8 +294,8 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     elif event.on == "late":
         facts.append(("Result", "not started yet"))
     is_unheard = event.is_stall and run is not None and run.state == "running"
-    when = "Stalled since" if event.is_stall else "Time"
-    facts.append((when, local_text(RunKey.parse(event.run).slot_us, zone)))
+    time_label = "Stalled since" if event.is_stall else "Time"
+    facts.append((time_label, local_text(RunKey.parse(event.run).slot_us, zone)))
     if run is not None and run.started_us:
         took_s = ((run.finished_us or event.at_us) - run.started_us) // US
         if took_s > 0 or event.on == "short":
@@ -298,15 +308,15 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     if report.comparison is not None:
         compared = report.comparison.facts(lambda at_us: local_text(at_us, zone))
         facts += [(name.capitalize(), value) for name, value in compared]
-    where = project_flag(project)
+    project_option = project_flag(project)
     job = quote(event.job)
     commands = []
     if run is not None and run.started_us:
         commands.append(("All output", f"everbell run logs {run.id}"))
         if is_unheard:
             commands.append(("Stop waiting", f"everbell run cancel {run.id}"))
-    commands += [*_remedy(report, f"{job}{where}"), *_repairs([report])]
-    commands.append(("More", f"everbell why {job}{where}"))
+    commands += [*_remedy(report, f"{job}{project_option}"), *_repairs([report])]
+    commands.append(("More", f"everbell why {job}{project_option}"))
     output = "" if event.on == "recovered" else readable(report.output)
     title = _title(report)
     if run is not None and report.last_line:
@@ -336,9 +346,11 @@ def _remedy(report: Report, job: str) -> list[tuple[str, str]]:
 def _repairs(reports: Sequence[Report]) -> list[tuple[str, str]]:
     """Return the commands that let the pipelines of the runs continue, each once."""
     repairs = [report.repair for report in reports]
-    found = [("To continue", it.line) for it in repairs if it.line]
-    found += [("The cause", f"everbell why {it.obstacle}") for it in repairs if it.obstacle]
-    return list(dict.fromkeys(found))
+    commands = [("To continue", repair.line) for repair in repairs if repair.line]
+    commands += [
+        ("The cause", f"everbell why {repair.obstacle}") for repair in repairs if repair.obstacle
+    ]
+    return list(dict.fromkeys(commands))
 
 
 def _about(report: Report) -> list[tuple[str, str]]:
@@ -349,7 +361,8 @@ def _about(report: Report) -> list[tuple[str, str]]:
         facts.append(("Earlier attempt", MAY_STILL_RUN))
     if report.definition is not None:
         facts.append(("About", " ".join(report.definition.description.split())[:DESCRIPTION_MAX]))
-        facts += filter(None, [action_text(report.definition.action)])
+        if action_fact := action_text(report.definition.action):
+            facts.append(action_fact)
     return [(name, _CONTROL.sub("", value)) for name, value in facts if value]
 
 
@@ -380,12 +393,7 @@ def several_events(
     reports: Sequence[Report], events: Sequence[AlertEvent], project: str, zone: ZoneInfo
 ) -> Message:
     """Return a summary of ``events``; ``reports`` are about the first of them."""
-    kinds = {report.event: report.kind for report in reports}
-    jobs = dict.fromkeys((kinds.get(event, _kind(event)), event.job_id) for event in events)
-    title = ", ".join(
-        f"{count} jobs {_PLURAL_VERBS[on]}" if count > 1 else f"1 job {_SINGULAR_VERBS[on]}"
-        for on, count in Counter(on for on, _ in jobs).items()
-    )
+    title = _summary_title(reports, events)
     facts = []
     outputs = []
     mailed = []
@@ -393,9 +401,8 @@ def several_events(
         event = report.event
         run = report.run
         error = f": {_error(run, report.last_line)}" if run is not None and run.error else ""
-        facts.append(
-            (event.job, f"{_SINGULAR_VERBS[report.kind]}, {local_text(event.at_us, zone)}{error}")
-        )
+        time = local_text(event.at_us, zone)
+        facts.append((event.job, f"{_SINGULAR_VERBS[report.kind]}, {time}{error}"))
         facts += [("", f"{name}: {value}") for name, value in _about(report)]
         if report.output and event.on != "recovered":
             lines = readable(report.output).split("\n")
@@ -404,18 +411,42 @@ def several_events(
             mailed.append(f"{event.job}:\n{readable(report.mailed) or end}")
     if len(events) > len(reports):
         facts.append(("and", f"{len(events) - len(reports)} more"))
-    where = project_flag(project)
-    commands = [*_repairs(reports), ("Failing jobs", f"everbell job list --failing{where}")]
-    message = Message(title, facts, "\n\n".join(outputs), commands, [_data(it) for it in reports])
-    is_whole = all(report.is_whole for report in reports)
-    unlisted_levels = frozenset(level_of(event.on) for event in events[len(reports) :])
-    return message._replace(
-        mailed="\n\n".join(mailed), is_whole=is_whole, unlisted_levels=unlisted_levels
+    project_option = project_flag(project)
+    commands = [
+        *_repairs(reports),
+        ("Failing jobs", f"everbell job list --failing{project_option}"),
+    ]
+    return Message(
+        title=title,
+        facts=facts,
+        output="\n\n".join(outputs),
+        commands=commands,
+        events=[_data(report) for report in reports],
+        mailed="\n\n".join(mailed),
+        is_whole=all(report.is_whole for report in reports),
+        unlisted_levels=frozenset(level_of(event.on) for event in events[len(reports) :]),
     )
 
 
+def _summary_title(reports: Sequence[Report], events: Sequence[AlertEvent]) -> str:
+    """Return how many jobs have each kind of event, such as "2 jobs failed, 1 job is late"."""
+    reported_kinds = {report.event: report.kind for report in reports}
+    job_ids_by_kind: dict[str, set[int]] = {}
+    for event in events:
+        kind = reported_kinds.get(event, _kind(event))
+        job_ids_by_kind.setdefault(kind, set()).add(event.job_id)
+    parts = []
+    for kind, job_ids in job_ids_by_kind.items():
+        if len(job_ids) > 1:
+            parts.append(f"{len(job_ids)} jobs {_PLURAL_VERBS[kind]}")
+        else:
+            parts.append(f"1 job {_SINGULAR_VERBS[kind]}")
+    return ", ".join(parts)
+
+
 def _error(run: Run, last_line: str) -> str:
-    return with_line(f"{' '.join(readable(run.error).split()):.100}", last_line)
+    error_line = " ".join(readable(run.error).split())
+    return with_line(error_line[:100], last_line)
 
 
 def _result(run: Run, definition: Definition) -> str:
@@ -433,15 +464,15 @@ def _data(report: Report) -> dict[str, Any]:
         "run": run.id if run else event.run,
         "at": iso(event.at_us),
     }
-    more = {"failures": event.failures, "output": report.output, "machine": report.machine}
+    details = {"failures": event.failures, "output": report.output, "machine": report.machine}
     if event.is_stall:
-        more["stalled"] = True
+        details["stalled"] = True
     if report.was_taken_over:
-        more["may_still_run"] = True
+        details["may_still_run"] = True
     if report.undone.total:
-        more["failed_work"] = report.undone.total
+        details["failed_work"] = report.undone.total
     if report.no_machine:
-        more["why"] = report.no_machine
+        details["why"] = report.no_machine
     if run is not None:
-        more |= {"state": run.state, "code": run.code, "error": run.error}
-    return data | more
+        details |= {"state": run.state, "code": run.code, "error": run.error}
+    return data | details

@@ -256,8 +256,8 @@ class AlertReader:
         """Return the machine of a run, or its node's id; this one if it didn't start on any."""
         node = run.node if run is not None and run.node else self._work.run.node
         if self._shows_machines(action):
-            own = socket.gethostname() if node == self._work.run.node else f"node {node}"
-            return self._hosts.get(node, own)
+            fallback = socket.gethostname() if node == self._work.run.node else f"node {node}"
+            return self._hosts.get(node, fallback)
         return f"node {node}"
 
     def _shows_machines(self, action: Action | None) -> bool:
@@ -283,25 +283,32 @@ class AlertReader:
             report = report._replace(usual_s=usual_s(await of_successes(store, report.run)))
         if event.on != "failure" or event.failures > alert.after:
             return report
-        shows = self._shows_machines(report.definition.action if report.definition else None)
-        return report._replace(comparison=await compare(store, report.run, shows_machines=shows))
+        action = report.definition.action if report.definition else None
+        comparison = await compare(store, report.run, shows_machines=self._shows_machines(action))
+        return report._replace(comparison=comparison)
 
     async def _report(self, event: AlertEvent, mailed_bytes: int) -> Report:
         run = await self._run(event.run)
         jobs = await self._store.get_jobs([event.job_id])
         if not jobs or jobs[0].project_id != self._work.run.project_id:
             return Report(event, machine=self._machine(run, None))
-        definition = None if jobs[0].quarantined else jobs[0].definition
+        job = jobs[0]
+        definition = None if job.quarantined else job.definition
         machine = self._machine(run, definition.action if definition else None)
-        is_waiting = event.is_stall or (event.on == "late" and not (run and run.started_us))
+        has_started = run is not None and bool(run.started_us)
+        is_waiting = event.is_stall or (event.on == "late" and not has_started)
         waiting = [definition] if definition and is_waiting else []
-        found = no_machine_texts(waiting, self._nodes, event.at_us, jobs[0].project_id)
-        no_machine = found.get(jobs[0].name, "")
+        texts_by_job = no_machine_texts(waiting, self._nodes, event.at_us, job.project_id)
+        no_machine = texts_by_job.get(job.name, "")
         if event.is_stall:
-            problems = await Examiner(self._store, event.at_us).problems(jobs[0])
-            for stall in (it for it in problems if it.is_stall):
-                is_unheard = stall.code == "no_contact"
-                run, no_machine = (stall.run, MAY_STILL_RUN) if is_unheard else (run, stall.cause)
+            for problem in await Examiner(self._store, event.at_us).problems(job):
+                if not problem.is_stall:
+                    continue
+                if problem.code == "no_contact":
+                    run = problem.run
+                    no_machine = MAY_STILL_RUN
+                else:
+                    no_machine = problem.cause
         attempts = await self._store.attempts(run.key) if run and run.attempt > 1 else []
         report = Report(
             event,
@@ -309,12 +316,12 @@ class AlertReader:
             definition,
             machine=machine,
             no_machine=no_machine,
-            was_taken_over=any(it.error == NO_CONTACT for it in attempts),
+            was_taken_over=any(attempt.error == NO_CONTACT for attempt in attempts),
         )
         if run is None or no_machine:
             return report
-        most = max(mailed_bytes, TAIL_BYTES)
-        chunks = await self._store.read_output(run.key, run.attempt, -most, most)
+        max_bytes = max(mailed_bytes, TAIL_BYTES)
+        chunks = await self._store.read_output(run.key, run.attempt, -max_bytes, max_bytes)
         lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]
         since_us = await self._failing_since_us(event, run)
         report = report._replace(output="\n".join(lines).strip("\n"), since_us=since_us)
@@ -323,9 +330,9 @@ class AlertReader:
         if event.on == "failure" and (is_listed or await self._store.read_input(run.key)):
             report = report._replace(needs_retry=True)
         if definition and event.on in {"failure", "parked", "missed", "skipped"}:
-            report = report._replace(repair=await repair_after(self._store, jobs[0], run))
+            report = report._replace(repair=await repair_after(self._store, job, run))
         # The output of a run that recovers has its own event.
         if not mailed_bytes or event.on == "recovered":
             return report
-        mailed = end_of_text(chunks, most).rstrip().strip("\n")
+        mailed = end_of_text(chunks, max_bytes).rstrip().strip("\n")
         return report._replace(mailed=mailed, is_whole=not chunks or chunks[0].offset == 0)

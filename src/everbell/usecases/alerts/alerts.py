@@ -80,7 +80,7 @@ async def watch(
                 log.debug("can't %s, retrying: %s", purpose, error)
 
     is_alert_synced = False
-    after = 0
+    after_stalled = 0
     after_failing = 0
     for number in itertools.count():
         if not is_alert_synced:
@@ -97,7 +97,7 @@ async def watch(
         with step("repeat the messages that didn't arrive"):
             await report_again(services)
         with step("check for stalled jobs"):
-            after = await report_stalls(services, after)
+            after_stalled = await report_stalls(services, after_stalled)
         with step("check the failing jobs for alerts"):
             after_failing = await health_alerts.check_failing(services, after_failing)
         await services.clock.sleep(PERIOD_S)
@@ -142,16 +142,20 @@ async def keep_alert(
             return
         project = await projects.default(services, MACHINES)
     where = JobFilter(project_ids=(project.id,), name=wanted.name, notifies=True)
-    found, _ = await services.store.list_jobs(where, Page())
-    if not found and to:
+    stored_alerts, _ = await services.store.list_jobs(where, Page())
+    if not stored_alerts and to:
         with contextlib.suppress(ConflictError):
             await jobs.create(services, MACHINES, [Draft(definition=wanted, project=project.id)])
-    for job in found:
+    for job in stored_alerts:
         action = job.definition.action
         assert isinstance(action, NotifyAction)
         if job.enabled and action.to == configured:
             continue  # another node has accepted all addresses, and may be able to use them
-        if (action.to, job.enabled) != (to, True) and (to or job.enabled):
+        if to:
+            is_up_to_date = job.enabled and action.to == to
+        else:
+            is_up_to_date = not job.enabled
+        if not is_up_to_date:
             changed = replace(job.definition, action=replace(action, to=to or action.to))
             draft = Draft(definition=changed, enabled=bool(to))
             with contextlib.suppress(ConflictError):
@@ -194,13 +198,13 @@ async def starts_on_time(services: Services) -> bool:
 
 async def unsent(store: Store) -> list[tuple[str, str]]:
     """Return the alerts with messages that are being retried: name, and the oldest one's error."""
-    found = []
+    errors = []
     for alert in await read_alerts(store, None):
         where = RunFilter(job_id=alert.id, states=UNFINISHED, future=None)
         retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
         if retried and (error := await last_error(store, retried[-1])):
-            found.append((alert.name, error))
-    return found
+            errors.append((alert.name, error))
+    return errors
 
 
 async def report_runs(services: Services) -> None:
@@ -218,27 +222,38 @@ async def report_runs(services: Services) -> None:
     )
     for on, search in searches:
         alerts = await read_alerts(store, None, on)
-        found = await search(store, now_us, alerts) if alerts else []
-        jobs_of = {job.id: job for job in await store.get_jobs([run.key.job_id for run in found])}
-        for alert in alerts if found else ():
-            scopes = {reported_scope(alert, on, run): run for run in found}
-            known = {scope for scope, _, _ in await store.recall(scopes)}
+        runs = await search(store, now_us, alerts) if alerts else []
+        jobs_by_id = {job.id: job for job in await store.get_jobs([run.key.job_id for run in runs])}
+        if not runs:
+            continue
+        for alert in alerts:
+            scopes = {reported_scope(alert, on, run): run for run in runs}
+            reported_scopes = {scope for scope, _, _ in await store.recall(scopes)}
             for scope, run in scopes.items():
-                job = jobs_of.get(run.key.job_id)
-                if job is None or scope in known or not reports(alert, job):
+                job = jobs_by_id.get(run.key.job_id)
+                if job is None or scope in reported_scopes or not reports(alert, job):
                     continue
                 if on == "late":
                     since_us = await examiner.late_since_us(job, run)
                     if since_us > now_us - LATE_US:
                         continue  # it may still become late, counted from the release
-                is_news = on == "skipped" or not (await Spells.read(store, job, now_us)).is_open(
-                    alert
-                )
-                if is_news and (
-                    on != "late" or await is_first_late(store, alert, job, run, now_us)
-                ):
-                    await _report(services, alert, job, (run.key, on), job.failures)
+                if await _is_news(store, alert, job, run, on=on, now_us=now_us):
+                    await _report(services, alert, job, run.key, on)
                 await store.remember(scope, "", b"", now_us)
+
+
+async def _is_news(
+    store: Store, alert: Job, job: Job, run: Run, *, on: AlertOn, now_us: int
+) -> bool:
+    """Return whether a long, late or skipped run adds to what an alert has reported."""
+    if on == "skipped":
+        return True
+    spells = await Spells.read(store, job, now_us)
+    if spells.is_open(alert):
+        return False
+    if on == "late":
+        return await is_first_late(store, alert, job, run, now_us)
+    return True
 
 
 async def report_stalls(services: Services, after: int = 0) -> int:
@@ -249,12 +264,10 @@ async def report_stalls(services: Services, after: int = 0) -> int:
     return await health_alerts.report_health(services, after)
 
 
-async def _report(
-    services: Services, alert: Job, job: Job, what: tuple[RunKey, AlertOn], failures: int
-) -> None:
-    (key, on), clock = what, services.clock
+async def _report(services: Services, alert: Job, job: Job, key: RunKey, on: AlertOn) -> None:
+    clock = services.clock
     event = AlertEvent(
-        on=on, run=key.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=failures
+        on=on, run=key.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=job.failures
     )
     queued = await messages(services.store, clock, alert, event, f"{key.id} is {on}")
     await enqueue(services.store, clock, queued)
@@ -262,16 +275,16 @@ async def _report(
 
 async def _long(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
     """Return the runs that take much longer than usual."""
-    owners = tuple({alert.project_id for alert in alerts})
-    return [one.run for one in await long_runs(store, now_us, project_ids=owners)]
+    project_ids = tuple({alert.project_id for alert in alerts})
+    return [long_run.run for long_run in await long_runs(store, now_us, project_ids=project_ids)]
 
 
 async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
     """Return active runs that may be late, and slots that no node has decided yet."""
-    owners = {alert.project_id for alert in alerts}
+    project_ids = {alert.project_id for alert in alerts}
     before_us = now_us - LATE_US
     where = RunFilter(
-        project_ids=tuple(owners),
+        project_ids=tuple(project_ids),
         states=UNFINISHED,
         triggers=tuple(PLANNED),
         to_us=before_us,
@@ -284,16 +297,16 @@ async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
             state="queued",
         )
         for due in await store.due(before_us, CHECKED)
-        if due.project_id in owners
+        if due.project_id in project_ids
     ]
     manual = await store.list_runs(replace(where, triggers=("manual",)), CHECKED)
-    later = {it.key.job_id: it for it in manual if is_later(it.key)}  # the oldest of each job
+    later = {run.key.job_id: run for run in manual if is_later(run.key)}  # the oldest of each job
     holds = await store.list_holds() if later else []
-    expected = [
-        later[job.id]
-        for job in await store.get_jobs(sorted(later))
-        if may_plan(job, held=any(hold.covers(job) for hold in holds))
-    ]
+    expected = []
+    for job in await store.get_jobs(sorted(later)):
+        is_held = any(hold.covers(job) for hold in holds)
+        if may_plan(job, held=is_held):
+            expected.append(later[job.id])
     return undecided + await store.list_runs(where, CHECKED) + expected
 
 
@@ -305,17 +318,18 @@ async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run
         from_us=now_us - SKIPPED_US,
         to_us=now_us,
     )
-    found = [run for run in await store.list_runs(where, CHECKED) if is_crowded_out(run)]
-    before = [await runs_before(store, run, ON_TIME) for run in found]
-    return [
-        run
-        for run, earlier in zip(found, before, strict=True)
-        if not any(map(is_crowded_out, earlier))
-    ]
+    first_skips = []
+    for run in await store.list_runs(where, CHECKED):
+        if not is_crowded_out(run):
+            continue
+        earlier_runs = await runs_before(store, run, ON_TIME)
+        if not any(map(is_crowded_out, earlier_runs)):
+            first_skips.append(run)
+    return first_skips
 
 
 async def new_alert(services: Services, actor: Actor) -> NotifyAction:
     """Return what a form for an alert starts with: only events that all nodes know."""
     actor.require("read")
-    known = oldest_format(await services.store.current_nodes(), services.clock.now_us())
-    return without_new_choices(NotifyAction(to=(), on=NEW_ALERT_ON), known)
+    node_format = oldest_format(await services.store.current_nodes(), services.clock.now_us())
+    return without_new_choices(NotifyAction(to=(), on=NEW_ALERT_ON), node_format)

@@ -91,9 +91,9 @@ async def _unused_tags(store: Store, alert: Job, others: Iterable[Job]) -> list[
     """Return the tags of an alert that select or exclude nothing, such as a misspelled one."""
     assert isinstance(alert.definition.action, NotifyAction)
     selected, excluded = split_tags(alert.definition.action.tags)
-    known = {tag for job in others for tag in job.definition.tags}
+    used_tags = {tag for job in others for tag in job.definition.tags}
     unused = []
-    for tag in sorted((selected | excluded) - known)[:TAGS_MAX]:
+    for tag in sorted((selected | excluded) - used_tags)[:TAGS_MAX]:
         where = JobFilter(project_ids=(alert.project_id,), tag=tag)
         tagged, _ = await store.list_jobs(where, Page(limit=1, most_counted=1))
         if not tagged:
@@ -111,22 +111,26 @@ async def find_gaps(store: Store, settings: Settings) -> list[Gap]:
 
 
 async def _uncovered_jobs(store: Store, alerts: Iterable[Job]) -> Gap | None:
-    of_project = defaultdict(list)
+    alerts_by_project = defaultdict(list)
     for alert in alerts:
         if has_event(alert, "failure"):
-            of_project[alert.project_id].append(alert)
+            alerts_by_project[alert.project_id].append(alert)
     names = []
     checked = 0
     async for job in all_jobs(store, JobFilter(enabled=True, without_alerts=True)):
-        if not any(reports(alert, job) for alert in of_project[job.project_id]):
+        if not any(reports(alert, job) for alert in alerts_by_project[job.project_id]):
             names.append(job.name[:60])
         checked += 1
         if checked == CHECKED:
             break
     if not names:
         return None
-    amount = ("at least " if checked == CHECKED else "") + count(len(names), "enabled job")
-    listed = ", ".join(names[:NAMED]) + (", ..." if len(names) > NAMED else "")
+    amount = count(len(names), "enabled job")
+    if checked == CHECKED:
+        amount = f"at least {amount}"
+    listed = ", ".join(names[:NAMED])
+    if len(names) > NAMED:
+        listed += ", ..."
     hint = "`everbell alert create ops --to ADDRESS` covers all jobs of a project"
     return Gap(f"no alert reports the failures of {amount}: {listed}", hint)
 
@@ -138,8 +142,10 @@ def _only_local_mail(alerts: Iterable[Job], settings: Settings) -> Gap | None:
         return None
     if notifications.heartbeat_url:
         return None  # an outside monitor notices when this machine falls silent
-    actions = (alert.definition.action for alert in alerts)
-    addresses = [to for action in actions if isinstance(action, NotifyAction) for to in action.to]
+    addresses: list[str] = []
+    for alert in alerts:
+        if isinstance(alert.definition.action, NotifyAction):
+            addresses += alert.definition.action.to
     if not addresses or not all(MAIL.fullmatch(address) for address in addresses):
         return None
     return Gap(

@@ -37,30 +37,33 @@ class Delivery(NamedTuple):
 async def covering(services: Services, actor: Actor, job: Job) -> list[Job]:
     """Return the enabled alerts that report events of a job."""
     actor.require("read")
-    return [it for it in await read_alerts(services.store, (job.project_id,)) if reports(it, job)]
+    alerts = await read_alerts(services.store, (job.project_id,))
+    return [alert for alert in alerts if reports(alert, job)]
 
 
 async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> list[Delivery]:
     """Return the messages among an alert's newest ``limit`` runs, newest first."""
     actor.require("read")
     where = RunFilter(project_ids=actor.project_ids, job_id=alert.id, future=None)
-    found = []
+    deliveries = []
     now_us = services.clock.now_us()
     for run in await services.store.list_runs(where, limit):
         is_retried = run.state not in FINAL and run.attempt > 1
         if run.state in STATES["failed"]:
-            found.append(Delivery(run, run.error or run.state))
+            deliveries.append(Delivery(run, run.error or run.state))
         elif is_retried:
-            found.append(Delivery(run, await last_error(services.store, run) or ""))
+            deliveries.append(Delivery(run, await last_error(services.store, run) or ""))
         elif run.reason != "nothing_else" and run.due_us <= now_us:
-            found.append(Delivery(run, ""))
-    return found
+            deliveries.append(Delivery(run, ""))
+    return deliveries
 
 
 async def last(services: Services, actor: Actor, alert: Job) -> Delivery | None:
     """Return the newest message that was sent or has failed; None = there is none."""
-    found = await recent(services, actor, alert, SEARCHED)
-    return next((it for it in found if it.error or it.run.state == "succeeded"), None)
+    for delivery in await recent(services, actor, alert, SEARCHED):
+        if delivery.error or delivery.run.state == "succeeded":
+            return delivery
+    return None
 
 
 async def reported(
@@ -71,18 +74,20 @@ async def reported(
     periods: dict[str, list[AlertEvent]] = {}
     for run in messages:
         require_on(actor, "read", run)
-    for scope, _, value in await services.store.recall({scope_of(it.key) for it in messages}):
+    for scope, _, value in await services.store.recall({scope_of(run.key) for run in messages}):
         periods.setdefault(scope, []).append(decode_event(value))
     # A retry by hand reports the events of the message that it retries.
     originals = await work_keys(services.store, messages)
-    at_once = {
+    first_parents = {
         run.key.slot_us: run.parent for run in messages if originals[run.key].trigger_id == FIRST
     }
     reported_by_run: dict[RunKey, list[AlertEvent]] = {}
     for run in messages:
         trigger_id = originals[run.key].trigger_id
         events = periods.get(scope_of(run.key), []) if trigger_id in MESSAGES else []
-        first = first_of(events, at_once.get(run.key.slot_us, ""))
-        is_first = trigger_id == FIRST
-        reported_by_run[run.key] = [event for event in events if (event == first) == is_first]
+        first = first_of(events, first_parents.get(run.key.slot_us, ""))
+        if trigger_id == FIRST:
+            reported_by_run[run.key] = [event for event in events if event == first]
+        else:
+            reported_by_run[run.key] = [event for event in events if event != first]
     return reported_by_run

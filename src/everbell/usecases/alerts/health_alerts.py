@@ -50,6 +50,13 @@ class _News(NamedTuple):
     is_sent: bool = True
 
 
+class _Verdict(NamedTuple):
+    """Why a job needs attention: ``problems`` has its stall, its failure, or both in that order."""
+
+    facts: Facts
+    problems: list[Problem]
+
+
 async def report_health(services: Services, after: int = 0) -> int:
     """Check jobs with an id above ``after``, and return the next one. Raises StoreError."""
     examiner = Examiner(services.store, services.clock.now_us())
@@ -73,33 +80,38 @@ async def _check(services: Services, jobs: Sequence[Job]) -> None:
     clock = services.clock
     alerts = await read_alerts(store, None)
     examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
-    changed = [job.id for job in jobs if (await _examine(services, examiner, job, alerts))[1]]
-    if changed:
+    changed_ids = []
+    for job in jobs:
+        _, news = await _examine(services, examiner, job, alerts)
+        if news:
+            changed_ids.append(job.id)
+    if changed_ids:
         await clock.sleep(CONFIRM_S)
         examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
-        for job in await store.get_jobs(changed):
+        for job in await store.get_jobs(changed_ids):
             spells, news = await _examine(services, examiner, job, alerts)
-            for one in news:
-                await _send(services, job, one)
-                await spells.note(one.alert, one.spell)
+            for change in news:
+                await _send(services, job, change)
+                await spells.note(change.alert, change.spell)
 
 
 async def _send(services: Services, job: Job, news: _News) -> None:
     """Queue the messages about a change of a spell. Several nodes queue the same ones."""
     store = services.store
     clock = services.clock
-    (alert, spell, failures, is_sent) = news
-    if is_sent:
+    spell = news.spell
+    if news.is_sent:
         event = AlertEvent(
             on=spell.on,
             run=spell.run,
             job_id=job.id,
             job=job.name,
             at_us=spell.at_us,
-            failures=failures,
+            failures=news.failures,
         )
         reason = f"job {job.id} is stalled" if event.is_stall else f"after {spell.run}"
-        await enqueue(store, clock, await messages(store, clock, alert, event, reason))
+        runs = await messages(store, clock, news.alert, event, reason)
+        await enqueue(store, clock, runs)
 
 
 async def keep_stopped_in_view(store: Store, now_us: int) -> None:
@@ -112,10 +124,11 @@ async def keep_stopped_in_view(store: Store, now_us: int) -> None:
     for job in stopped:
         if job.id not in records:
             await keep_in_view(store, job.id)
-    ids = sorted(records)
-    for at in range(0, len(ids), FAILING_MAX):
-        some = ids[at : at + FAILING_MAX]
-        for job_id in sorted(set(some) - {job.id for job in await store.get_jobs(some)}):
+    job_ids = sorted(records)
+    for offset in range(0, len(job_ids), FAILING_MAX):
+        batch = job_ids[offset : offset + FAILING_MAX]
+        existing_ids = {job.id for job in await store.get_jobs(batch)}
+        for job_id in sorted(set(batch) - existing_ids):
             for _, key, value in await store.recall([spell_scope(job_id)]):
                 await store.revise(spell_scope(job_id), key, now_us, old=value, new=None)
             await store_record(store, job_id, records[job_id], None)
@@ -129,34 +142,36 @@ async def _examine(
     now_us = services.clock.now_us()
     record, stored = await read_record(store, job.id)
     facts = await examiner.facts(job, record)
-    found = problems(facts, now_us)
+    job_problems = problems(facts, now_us)
     spells = await Spells.read(store, job, now_us, facts)
-    alerts = [it for it in alerts if reports(it, job)]
-    kept = to_remember(facts, now_us, is_reported=any(map(spells.is_open, alerts)))
-    if await store_record(store, job.id, stored, kept):
-        await spells.keep(forever=kept is not None)
+    alerts = [alert for alert in alerts if reports(alert, job)]
+    next_record = to_remember(facts, now_us, is_reported=any(map(spells.is_open, alerts)))
+    if await store_record(store, job.id, stored, next_record):
+        await spells.keep(forever=next_record is not None)
     news = []
     for alert in alerts:
         spell = spells.of(alert)
         if spell is not None and spell.at_us > now_us - SETTLED_US:
             continue
-        if found:
-            news += await _bad_news(store, spells, alert, (facts, found), now_us)
+        if job_problems:
+            news += await _bad_news(store, spells, alert, _Verdict(facts, job_problems), now_us)
         elif spell is not None and spell.is_open:
             news += _good_news(alert, spell, facts, now_us)
     return spells, news
 
 
 def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_News]:
-    # An agent that returns may bring a success from before the alert.
-    since_us = RunKey.parse(spell.run).slot_us - SETTLED_US if spell.is_lasting else spell.at_us
+    since_us = spell.at_us
+    if spell.is_lasting:  # an agent that returns may bring a success from before the alert
+        since_us = RunKey.parse(spell.run).slot_us - SETTLED_US
     if spell.is_recorded:  # a run may have succeeded just while its missed slots were recorded
-        since_us = min(since_us, max(spell.at_us - SETTLED_US, RunKey.parse(spell.run).slot_us))
+        recording_us = max(spell.at_us - SETTLED_US, RunKey.parse(spell.run).slot_us)
+        since_us = min(since_us, recording_us)
     success = last_success(facts.results)
     if success is None or (success.finished_us or 0) <= since_us:
         return []
     # A person may have resolved or disabled the job after it failed again.
-    if any((it.finished_us or 0) > (success.finished_us or 0) for it in facts.results):
+    if any((run.finished_us or 0) > (success.finished_us or 0) for run in facts.results):
         return []
     if facts.is_paused and problems(replace(facts, is_paused=False, undecided_us=None), now_us):
         return []  # a hold only hides the run that hangs or waits
@@ -165,11 +180,11 @@ def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_New
 
 
 async def _failure_while_disabled(
-    store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
+    store: Store, spells: Spells, alert: Job, verdict: _Verdict, now_us: int
 ) -> _News | None:
     """Return a failure that lasts, and that the alert has missed because it was disabled."""
-    facts = verdict[0]
-    problem = verdict[1][-1]
+    facts = verdict.facts
+    problem = verdict.problems[-1]
     job = facts.job
     after = after_of(alert)
     on: AlertOn = "parked" if job.parked and has_event(alert, "parked") else "failure"
@@ -187,10 +202,10 @@ async def _failure_while_disabled(
 
 
 async def _bad_news(
-    store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
+    store: Store, spells: Spells, alert: Job, verdict: _Verdict, now_us: int
 ) -> list[_News]:
-    facts, found = verdict
-    last = found[-1]
+    facts = verdict.facts
+    last = verdict.problems[-1]
     if unseen := await _failure_while_disabled(store, spells, alert, verdict, now_us):
         return [unseen]
     if last.code in {"lost", "gave_up"} and last.run is not None and has_event(alert, "failure"):
@@ -200,7 +215,7 @@ async def _bad_news(
             is_sent = last.code == "lost" and not await spells.knows_failure(alert)
             spell = Spell(on="failure", run=last.run.id, at_us=now_us)
             return [_News(alert, spell, last.failures, is_sent)]
-    stall = found[0]
+    stall = verdict.problems[0]
     if not (stall.is_stall and has_event(alert, "missed")):
         return []
     if await spells.knows_stall(alert, stall.since_us):
@@ -210,7 +225,9 @@ async def _bad_news(
     if stall.is_missed and stall.run is not None and not facts.record.has_unreported:
         # Missed slots were reported when they were recorded, even if 1.0 left no spell for them.
         active_us = max(alert.created_us, await enabled_us(store, alert))
-        is_sent &= active_us > (stall.run.finished_us or stall.since_us)
+        recorded_us = stall.run.finished_us or stall.since_us
+        if active_us <= recorded_us:
+            is_sent = False
     is_lasting = stall.code == "no_contact"
     spell = Spell(on="missed", run=stall.first.id, at_us=now_us, is_lasting=is_lasting)
     return [_News(alert, spell, is_sent=is_sent)]

@@ -61,18 +61,21 @@ async def _check(services: Services, alert: Job, pending: Sequence[PendingReport
         return not is_quiet and report.queued_us + wait_us <= now_us
 
     # Problems share a new message if the same addresses have received them.
-    lacking: dict[frozenset[str], list[PendingReport]] = {}
-    for key, of_message in (await _by_message(store, pending)).items():
+    due_by_reached: dict[frozenset[str], list[PendingReport]] = {}
+    for key, message_reports in (await _by_message(store, pending)).items():
         state = "lost"  # its node has died before it queued the message
         with suppress(NotFoundError):
             state = (await store.get_run(key)).state
         if state == "succeeded":
-            await store.end_reports(of_message)
-        elif state in FINAL and (due := list(filter(is_due, of_message))):
+            await store.end_reports(message_reports)
+        elif state in FINAL:
+            due = [report for report in message_reports if is_due(report)]
+            if not due:
+                continue
             scope = sent_scope(key)
             receipts = (await read_receipts(store, [scope]))[scope]
-            lacking.setdefault(receipts.reached, []).extend(due)
-    for reached, due in lacking.items():
+            due_by_reached.setdefault(receipts.reached, []).extend(due)
+    for reached, due in due_by_reached.items():
         await _repeat(services, alert, due, reached)
 
 
@@ -81,20 +84,17 @@ async def _by_message(
 ) -> dict[RunKey, list[PendingReport]]:
     """Group reports by their message: the first one of their period, or its summary."""
     sent_first: dict[int, tuple[int, AlertOn]] = {}
-    for key in sorted(
-        {RunKey(report.message_slot_us, report.alert_id, FIRST) for report in pending}
-    ):
+    first_keys = {RunKey(report.message_slot_us, report.alert_id, FIRST) for report in pending}
+    for key in sorted(first_keys):
         with suppress(NotFoundError):
             parent = (await store.get_run(key)).parent
             events = [decode_event(value) for _, _, value in await store.recall([scope_of(key)])]
             if event := first_of(events, parent):
                 # If the job has failed again in the same period, that is in the summary.
-                same = [
-                    other
-                    for other in events
-                    if (other.job_id, other.on) == (event.job_id, event.on)
-                ]
-                sent_first |= {key.slot_us: (event.job_id, event.on)} if len(same) == 1 else {}
+                subject = (event.job_id, event.on)
+                subjects = [(other.job_id, other.on) for other in events]
+                if subjects.count(subject) == 1:
+                    sent_first[key.slot_us] = subject
     groups: dict[RunKey, list[PendingReport]] = {}
     for report in pending:
         is_first = sent_first.get(report.message_slot_us) == (report.job_id, report.event)
@@ -115,9 +115,10 @@ async def _repeat(
     for job in await store.get_jobs(list(by_job)):
         report = by_job[job.id]
         spell = (await Spells.read(store, job, now_us)).of(alert)
-        if reports(alert, job) and (
-            event := await _event(examiner, alert, job, report.event, now_us)
-        ):
+        event = None
+        if reports(alert, job):
+            event = await _event(examiner, alert, job, report.event, now_us)
+        if event is not None:
             events[job.id] = event
         elif spell is not None and spell.is_open:  # a hold may only hide the problem
             await store.move_reports([report], report.message_slot_us, alert.version, now_us)
@@ -131,9 +132,11 @@ async def _repeat(
         key = RunKey(key.slot_us + 1, alert.id, REST)
     lasting = [by_job[job_id] for job_id in events]
     # Of several nodes, the one that moves a report sends it.
-    if not (moved := await store.move_reports(lasting, key.slot_us, alert.version, now_us)):
+    moved = await store.move_reports(lasting, key.slot_us, alert.version, now_us)
+    if not moved:
         return
-    for event in (events[job_id] for job_id in moved):
+    for job_id in moved:
+        event = events[job_id]
         await store.remember(scope_of(key), name_of(event), encode_event(event), now_us)
     for name in sorted(reached):
         await note_received(store, sent_scope(key), name, now_us)
@@ -154,16 +157,19 @@ async def _event(
 ) -> AlertEvent | None:
     """Return the job's worst problem that the alert reports, up to the one that wasn't sent."""
     for problem in reversed(await examiner.problems(job)):
-        on: AlertOn = (
-            "parked" if unsent == "parked" and (job.parked or job.quarantined) else "failure"
-        )
-        run_id = (problem.run or problem.first).id
-        failures = problem.failures
+        on: AlertOn
         if problem.is_stall:
             on = "missed"
             run_id = problem.first.id
             failures = 0
-        if has_event(alert, on) and (problem.is_stall or unsent != "missed"):
+        elif unsent == "missed":
+            continue  # a failure is worse than the problem that wasn't sent
+        else:
+            is_stopped = job.parked or job.quarantined
+            on = "parked" if unsent == "parked" and is_stopped else "failure"
+            run_id = (problem.run or problem.first).id
+            failures = problem.failures
+        if has_event(alert, on):
             return AlertEvent(
                 on=on, run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=failures
             )
