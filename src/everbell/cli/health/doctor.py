@@ -70,48 +70,52 @@ def doctor(*, moved: bool) -> int:
 
     Each line is ok, warn or bad, and says how to fix it. Exit code 1 if anything is bad.
     """
-    at = state()
+    cli_state = state()
     if moved:
-        return _only_moves(at)
-    if at.server:
-        at.load_here("doctor")
-    findings = list(_examine(at))
-    if any(one.what == "jobs" and one.level != OK for one in findings):
-        findings = [one for one in findings if (one.what, one.level) != ("jobs", OK)]
-    _show(at, findings)
-    return EXIT_FAILED if any(one.level == BAD for one in findings) else EXIT_OK
+        return _only_moves(cli_state)
+    if cli_state.server:
+        cli_state.load_here("doctor")
+    findings = list(_examine(cli_state))
+    # Several checks report on jobs, and the "ok" of one would contradict the warning of another.
+    if any(finding.what == "jobs" and finding.level != OK for finding in findings):
+        findings = [
+            finding for finding in findings if (finding.what, finding.level) != ("jobs", OK)
+        ]
+    _show(cli_state, findings)
+    return EXIT_FAILED if any(finding.level == BAD for finding in findings) else EXIT_OK
 
 
-def _only_moves(at: State) -> int:
+def _only_moves(cli_state: State) -> int:
     if os.geteuid() != 0:
         raise UsageError("only root can check the moved crontabs and timers", hint="use sudo")
     findings = moves(is_alone=True)
     problems = [finding for finding in findings if finding.level != OK]
-    if at.form == "json" or not problems:
-        _show(at, findings)
+    if cli_state.form == "json" or not problems:
+        _show(cli_state, findings)
     # `status` and alerts quote one line as the cause, so each line has its advice.
     for problem in problems:
-        say(plain("; ".join(filter(None, (f"error: {problem.found}", problem.hint)))))
+        advice = f"; {problem.hint}" if problem.hint else ""
+        say(plain(f"error: {problem.found}{advice}"))
     return EXIT_FAILED if problems else EXIT_OK
 
 
-def _show(at: State, findings: list[Finding]) -> None:
-    if at.form == "json":
-        print_json({"data": [one._asdict() for one in findings]})
+def _show(cli_state: State, findings: list[Finding]) -> None:
+    if cli_state.form == "json":
+        print_json({"data": [finding._asdict() for finding in findings]})
         return
-    colors = not os.environ.get("NO_COLOR") and sys.stdout.isatty()
-    width = max(len(one.what) for one in findings)
-    for one in findings:
-        level = f"{one.level:<4}"
-        shown = click.style(level, fg=_COLORS[one.level]) if colors else level
-        click.echo(f"{shown}  {one.what:<{width}}  {plain(one.found)}")
-        if one.hint:
-            click.echo(f"{'':4}  {'':{width}}  -> {one.hint}")
+    has_colors = not os.environ.get("NO_COLOR") and sys.stdout.isatty()
+    width = max(len(finding.what) for finding in findings)
+    for finding in findings:
+        level = f"{finding.level:<4}"
+        styled_level = click.style(level, fg=_COLORS[finding.level]) if has_colors else level
+        click.echo(f"{styled_level}  {finding.what:<{width}}  {plain(finding.found)}")
+        if finding.hint:
+            click.echo(f"{'':4}  {'':{width}}  -> {finding.hint}")
 
 
-def _examine(at: State) -> Iterable[Finding]:
+def _examine(cli_state: State) -> Iterable[Finding]:
     try:
-        loaded = at.load_here("doctor")
+        loaded = cli_state.load_here("doctor")
     except UserError as error:
         problems = error.problems
         if not problems:
@@ -137,13 +141,18 @@ def _examine(at: State) -> Iterable[Finding]:
     yield from sign_in(loaded.settings)
 
 
+def _is_open_to_others(path: Path) -> bool:
+    """Return whether a file gives any permission to users other than its owner."""
+    return bool(path.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO))
+
+
 def _exposed(loaded: Loaded) -> Iterable[Finding]:
     """Find passwords in a configuration file that other users can read."""
     path = loaded.path
     settings = loaded.settings
-    if path is None or not stat.S_IMODE(Path(path).stat().st_mode) & 0o077:
+    if path is None or not _is_open_to_others(Path(path)):
         return
-    kept = {
+    has_secret = {
         "database.url": without_password(settings.database.url) != settings.database.url,
         "redis.password": bool(settings.redis.password),
         "notifications.smtp.password": bool(settings.notifications.smtp.password),
@@ -151,8 +160,12 @@ def _exposed(loaded: Loaded) -> Iterable[Finding]:
         "sign_in.oidc.client_secret": bool(settings.sign_in.oidc.client_secret),
         "sign_in.proxy.secret": bool(settings.sign_in.proxy.secret),
     }
-    file = Path(path).name
-    exposed = [name for name in kept if kept[name] and loaded.origins[name].startswith(file)]
+    file_name = Path(path).name
+    exposed = [
+        name
+        for name in has_secret
+        if has_secret[name] and loaded.origins[name].startswith(file_name)
+    ]
     if exposed:
         text = f"other users can read {path}, which contains {' and '.join(exposed)}"
         yield Finding(WARN, "configuration", text, f"chmod 600 {path}, or use the environment")
@@ -163,11 +176,11 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
         yield Finding(OK, "secrets", "those of the program that runs this command")
         return
     try:
-        found = load_secrets(loaded.directory, os.environ)
+        secrets = load_secrets(loaded.directory, os.environ)
     except EverbellError as error:
         yield Finding(BAD, "secrets", error.message, error.hint)
         return
-    if found is None:
+    if secrets is None:
         hint = "`everbell init` creates it; if there is a database, restore its .everbell instead"
         yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
     elif note := permission_note(loaded.directory):
@@ -180,8 +193,11 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
     from everbell.bootstrap.storage import database_checkup, database_exists, database_file
 
     url = loaded.settings.database.url
+    if url == "memory:":
+        yield from _in_memory(loaded)
+        return
     if not url.startswith("sqlite:"):
-        yield from _in_memory(loaded) if url == "memory:" else _server(loaded)
+        yield from _server(loaded)
         return
     path = database_file(loaded)
     yield from disk(path)
@@ -191,14 +207,15 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
         return
     now_us = SystemClock().now_us()
     try:
-        found = database_checkup.check_up(path, now_us)
+        checkup = database_checkup.check_up(path, now_us)
     except EverbellError as error:
         yield Finding(BAD, "database", error.message, error.hint)
         yield from port(loaded.settings, ())
         return
-    yield from _file(path, found)
-    if found.schema == found.newest:
-        yield from _inside(loaded, found, SystemClock().now_us())  # the check may have taken long
+    yield from _file(path, checkup)
+    if checkup.schema == checkup.newest:
+        now_us = SystemClock().now_us()  # the check may have taken long
+        yield from _content(loaded, checkup, now_us)
 
 
 def _missing(loaded: Loaded, where: str) -> Finding:
@@ -215,51 +232,52 @@ def _missing(loaded: Loaded, where: str) -> Finding:
     return Finding(BAD, "database", f"the database at {where} is gone", hint)
 
 
-def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
+def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]:
     """Check the content of a database. Only one with the current schema has been read."""
-    yield from _key(loaded, found.secret_check)
-    yield from check_nodes(found.nodes, now_us, DatabaseDisk(loaded.database_directory).problems())
-    alive = tuple(one for one in found.nodes if is_alive(one, now_us))
+    yield from _key(loaded, checkup.secret_check)
+    disk_problems = DatabaseDisk(loaded.database_directory).problems()
+    yield from check_nodes(checkup.nodes, now_us, disk_problems)
+    alive = tuple(node for node in checkup.nodes if is_alive(node, now_us))
     yield from port(loaded.settings, alive)
     yield from descriptors(loaded.settings, alive)
-    yield from _jobs(found, up=bool(alive))
+    yield from _jobs(checkup, has_live_node=bool(alive))
     yield from processes(loaded.settings, alive, asyncio.run(_named_users(loaded)))
-    yield from _credentials(found)
+    yield from _credentials(checkup)
     yield from asyncio.run(_work(loaded, now_us))
     yield from asyncio.run(_keys_of_values(loaded))
     yield from asyncio.run(password_hashing(loaded))
-    yield from interpreters(loaded.settings, found.interpreters)
+    yield from interpreters(loaded.settings, checkup.interpreters)
 
 
 def _server(loaded: Loaded) -> Iterable[Finding]:
     from everbell.bootstrap.storage import check_server
 
     try:
-        found = asyncio.run(check_server(loaded))
+        checkup = asyncio.run(check_server(loaded))
     except EverbellError as error:
         yield Finding(BAD, "database", error.message, error.hint)
         yield from port(loaded.settings, ())
         return
-    if not found.schema:
-        yield _missing(loaded, found.server)
+    if not checkup.schema:
+        yield _missing(loaded, checkup.server)
         return
-    yield Finding(OK, "database", found.server)
-    if found.primaries > 1:
-        text = f"{found.primaries} servers in database.url accept writes, so nodes may disagree"
+    yield Finding(OK, "database", checkup.server)
+    if checkup.primaries > 1:
+        text = f"{checkup.primaries} servers in database.url accept writes, so nodes may disagree"
         hint = "stop the old primary, or make it a standby, before you start or restart a node"
         yield Finding(BAD, "database", text, hint)
-    yield from _schema(found)
-    if found.wrong_owner.count:
-        names = ", ".join(found.wrong_owner.names)
-        text = f"{found.wrong_owner.count} with the wrong owner, which can stop nodes: {names}"
-        yield Finding(WARN, "tables", text, found.owner_repair)
-    limit = loaded.settings.node.max_clock_offset
-    if abs(found.clock_offset_s) > limit:
-        text = f"the database server's clock differs by {found.clock_offset_s:+.3f} s"
-        hint = f"synchronize both (NTP); above node.max_clock_offset ({limit:g} s) no node starts"
+    yield from _schema(checkup)
+    if checkup.wrong_owner.count:
+        names = ", ".join(checkup.wrong_owner.names)
+        text = f"{checkup.wrong_owner.count} with the wrong owner, which can stop nodes: {names}"
+        yield Finding(WARN, "tables", text, checkup.owner_repair)
+    limit_s = loaded.settings.node.max_clock_offset
+    if abs(checkup.clock_offset_s) > limit_s:
+        text = f"the database server's clock differs by {checkup.clock_offset_s:+.3f} s"
+        hint = f"synchronize both (NTP); above node.max_clock_offset ({limit_s:g} s) no node starts"
         yield Finding(BAD, "clock", text, hint)
-    if found.schema == found.newest:
-        yield from _inside(loaded, found, SystemClock().now_us())
+    if checkup.schema == checkup.newest:
+        yield from _content(loaded, checkup, SystemClock().now_us())
 
 
 def _redis(loaded: Loaded) -> Iterable[Finding]:
@@ -279,8 +297,8 @@ def _redis(loaded: Loaded) -> Iterable[Finding]:
         yield Finding(BAD, "redis", error.message, error.hint)
         return
     if problem:
-        found, _, hint = problem.partition("; ")
-        yield Finding(BAD, "redis", found, hint)
+        text, _, hint = problem.partition("; ")
+        yield Finding(BAD, "redis", text, hint)
     else:
         yield Finding(OK, "redis", "reachable")
 
@@ -291,28 +309,28 @@ def _in_memory(loaded: Loaded) -> Iterable[Finding]:
     yield from port(loaded.settings, ())
 
 
-def _file(path: Path, found: Checkup) -> Iterable[Finding]:
-    size = f"{found.size_bytes / 1e6:.1f} MB"
-    if found.integrity not in {"ok", ""}:
+def _file(path: Path, checkup: Checkup) -> Iterable[Finding]:
+    size = f"{checkup.size_bytes / 1e6:.1f} MB"
+    if checkup.integrity not in {"ok", ""}:
         hint = "stop all nodes and restore the latest backup with `everbell restore`"
-        yield Finding(BAD, "database", f"{path} is damaged: {found.integrity}", hint)
+        yield Finding(BAD, "database", f"{path} is damaged: {checkup.integrity}", hint)
     else:
-        checked = "intact" if found.integrity else "too large for an integrity check"
+        checked = "intact" if checkup.integrity else "too large for an integrity check"
         yield Finding(OK, "database", f"{path}, {size}, {checked}")
-    if found.spare_bytes > max(found.size_bytes / 3, MANY_SPARE_BYTES):
-        text = f"the file could be about {found.spare_bytes / 1e6:.0f} MB smaller"
+    if checkup.spare_bytes > max(checkup.size_bytes / 3, MANY_SPARE_BYTES):
+        text = f"the file could be about {checkup.spare_bytes / 1e6:.0f} MB smaller"
         yield Finding(WARN, "size", text, "stop the nodes, and run `everbell compact`")
-    if stat.S_IMODE(path.stat().st_mode) & 0o077:
+    if _is_open_to_others(path):
         text = f"other users can read {path}, with the data and output of all jobs"
         yield Finding(WARN, "database", text, f"chmod 600 {path}*")
-    yield from _schema(found)
+    yield from _schema(checkup)
     yield from _library()
-    if found.wal_bytes > MANY_WAL_BYTES:
-        text = f"it has grown to {found.wal_bytes / 1e6:.0f} MB"
+    if checkup.wal_bytes > MANY_WAL_BYTES:
+        text = f"it has grown to {checkup.wal_bytes / 1e6:.0f} MB"
         hint = "a program has been reading the database for a long time: stop it"
         yield Finding(WARN, "write-ahead log", text, hint)
-    if found.locked_by is not None:
-        pids = ", ".join(str(pid) for pid in found.locked_by) or "unknown"
+    if checkup.locked_by is not None:
+        pids = ", ".join(str(pid) for pid in checkup.locked_by) or "unknown"
         text = f"the database was locked for a second; processes that have it open: {pids}"
         yield Finding(BAD, "lock", text, "stop the program that has a long transaction")
 
@@ -327,15 +345,17 @@ def _library() -> Iterable[Finding]:
         yield Finding(WARN, "database", text, "pip install --upgrade apsw")
 
 
-def _schema(found: Checkup) -> Iterable[Finding]:
-    if found.schema > found.newest:
-        text = f"version {found.schema}, but this Everbell only knows {found.newest}"
+def _schema(checkup: Checkup) -> Iterable[Finding]:
+    if checkup.schema > checkup.newest:
+        text = f"version {checkup.schema}, but this Everbell only knows {checkup.newest}"
         yield Finding(BAD, "schema", text, "install the newer Everbell that wrote it")
-    elif found.schema < found.newest:
-        text = f"version {found.schema}; the next node that starts upgrades it to {found.newest}"
+    elif checkup.schema < checkup.newest:
+        text = (
+            f"version {checkup.schema}; the next node that starts upgrades it to {checkup.newest}"
+        )
         yield Finding(WARN, "schema", text, "back up first: the upgrade can't be undone")
     else:
-        yield Finding(OK, "schema", str(found.schema))
+        yield Finding(OK, "schema", str(checkup.schema))
 
 
 def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
@@ -348,39 +368,48 @@ def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
         yield Finding(BAD, "secrets", text, "restore the .everbell that belongs to it")
 
 
-def _jobs(found: Checkup, *, up: bool) -> Iterable[Finding]:
+def _jobs(checkup: Checkup, *, has_live_node: bool) -> Iterable[Finding]:
+    if has_live_node:
+        ahead_level = BAD
+        ahead_hint = "check the node's log"
+        orphan_hint = (
+            "another node takes over, unless it waits for its agent: see `everbell why NAME`"
+        )
+    else:
+        ahead_level = WARN
+        ahead_hint = "start a node, which corrects them"
+        orphan_hint = "`everbell start`"
     rows = (
-        (found.quarantined, BAD, "quarantined: no live node can read the definition",
+        (checkup.quarantined, BAD, "quarantined: no live node can read the definition",
          "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),
-        (found.ahead, BAD if up else WARN, "planned too far ahead, by a clock that was wrong",
-         "check the node's log" if up else "start a node, which corrects them"),
-        (found.early, WARN, "started too early, because a clock was ahead",
+        (checkup.ahead, ahead_level, "planned too far ahead, by a clock that was wrong",
+         ahead_hint),
+        (checkup.early, WARN, "started too early, because a clock was ahead",
          "`everbell why NAME` shows the run; it is not repeated"),
-        (found.orphans, WARN, "active on a node that is gone",
-         "another node takes over, unless it waits for its agent: see `everbell why NAME`"
-         if up else "`everbell start`"),
-        (found.parked, WARN, "parked after failures", "`everbell job resolve NAME`"),
-        (found.never, WARN, "without a run in the past or the future",
+        (checkup.orphans, WARN, "active on a node that is gone", orphan_hint),
+        (checkup.parked, WARN, "parked after failures", "`everbell job resolve NAME`"),
+        (checkup.never, WARN, "without a run in the past or the future",
          "`everbell job next NAME`; change the schedule, or delete the job"),
-        (found.holds, WARN, "on hold",
+        (checkup.holds, WARN, "on hold",
          "`everbell hold list`, `everbell hold release ID --missed once`"),
     )  # fmt: skip
-    fine = True
+    is_fine = True
     for names, level, text, hint in rows:
         if names.count:
-            fine = False
+            is_fine = False
             more = ", ..." if names.count > len(names.names) else ""
             shown = ", ".join(" ".join(name.split())[:60] for name in names.names)
             yield Finding(level, "jobs", f"{names.count} {text}: {shown}{more}", hint)
-    if fine:
+    if is_fine:
         yield Finding(OK, "jobs", "none is failing, overdue, parked or on hold")
 
 
-def _credentials(found: Checkup) -> Iterable[Finding]:
-    lost = found.without_exec
-    if lost.count:
-        more = ", ..." if lost.count > len(lost.names) else ""
-        text = f"can't create commands or scripts since the upgrade: {', '.join(lost.names)}{more}"
+def _credentials(checkup: Checkup) -> Iterable[Finding]:
+    credentials = checkup.without_exec
+    if credentials.count:
+        more = ", ..." if credentials.count > len(credentials.names) else ""
+        names = ", ".join(credentials.names)
+        text = f"can't create commands or scripts since the upgrade: {names}{more}"
         hint = "`everbell credential grant NAME exec` allows it (with execution.project_uids)"
         yield Finding(WARN, "credentials", text, hint)
 
@@ -408,8 +437,12 @@ async def _named_users(loaded: Loaded) -> set[str]:
 
     async with open_read_only(loaded) as store:
         jobs, _ = await store.list_jobs(JobFilter(enabled=True), Page(limit=1000))
-    actions = (job.definition.action for job in jobs)
-    return {it.user for it in actions if isinstance(it, CommandAction | ScriptAction) and it.user}
+    users = set()
+    for job in jobs:
+        action = job.definition.action
+        if isinstance(action, CommandAction | ScriptAction) and action.user:
+            users.add(action.user)
+    return users
 
 
 async def _work(loaded: Loaded, now_us: int) -> list[Finding]:

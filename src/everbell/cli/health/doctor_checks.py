@@ -55,13 +55,14 @@ def disk(path: Path) -> Iterable[Finding]:
 
 
 def _file_system(home: Path) -> str:
-    best = ""
+    """Return the type of the innermost file system that contains a directory; "" = unknown."""
+    mount_point = ""
     kind = ""
-    for part in psutil.disk_partitions(all=True):
-        inside = home.resolve().is_relative_to(part.mountpoint)
-        if inside and len(part.mountpoint) >= len(best):
-            best = part.mountpoint
-            kind = part.fstype
+    for partition in psutil.disk_partitions(all=True):
+        is_inside = home.resolve().is_relative_to(partition.mountpoint)
+        if is_inside and len(partition.mountpoint) >= len(mount_point):
+            mount_point = partition.mountpoint
+            kind = partition.fstype
     return kind
 
 
@@ -69,13 +70,13 @@ def clocks(home: Path) -> Iterable[Finding]:
     """Check that the clock is plausible and synchronized, and the directory writable."""
     try:
         with tempfile.NamedTemporaryFile(dir=home, prefix=".everbell-doctor-") as file:
-            off_s = abs(Path(file.name).stat().st_mtime - SystemClock().now_us() / 1e6)
+            offset_s = abs(Path(file.name).stat().st_mtime - SystemClock().now_us() / 1e6)
     except OSError as error:
         text = f"can't write in {home}: {error.strerror or error}"
         yield Finding(BAD, "directory", text, "change its owner to the user that runs the node")
     else:
-        if off_s > 2:
-            text = f"the file system's clock differs by {off_s:.0f} s from this machine's"
+        if offset_s > 2:
+            text = f"the file system's clock differs by {offset_s:.0f} s from this machine's"
             yield Finding(WARN, "clock", text, "is it a network file system?")
     year = SystemClock().now_us() / 1e6 / 86_400 / 365.25 + 1970
     if year < 2025:
@@ -98,12 +99,12 @@ def zones() -> Finding:
     package = package_version()
     for directory in zoneinfo.TZPATH:
         if (Path(directory) / "UTC").exists():
-            own = system_version(Path(directory))
-            if own and own != package:
-                text = f"{own} of this system ({directory}); the package tzdata has {package}"
+            system = system_version(Path(directory))
+            if system and system != package:
+                text = f"{system} of this system ({directory}); the package tzdata has {package}"
                 hint = "all nodes must agree: update both, or set PYTHONTZPATH= to use the package"
                 return Finding(WARN, "time zones", text, hint)
-            return Finding(OK, "time zones", f"{own or 'of this system'} ({directory})")
+            return Finding(OK, "time zones", f"{system or 'of this system'} ({directory})")
     return Finding(OK, "time zones", f"{package} (package tzdata)")
 
 
@@ -112,10 +113,10 @@ def port(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
     from everbell.serving.server import listen
 
     server = settings.server
-    where = f"{server.host}:{server.port}"
-    ours = [one for one in alive if one.address.endswith(f":{server.port}")]
-    if ours and server.port:
-        yield Finding(OK, "port", f"{where} is used by {ours[0].name}")
+    address = f"{server.host}:{server.port}"
+    nodes_on_port = [node for node in alive if node.address.endswith(f":{server.port}")]
+    if nodes_on_port and server.port:
+        yield Finding(OK, "port", f"{address} is used by {nodes_on_port[0].name}")
         return
     try:
         listen(server).close()
@@ -124,18 +125,16 @@ def port(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
         hint = f"it is used by {holder}" if holder else error.hint
         yield Finding(BAD, "port", error.message, hint)
     else:
-        yield Finding(OK, "port", f"{where} is free")
+        yield Finding(OK, "port", f"{address} is free")
 
 
-def _listener(number: int) -> str:
+def _listener(port_number: int) -> str:
     try:
-        for one in psutil.net_connections("tcp"):
-            if (
-                one.status == psutil.CONN_LISTEN
-                and getattr(one.laddr, "port", 0) == number
-                and one.pid
-            ):
-                return f"{psutil.Process(one.pid).name()} (pid {one.pid})"
+        for connection in psutil.net_connections("tcp"):
+            is_listening = connection.status == psutil.CONN_LISTEN
+            is_on_port = getattr(connection.laddr, "port", 0) == port_number
+            if is_listening and is_on_port and connection.pid:
+                return f"{psutil.Process(connection.pid).name()} (pid {connection.pid})"
     except (psutil.Error, OSError):
         return ""
     return ""
@@ -145,47 +144,49 @@ def descriptors(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
     """Check that the limit for open files is high enough for the settings."""
     import resource
 
-    need = settings.open_files
+    needed = settings.open_files
     # A node raises its soft limit up to the hard one when it starts.
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     whose = "here"
     for node in alive:
         try:
-            limit = psutil.Process(node.pid).rlimit(psutil.RLIMIT_NOFILE)[0]
+            limit, _ = psutil.Process(node.pid).rlimit(psutil.RLIMIT_NOFILE)
             whose = node.name
         except (psutil.Error, OSError, AttributeError):
             continue
-        if limit < need:
+        if limit < needed:
             break
-    if 0 <= limit < need:
-        text = f"the limit is {limit} ({whose}), but the settings may need {need}"
+    if 0 <= limit < needed:  # Linux reports "unlimited" as -1
+        text = f"the limit is {limit} ({whose}), but the settings may need {needed}"
         hint = "raise LimitNOFILE or `ulimit -n`, or lower engine.max_workers"
         yield Finding(WARN, "open files", text, hint)
     else:
-        yield Finding(OK, "open files", f"the limit is {limit} ({whose}), about {need} are needed")
+        yield Finding(
+            OK, "open files", f"the limit is {limit} ({whose}), about {needed} are needed"
+        )
 
 
 def interpreters(settings: Settings, used: Sequence[str]) -> Iterable[Finding]:
     """Check that the interpreters of scripts are installed."""
-    known = settings.execution.interpreters
+    programs = settings.execution.interpreters
     for name in used:
-        if name and name not in known:  # "" = as the script's #! line says
+        if name and name not in programs:  # "" = as the script's #! line says
             hint = "add it to execution.interpreters, or change the jobs"
             text = f"scripts use `{name}`, which is not configured"
             yield Finding(BAD, "interpreters", text, hint)
-    missing = [name for name, program in known.items() if not _program(name, program)]
+    missing = [name for name, program in programs.items() if not _is_installed(name, program)]
     for name in missing:
         if name in used:
-            text = f"`{name}` ({known[name]}) is not installed, but jobs use it"
+            text = f"`{name}` ({programs[name]}) is not installed, but jobs use it"
             yield Finding(BAD, "interpreters", text, "install it")
-    there = [name for name in known if name not in missing]
+    installed = [name for name in programs if name not in missing]
     absent = f"; not installed: {', '.join(missing)}" if missing else ""
-    yield Finding(OK, "interpreters", f"{', '.join(there)}{absent}")
+    yield Finding(OK, "interpreters", f"{', '.join(installed)}{absent}")
 
 
-def _program(name: str, program: str) -> bool:
-    own = name == "python" and program == "python3" and bool(sys.executable)
-    return own or shutil.which(program) is not None
+def _is_installed(name: str, program: str) -> bool:
+    is_node_python = name == "python" and program == "python3" and bool(sys.executable)
+    return is_node_python or shutil.which(program) is not None
 
 
 def processes(
@@ -198,18 +199,19 @@ def processes(
     from everbell.bootstrap.storage import user_labels
 
     workers = [node for node in alive if "worker" in node.roles and commands_user(node.labels)]
-    found = {node.name: node.labels for node in workers}
+    labels_by_node = {node.name: node.labels for node in workers}
     # If no node is running, check what one started here would do.
-    for name, labels in (found or {"": user_labels(settings)}).items():
+    checked = labels_by_node or {"": user_labels(settings)}
+    for name, labels in checked.items():
         user = commands_user(labels)
-        where = f" on node {name}" if len(found) > 1 else ""
-        if others := sorted(set(named) - {user}):
-            where += f"; jobs that name a user run as that user: {', '.join(others[:10])}"
+        where = f" on node {name}" if len(labels_by_node) > 1 else ""
+        if other_users := sorted(set(named) - {user}):
+            where += f"; jobs that name a user run as that user: {', '.join(other_users[:10])}"
         if exposed := exposed_secrets(labels):
             yield Finding(WARN, "commands", f"{exposed}{where}", EXPOSED_HINT)
         elif user == "per-project":
             yield Finding(OK, "commands", f"run as a separate user for each project{where}")
-        elif not found and not _is_user(user):
+        elif not labels_by_node and not _is_user(user):
             text = f"execution.user is {user!r}, but there is no such user"
             yield Finding(BAD, "commands", text, f"create it: useradd --system {user}")
         else:
@@ -249,10 +251,11 @@ def moves(*, is_alone: bool = False) -> list[Finding]:
     from everbell.cli.importing.moving import record
 
     try:
-        if not (moved := record.load()):
+        moved = record.load()
+        if not moved:
             text = f"{record.directory()} has no record of a move, so nothing is checked"
             hint = "restore that directory, or delete the job that runs this check"
-            return [Finding(WARN, "move", text, hint)] * is_alone
+            return [Finding(WARN, "move", text, hint)] if is_alone else []
         from everbell.cli.health.doctor_moves import check_originals  # most machines have no move
 
         return check_originals(moved, with_advice=not is_alone)
@@ -293,10 +296,14 @@ def encryption(loaded: Loaded) -> Iterable[Finding]:
         return
     from cryptography import x509
 
-    text = (Path(loaded.directory) / server.tls.cert).read_bytes()
-    ends = x509.load_pem_x509_certificate(text).not_valid_after_utc.timestamp()
-    days = (ends - SystemClock().now_us() / 1e6) / 86_400
-    when = f"expires in {days:.0f} days" if days >= 0 else f"expired {-days:.0f} days ago"
-    level = BAD if days < 0 else WARN if days < SOON_DAYS else OK
+    pem = (Path(loaded.directory) / server.tls.cert).read_bytes()
+    expires_s = x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
+    days_left = (expires_s - SystemClock().now_us() / 1e6) / 86_400
+    if days_left < 0:
+        when = f"expired {-days_left:.0f} days ago"
+        level = BAD
+    else:
+        when = f"expires in {days_left:.0f} days"
+        level = WARN if days_left < SOON_DAYS else OK
     hint = "" if level == OK else "renew it; a running node reads the new files automatically"
     yield Finding(level, "tls", f"the certificate {when}", hint)

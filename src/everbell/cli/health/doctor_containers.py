@@ -17,7 +17,8 @@ from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
 
 def containers(settings: Settings) -> Iterable[Finding]:
     """Check that the engine answers, and whether ordinary commands can reach it."""
-    if not (address := settings.containers.socket):
+    address = settings.containers.socket
+    if not address:
         return
     try:
         check_container_settings(settings)
@@ -38,11 +39,15 @@ def _is_open_to_commands(settings: Settings) -> bool:
     if address.startswith("tcp://") or not (execution.user or execution.project_uids):
         return True
     try:
-        found = Path(address.removeprefix("unix://")).stat()
+        socket_file = Path(address.removeprefix("unix://")).stat()
         user = pwd.getpwnam(execution.user) if execution.user else None
     except (OSError, KeyError):
         return False
-    if found.st_mode & stat.S_IWOTH or user is None:
-        return bool(found.st_mode & stat.S_IWOTH)
-    is_member = found.st_gid in os.getgrouplist(user.pw_name, user.pw_gid)
-    return user.pw_uid in {0, found.st_uid} or (is_member and bool(found.st_mode & stat.S_IWGRP))
+    if socket_file.st_mode & stat.S_IWOTH:
+        return True
+    if user is None:
+        return False
+    is_member = socket_file.st_gid in os.getgrouplist(user.pw_name, user.pw_gid)
+    is_root_or_owner = user.pw_uid in {0, socket_file.st_uid}
+    can_group_write = bool(socket_file.st_mode & stat.S_IWGRP)
+    return is_root_or_owner or (is_member and can_group_write)

@@ -17,22 +17,26 @@ SEARCHED = 20_000
 
 async def misread_commands(store: Store, host: str) -> list[Finding]:
     """Name the jobs of this machine's crontabs whose command its cron reads differently."""
-    if (cron := installed_cron()) not in {"debian", "busybox"}:
+    cron = installed_cron()
+    if cron not in {"debian", "busybox"}:
         return []
-    names: dict[str, list[str]] = {}
-    left = SEARCHED
+    names_by_reason: dict[str, list[str]] = {}
+    jobs_left = SEARCHED
     async for job in all_jobs(store, JobFilter(enabled=True, without_copies=True)):
         definition = job.definition
         if definition.owner.startswith(f"crontab:{host}:") and MOVED_TAG not in definition.tags:
             argv = getattr(definition.action, "argv", ())
             has_input = WITH_INPUT in argv
+            # An import stores `SHELL -c COMMAND`, or `/bin/sh -c WITH_INPUT SHELL COMMAND INPUT`.
+            # A job that was edited since may have fewer arguments.
             command = "".join(argv[4:5] if has_input else argv[2:3])
             if why := of_command(cron, command, uses_percent=has_input):
-                names.setdefault(why, []).append(job.name)
-        if not (left := left - 1):
+                names_by_reason.setdefault(why, []).append(job.name)
+        jobs_left -= 1
+        if not jobs_left:
             break
     hint = "check the command that `everbell job get NAME` shows"
     return [
-        Finding(WARN, "imports", f"{some(jobs)} may differ from what cron did: {why}", hint)
-        for why, jobs in names.items()
+        Finding(WARN, "imports", f"{some(names)} may differ from what cron did: {why}", hint)
+        for why, names in names_by_reason.items()
     ]

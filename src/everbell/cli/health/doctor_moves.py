@@ -25,42 +25,56 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
     """
     findings = []
     drifts = list[Drift]()
-    if (interrupted := record.unfinished(moved)) and (with_advice or not record.is_locked()):
+    interrupted = record.unfinished(moved)
+    if interrupted and (with_advice or not record.is_locked()):
         findings.append(Finding(BAD, "move", *interrupted))
     done = [original for original in moved if original.is_done]
     for original in done:
         try:
             drifts += drift.changes_of(original)
-            drifts += drift.misread_lines(original) if with_advice else ()
+            if with_advice:
+                drifts += drift.misread_lines(original)
         except (UserError, OSError) as error:
             findings.append(Finding(BAD, "move", f"can't check {original.name}: {error}"))
     back = {change.original.name: change.original for change in drifts if change.change == "back"}
     drifts = [change for change in drifts if not change.is_settled({})]
-    watchers = [(original, original.watcher) for original in done if with_advice]
-    stored = drift.read_jobs(
-        [*watchers, *((change.original, change.job.uuid) for change in drifts)]
-    )
-    groups: dict[tuple[str, ...], list[Drift]] = {}
-    for change in drifts:
-        if not change.is_settled(stored):
-            groups.setdefault((change.original.name, change.change, change.why), []).append(change)
+    watchers = [(original, original.watcher) for original in done] if with_advice else []
+    changed_jobs = [(change.original, change.job.uuid) for change in drifts]
+    stored = drift.read_jobs([*watchers, *changed_jobs])
+    unsettled = [change for change in drifts if not change.is_settled(stored)]
     if not with_advice:
         # A finding names all jobs of a file, so its text also changes when one of them is settled.
         problems = {finding.found for finding in findings}
-        for group in groups.values():
-            problems |= {f"{change.job.uuid} {change.change}" for change in group}
+        problems |= {f"{change.job.uuid} {change.change}" for change in unsettled}
         news.report_again_if_new(moved, problems)
     # A person has chosen to keep these originals, so another move must leave them alone.
-    kept = (back[name] for name in sorted(back.keys() - {name for name, *_ in groups}))
-    options = "".join(f" --exclude {shlex.quote(old.path or Path(old.timer).name)}" for old in kept)
+    accepted_names = back.keys() - {change.original.name for change in unsettled}
+    options = "".join(_exclude_option(back[name]) for name in sorted(accepted_names))
+    findings += _drift_findings(unsettled, stored, options)
+    if with_advice and done:
+        findings += _unwatched(done, stored)
+    return findings or [Finding(OK, "move", "no moved crontab line or timer needs attention")]
+
+
+def _exclude_option(original: Original) -> str:
+    name = original.path or Path(original.timer).name
+    return f" --exclude {shlex.quote(name)}"
+
+
+def _drift_findings(
+    drifts: Sequence[Drift], stored: drift.Stored, options: str
+) -> Iterator[Finding]:
+    """Yield one finding for all jobs of an original that have the same change."""
+    groups: dict[tuple[str, ...], list[Drift]] = {}
+    for change in drifts:
+        groups.setdefault((change.original.name, change.change, change.why), []).append(change)
     # The last line becomes the cause in `status`, and work that runs twice is the worst.
     for group in sorted(groups.values(), key=lambda group: group[0].change == "back"):
-        text, hint = _describe(group[0], [change.name(stored) for change in group], options)
-        if group[0].change in {"back", "gone"} and group[0].job.uuid not in stored:
+        first = group[0]
+        text, hint = _describe(first, [change.name(stored) for change in group], options)
+        if first.change in {"back", "gone"} and first.job.uuid not in stored:
             hint += f"; this machine can't see a disabled job, so then also run `{_ACCEPT} JOB`"
-        findings.append(Finding(WARN, "move", text, plain(hint)))
-    findings += _unwatched(done, stored) if with_advice and done else ()
-    return findings or [Finding(OK, "move", "no moved crontab line or timer needs attention")]
+        yield Finding(WARN, "move", text, plain(hint))
 
 
 def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, str]:
@@ -79,9 +93,11 @@ def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, s
             undo = f"to go back, run {disable} and remove {original.timer}.d/{MOVED_DROP_IN}"
             return text, f"`{original.command}{options}` applies its changes to the job; {undo}"
         case "gone":
-            what = f"moved lines of {original.path} are" if original.path else f"{original.name} is"
+            subject = (
+                f"moved lines of {original.path} are" if original.path else f"{original.name} is"
+            )
             keep = f"to keep the jobs, run `{_ACCEPT} {shlex.quote(original.name)}`"
-            return f"{what} gone, but jobs still run: {jobs}", f"{disable} stops one; {keep}"
+            return f"{subject} gone, but jobs still run: {jobs}", f"{disable} stops one; {keep}"
         case "unclear":
             text = f"{original.path} has identical moved lines; it is unclear which are those of"
             again = f"then run `{original.command}{options}`"

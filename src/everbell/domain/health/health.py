@@ -152,10 +152,11 @@ def problems(facts: Facts, now_us: int) -> list[Problem]:
     failure = _failure(facts) if facts.job.enabled else None
     if stall is not None and failure is not None:
         return [replace(stall, failures=failure.failures), failure]
-    return [it for it in (stall, failure) if it is not None]
+    return [problem for problem in (stall, failure) if problem is not None]
 
 
 def _rank(stall: Problem) -> tuple[bool, int]:
+    """Return what sorts a machine without contact first, and then the oldest stall."""
     return stall.code != "no_contact", stall.since_us
 
 
@@ -170,15 +171,19 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
     uncounted = [run for run in failed if not is_counted(run)][:REMEMBERED_FAILURES]
     replaced = _replaced(facts)
     dropped = _dropped(facts, replaced, now_us) if _expects_slots(job) else []
-    dropped = [replace(it, reason="replaced") if it.key in replaced else it for it in dropped]
+    dropped = [replace(run, reason="replaced") if run.key in replaced else run for run in dropped]
     success = None if job.definition.on_each else last_success(facts.results)
-    runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:], success]
-    runs += _abandoned(facts, replaced, now_us) if dropped else ()
-    kept = {it.key: replace(it, error=it.error[:REMEMBERED_ERROR]) for it in runs if it}
+    # The ends of a series show since when it lasts, and its latest cause.
+    runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:]]
+    if success is not None:
+        runs.append(success)
+    if dropped:
+        runs += _abandoned(facts, replaced, now_us)
+    snapshots = {run.key: replace(run, error=run.error[:REMEMBERED_ERROR]) for run in runs}
     is_gone = _is_gone(facts) or record.gone_us > now_us - SETTLED_US
-    new = replace(
+    next_record = replace(
         record,
-        runs=tuple(kept.values()),
+        runs=tuple(snapshots.values()),
         gone_us=record.gone_us if is_gone else 0,
         has_unreported=record.has_unreported and bool(dropped),
     )
@@ -190,15 +195,18 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
         results=[run for run in facts.results if run.key not in facts.remembered],
     )
     is_ended_here = bool(_failure(latest) or problems(latest, now_us))
-    return new if is_reported or is_pending or is_ended_here or problems(facts, now_us) else None
+    if is_reported or is_pending or is_ended_here or problems(facts, now_us):
+        return next_record
+    return None
 
 
 def acted_us(facts: Facts) -> int:
     """Return when a person last resolved or changed a job, or skipped or cancelled its work."""
     job = facts.job
     replaced = _replaced(facts)
-    ends = (_end_us(run) for run in facts.passed if _is_intended(run, replaced))
-    return max(facts.record.resolved_us, 0 if job.parked else job.updated_us, *ends)
+    ends_us = (_end_us(run) for run in facts.passed if _is_intended(run, replaced))
+    changed_us = 0 if job.parked else job.updated_us
+    return max(facts.record.resolved_us, changed_us, *ends_us)
 
 
 # --- the latest finished work --------------------------------------------------------------------
@@ -211,20 +219,22 @@ def is_counted(run: Run) -> bool:
 
 def failed_runs(job: Job, results: Iterable[Run], resolved_us: int = 0) -> list[Run]:
     """Return the runs that failed since the last success or ``job resolve``, the latest first."""
-    found = []
+    failed = []
     counted = 0
     for run in sorted(results, key=_end_us, reverse=True):
-        counted += is_counted(run)
+        if is_counted(run):
+            counted += 1
         # Earlier releases only reset the count when they resolve a job.
         if run.state == "succeeded" or _end_us(run) <= resolved_us or counted > job.failures:
             break
-        found.append(run)
-    return found
+        failed.append(run)
+    return failed
 
 
 def failures_in_a_row(job: Job, results: Iterable[Run], resolved_us: int = 0) -> int:
     """Return how many runs failed in a row, including those that don't park the job."""
-    return job.failures + sum(not is_counted(run) for run in failed_runs(job, results, resolved_us))
+    uncounted = [run for run in failed_runs(job, results, resolved_us) if not is_counted(run)]
+    return job.failures + len(uncounted)
 
 
 def last_success(results: Iterable[Run]) -> Run | None:
@@ -237,10 +247,10 @@ def _failure(facts: Facts) -> Problem | None:
     resolved_us = facts.record.resolved_us
     failed = failed_runs(job, facts.results, resolved_us)
     count = failures_in_a_row(job, facts.results, resolved_us)
-    last = next(iter(failed), None)
+    last = failed[0] if failed else None
     if not (count or job.parked or job.quarantined):
         return None
-    found = Problem(
+    problem = Problem(
         job=job,
         code="failed",
         since_us=_end_us(failed[-1]) if failed else job.updated_us,
@@ -251,19 +261,20 @@ def _failure(facts: Facts) -> Problem | None:
         run=None if last is None or last.key in facts.deleted else last,
     )
     if job.parked or job.quarantined:
-        return _stopped(found)
+        return _stopped(problem)
     if last is None:
-        return found
+        return problem
     if last.key in facts.deleted:
-        found = replace(found, hint=f"everbell job run {quote(job.name)}")
+        problem = replace(problem, hint=f"everbell job run {quote(job.name)}")
     elif any(run.key > last.key for run in facts.results):  # `logs` would show that one
-        found = replace(found, hint=f"everbell run logs {last.id}")
+        problem = replace(problem, hint=f"everbell run logs {last.id}")
     if is_counted(last):
-        return replace(found, cause=": ".join(filter(None, (found.cause, reason_text(last)))))
-    found = replace(found, hint=f"everbell why {quote(job.name)}")
+        reason = reason_text(last)
+        return replace(problem, cause=f"{problem.cause}: {reason}") if reason else problem
+    problem = replace(problem, hint=f"everbell why {quote(job.name)}")
     if last.state == "lost":
-        return replace(found, code="lost", cause=f"its last run was lost: {reason_text(last)}")
-    return replace(found, code="gave_up", cause=f"its last run {reason_text(last)}")
+        return replace(problem, code="lost", cause=f"its last run was lost: {reason_text(last)}")
+    return replace(problem, code="gave_up", cause=f"its last run {reason_text(last)}")
 
 
 def _stopped(problem: Problem) -> Problem:
@@ -281,14 +292,15 @@ def _stopped(problem: Problem) -> Problem:
 
 def is_usual(runs: Iterable[Run], results: Iterable[Run], now_us: int) -> bool:
     """Return whether a started run is within its job's usual duration; a first run has none."""
-    durations = _durations_s(results)
+    durations_s = _durations_s(results)
     took_s = [(now_us - run.started_us) / US for run in runs if run.started_us is not None]
-    return bool(durations and took_s) and not is_long(min(took_s), durations)
+    return bool(durations_s and took_s) and not is_long(min(took_s), durations_s)
 
 
 def _durations_s(results: Iterable[Run]) -> list[float]:
-    good = sorted((it for it in results if it.state == "succeeded"), key=_end_us)[-USUAL_RUNS:]
-    return [(_end_us(run) - run.started_us) / US for run in good if run.started_us is not None]
+    successes = sorted((run for run in results if run.state == "succeeded"), key=_end_us)
+    latest = successes[-USUAL_RUNS:]
+    return [(_end_us(run) - run.started_us) / US for run in latest if run.started_us is not None]
 
 
 def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
@@ -296,16 +308,18 @@ def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
     job = facts.job
     if _is_gone(facts):
         action = job.definition.action
-        name = action.container or action.service if isinstance(action, ContainerAction) else "?"
+        name = "?"
+        if isinstance(action, ContainerAction):
+            name = action.container or action.service
         cause = f"it was disabled, because the container `{name}` or its label is gone"
         stall = _stall(job, "container_gone", facts.record.gone_us, cause)
         yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
     if kind_of(job.definition.action).runs_elsewhere:
         return  # its runs wait for a report, and fail without one
-    found = [*_silent(facts)]
+    candidates = [*_silent(facts)]
     if not facts.is_paused:
-        found += _undone(facts, now_us)
-    for stall in found:
+        candidates += _undone(facts, now_us)
+    for stall in candidates:
         if stall.since_us <= now_us - OVERDUE_US:
             yield _stopped(stall) if job.parked or job.quarantined else stall
 
@@ -317,7 +331,8 @@ def _is_gone(facts: Facts) -> bool:
 
 def _silent(facts: Facts) -> Iterator[Problem]:
     for run in facts.unfinished:
-        if run.state in ACTIVE and (heard_us := facts.silent_us.get(run.node)) is not None:
+        if run.state in ACTIVE and run.node in facts.silent_us:
+            heard_us = facts.silent_us[run.node]
             cause = f"no contact with the machine of run {run.id}; it may still be running"
             yield _stall(facts.job, "no_contact", max(heard_us, run.due_us), cause, run)
 
@@ -325,43 +340,24 @@ def _silent(facts: Facts) -> Iterator[Problem]:
 def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     """Yield the work that is due and not done. Each run has its own clock."""
     job = facts.job
-    code = _waiting_code(facts)
-    if job.enabled and facts.undecided_us is not None:
-        yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
-    for thread in facts.threads[:1] if job.enabled else ():
-        stall = _stall(job, "hanging", thread.started_us, thread.text)
-        yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
-    if job.definition.on_each:  # only its copies run, so a run from before never starts
-        for run in facts.unfinished if job.enabled else ():
-            cause = f"run {run.id} can't start, because the job now runs on each machine"
-            stall = _stall(job, "waiting", run.due_us, cause, run)
-            yield replace(stall, hint=f"everbell run cancel {run.id}")
+    if job.enabled:
+        yield from _undone_while_enabled(facts)
+    if job.definition.on_each:
         return
     replaced = _replaced(facts)
     done_us = _done_us(facts, replaced, now_us)
     dropped = _dropped(facts, replaced, now_us)
-    again = [run for run in dropped if run.key in replaced and run.started_us is not None]
-    if job.enabled and len(again) > 1:
-        cause = f"its last {len(again)} runs were replaced before they ended"
-        yield _stall(
-            job, "replaced", _begin_us(facts, _end_us(again[0]), done_us), cause, again[-1]
-        )
-    # Nothing restarts the clock of a run that has started.
-    running = sorted((it for it in facts.unfinished if it.started_us), key=_start_us)
+    interrupted = [run for run in dropped if run.key in replaced and run.started_us is not None]
+    if job.enabled and len(interrupted) > 1:
+        cause = f"its last {len(interrupted)} runs were replaced before they ended"
+        since_us = _begin_us(facts, _end_us(interrupted[0]), done_us)
+        yield _stall(job, "replaced", since_us, cause, interrupted[-1])
+
+    running = sorted((run for run in facts.unfinished if run.started_us), key=_start_us)
     if running and not is_usual(running[:1], facts.results, now_us):
-        first = running[0]
-        yield _blocked(job, _start_us(first) + int(WITHOUT_HISTORY_S * US) - OVERDUE_US, first)
-        if len(running) >= PILE:
-            more = f", and {len(running) - 1} more since then"
-            yield _blocked(job, _start_us(running[PILE - 1]), first, more)
-    # A waiting run moves up only when one ends that had started.
-    ended = [*facts.results, *(run for run in facts.passed if run.key not in replaced)]
-    moved_us = max((_end_us(run) for run in ended if run.started_us), default=0)
-    waiting = {
-        max(run.due_us or run.key.slot_us, facts.returned_us.get(run.key, 0), moved_us): run
-        for run in facts.unfinished
-        if run.started_us is None and (job.enabled or not is_later(run.key))
-    }
+        yield from _hanging(job, running)
+
+    waiting = _waiting_since(facts, replaced)
     if facts.wait_text and waiting:
         # Attempts that fail and queue up again keep a full limit busy, and never give a result.
         running = [run for run in running if _start_us(run) < min(waiting) + OVERDUE_US]
@@ -369,13 +365,55 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
         return
     if _expects_slots(job) and dropped:
         first = dropped[0]
-        waiting[max(_end_us(first) if first.started_us else first.key.slot_us, done_us)] = first
+        dropped_us = _end_us(first) if first.started_us else first.key.slot_us
+        waiting[max(dropped_us, done_us)] = first
     if waiting:
-        since_us = min(waiting)
-        run = waiting[since_us]
-        yield _explained(
-            facts, _begin_us(facts, since_us, done_us), run, dropped, running, now_us=now_us
-        )
+        oldest_us = min(waiting)
+        since_us = _begin_us(facts, oldest_us, done_us)
+        yield _explained(facts, since_us, waiting[oldest_us], dropped, running, now_us=now_us)
+
+
+def _undone_while_enabled(facts: Facts) -> Iterator[Problem]:
+    """Yield an unplanned slot, a thread past its timeout, and runs that can never start."""
+    job = facts.job
+    if facts.undecided_us is not None:
+        cause = facts.no_machine or "no node plans its runs"
+        yield _stall(job, _waiting_code(facts), facts.undecided_us, cause)
+    if facts.threads:
+        thread = facts.threads[0]
+        stall = _stall(job, "hanging", thread.started_us, thread.text)
+        yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
+    if job.definition.on_each:  # only its copies run, so a run from before never starts
+        for run in facts.unfinished:
+            cause = f"run {run.id} can't start, because the job now runs on each machine"
+            stall = _stall(job, "waiting", run.due_us, cause, run)
+            yield replace(stall, hint=f"everbell run cancel {run.id}")
+
+
+def _hanging(job: Job, running: Sequence[Run]) -> Iterator[Problem]:
+    """Yield the stalls of started runs, of which the first and oldest takes longer than usual."""
+    oldest = running[0]
+    # Nothing restarts the clock of a run that has started.
+    overdue_at_us = _start_us(oldest) + int(WITHOUT_HISTORY_S * US)
+    yield _blocked(job, overdue_at_us - OVERDUE_US, oldest)
+    if len(running) >= PILE:
+        suffix = f", and {len(running) - 1} more since then"
+        yield _blocked(job, _start_us(running[PILE - 1]), oldest, suffix)
+
+
+def _waiting_since(facts: Facts, replaced: Collection[RunKey]) -> dict[int, Run]:
+    """Return the runs that wait for their start, by the time from which their wait counts."""
+    # A waiting run moves up only when one ends that had started.
+    ended = [*facts.results, *(run for run in facts.passed if run.key not in replaced)]
+    moved_us = max((_end_us(run) for run in ended if run.started_us), default=0)
+    waiting = {}
+    for run in facts.unfinished:
+        # A run that was requested for a later time is meant to wait while its job is disabled.
+        if run.started_us is None and (facts.job.enabled or not is_later(run.key)):
+            due_us = run.due_us or run.key.slot_us
+            returned_us = facts.returned_us.get(run.key, 0)
+            waiting[max(due_us, returned_us, moved_us)] = run
+    return waiting
 
 
 def _expects_slots(job: Job) -> bool:
@@ -385,16 +423,21 @@ def _expects_slots(job: Job) -> bool:
 def _done_us(facts: Facts, replaced: Collection[RunKey], now_us: int) -> int:
     """Return when a job last had a result, or a person chose to do without one."""
     ended = [*facts.results, *(run for run in facts.passed if _is_intended(run, replaced))]
-    return max([facts.record.resolved_us, *(at for at in map(_end_us, ended) if at <= now_us)])
+    ends_us = [end_us for end_us in map(_end_us, ended) if end_us <= now_us]
+    return max([facts.record.resolved_us, *ends_us])
 
 
 def _dropped(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
-    """Return the runs that were given up since then, the first one first."""
+    """Return the runs that were given up since ``_done_us``, the first one first."""
     done_us = _done_us(facts, replaced, now_us)
-    found = (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us)
-    # The run that was in the way has ended later, even if it has left the history since.
-    dropped = [it for it in found if facts.unfinished or it.reason != "overlap"]
-    return sorted([*_abandoned(facts, replaced, now_us)[:1], *dropped], key=_end_us)
+    dropped = [
+        run for run in facts.passed if not _is_intended(run, replaced) and _end_us(run) > done_us
+    ]
+    if not facts.unfinished:
+        # The run that was in the way has ended later, even if it has left the history since.
+        dropped = [run for run in dropped if run.reason != "overlap"]
+    abandoned_slots = _abandoned(facts, replaced, now_us)[:1]
+    return sorted([*abandoned_slots, *dropped], key=_end_us)
 
 
 def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
@@ -408,7 +451,9 @@ def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[
         return []
     others = replace(facts, passed=[run for run in facts.passed if run is not manual])
     slot = max((run for run in others.passed if gave_way(run, manual)), key=_end_us, default=None)
-    return [slot, manual] if slot and _end_us(slot) > _done_us(others, replaced, now_us) else []
+    if slot is None or _end_us(slot) <= _done_us(others, replaced, now_us):
+        return []
+    return [slot, manual]
 
 
 def _explained(
@@ -424,27 +469,40 @@ def _explained(
     job = facts.job
     if running:
         return _blocked(job, since_us, running[0])
-    for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
-        is_ahead = awaits_retry(run, now_us)
-        if not is_ahead and (run.state == "queued" or facts.wait_text):
-            limits = " or ".join(f"`{it}`" for it in job.definition.limits)
-            usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
-            cause = reason_text(run) or usual
-            action = job.definition.action
-            if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
-                cause = f"no node has both a free worker and the code for `{action.function}`"
-            cause = facts.no_machine or facts.wait_text or cause
-            return _stall(job, _waiting_code(facts), since_us, cause, run)
-        cause = f"a node has taken run {run.id}, but doesn't start it"
-        if run.attempt > 1:
-            cause = f"run {run.id} waits for attempt {run.attempt} at {time_text(run.due_us)}"
-            cause += f", {AS_ASKED}" if is_put_off(run) else ""
-        stall = _stall(job, "waiting", since_us, cause, run)
-        return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")
+    if facts.unfinished:
+        first_due = min(facts.unfinished, key=lambda run: run.due_us)
+        return _unstarted(facts, since_us, first_due, now_us)
     last = dropped[-1] if dropped else first
     cause = f"its latest run was {last.state}: {reason_text(last)}"
     stall = _stall(job, "missed", since_us, cause, last)
     return replace(stall, hint=f"everbell job run {quote(job.name)}")
+
+
+def _unstarted(facts: Facts, since_us: int, run: Run, now_us: int) -> Problem:
+    """Return the stall of a job whose run waits in the queue, on a node, or for its retry."""
+    job = facts.job
+    if not awaits_retry(run, now_us) and (run.state == "queued" or facts.wait_text):
+        cause = facts.no_machine or facts.wait_text or _queued_cause(job, run)
+        return _stall(job, _waiting_code(facts), since_us, cause, run)
+    if run.attempt > 1:
+        cause = f"run {run.id} waits for attempt {run.attempt} at {time_text(run.due_us)}"
+        if is_put_off(run):
+            cause += f", {AS_ASKED}"
+    else:
+        cause = f"a node has taken run {run.id}, but doesn't start it"
+    stall = _stall(job, "waiting", since_us, cause, run)
+    return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")
+
+
+def _queued_cause(job: Job, run: Run) -> str:
+    """Return why a run is still queued, as far as the run and its job show that."""
+    action = job.definition.action
+    limits = " or ".join(f"`{name}`" for name in job.definition.limits)
+    if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
+        return f"no node has both a free worker and the code for `{action.function}`"
+    if reason := reason_text(run):
+        return reason
+    return f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
 
 
 def _waiting_code(facts: Facts) -> Code:
@@ -453,21 +511,23 @@ def _waiting_code(facts: Facts) -> Code:
 
 def _begin_us(facts: Facts, first_known_us: int, done_us: int) -> int:
     """Return when a series of runs began. Of a very long one, only the end is known."""
-    return min(first_known_us, done_us or facts.job.created_us) if facts.is_cut else first_known_us
+    if facts.is_cut:
+        return min(first_known_us, done_us or facts.job.created_us)
+    return first_known_us
 
 
 def _replaced(facts: Facts) -> set[RunKey]:
     """Return the cancelled runs that a newer slot replaced. Not all nodes store that reason."""
     replaces = facts.job.definition.overlap == "replace"
-    found = set()
-    next_us = None
-    for run in sorted((*facts.passed, *facts.unfinished), key=lambda it: it.key, reverse=True):
-        is_overtaken = replaces and next_us is not None and next_us <= _end_us(run)
+    replaced = set()
+    next_slot_us = None
+    for run in sorted((*facts.passed, *facts.unfinished), key=lambda run: run.key, reverse=True):
+        is_overtaken = replaces and next_slot_us is not None and next_slot_us <= _end_us(run)
         if run.state == "cancelled" and (is_overtaken or run.reason == "replaced"):
-            found.add(run.key)
+            replaced.add(run.key)
         if run.trigger in PLANNED:
-            next_us = run.key.slot_us
-    return found
+            next_slot_us = run.key.slot_us
+    return replaced
 
 
 def _is_intended(run: Run, replaced: Collection[RunKey]) -> bool:
@@ -483,8 +543,9 @@ def _start_us(run: Run) -> int:
 
 def _end_us(run: Run) -> int:
     """Return when a run ended. A slot that was never queued ends at its time."""
-    is_mark = run.state in {"missed", "skipped"} and run.started_us is None
-    return run.until_us or run.key.slot_us if is_mark else run.finished_us or run.key.slot_us
+    if run.state in {"missed", "skipped"} and run.started_us is None:
+        return run.until_us or run.key.slot_us
+    return run.finished_us or run.key.slot_us
 
 
 def _stall(job: Job, code: Code, since_us: int, cause: str, run: Run | None = None) -> Problem:
@@ -492,7 +553,7 @@ def _stall(job: Job, code: Code, since_us: int, cause: str, run: Run | None = No
     return Problem(job=job, code=code, since_us=since_us, cause=cause, hint=hint, run=run)
 
 
-def _blocked(job: Job, since_us: int, run: Run, more: str = "") -> Problem:
-    cause = f"run {run.id} has been running since {time_text(run.started_us or 0)}{more}"
+def _blocked(job: Job, since_us: int, run: Run, suffix: str = "") -> Problem:
+    cause = f"run {run.id} has been running since {time_text(run.started_us or 0)}{suffix}"
     stall = _stall(job, "hanging", since_us, cause, run)
     return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")

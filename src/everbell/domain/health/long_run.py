@@ -38,8 +38,8 @@ def is_long(running_s: float, durations_s: Sequence[float]) -> bool:
 
     ``durations_s``: durations of the job's last successful runs.
     """
-    most = max(durations_s) * FACTOR if durations_s else WITHOUT_HISTORY_S
-    return running_s > max(most, SHORTEST_S)
+    limit_s = max(durations_s) * FACTOR if durations_s else WITHOUT_HISTORY_S
+    return running_s > max(limit_s, SHORTEST_S)
 
 
 def is_short(took_s: float, durations_s: Sequence[float]) -> bool:
@@ -61,5 +61,6 @@ def usual_s(durations_s: Sequence[float]) -> float | None:
 def long_run_text(job: str, running_s: float, usual_s: float | None, blocked: int) -> str:
     """Return how long a run has taken, how long it usually takes, and what it blocks."""
     usual = "the job never succeeded" if usual_s is None else f"usually {rough_duration(usual_s)}"
-    blocks = f"; it blocks {blocked} scheduled run{'s' * (blocked > 1)}" if blocked else ""
+    runs = "runs" if blocked > 1 else "run"
+    blocks = f"; it blocks {blocked} scheduled {runs}" if blocked else ""
     return f"`{job}` has been running for {rough_duration(running_s)} ({usual}){blocks}"

@@ -13,6 +13,7 @@ from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
+from everbell.domain.health.health import Problem
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import US
@@ -57,18 +58,18 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     actor.require_all_projects("check the server")
     store = services.store
     now_us = services.clock.now_us()
-    work = await check_work(
+    work_findings = await check_work(
         store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
     )
     nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
-    of_nodes = check_nodes(nodes, services.clock.now_us(), services.own_problems())
-    found = [*of_nodes, *await _stopped(store), *work]
-    found += await check_alerts(store, services.settings)
-    if all(it.what != "jobs" for it in found):
-        found.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
+    node_findings = check_nodes(nodes, services.clock.now_us(), services.own_problems())
+    findings = [*node_findings, *await _stopped(store), *work_findings]
+    findings += await check_alerts(store, services.settings)
+    if all(finding.what != "jobs" for finding in findings):
+        findings.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
-        found.append(Finding(BAD, "secrets", problem, MISSING_KEY_HINT))
-    return found
+        findings.append(Finding(BAD, "secrets", problem, MISSING_KEY_HINT))
+    return findings
 
 
 async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
@@ -77,7 +78,7 @@ async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
 
 
 async def _stopped(store: Store) -> list[Finding]:
-    groups = []
+    findings = []
     for where, text, hint in (
         (JobFilter(parked=True), "parked or quarantined", "`everbell job resolve NAME`"),
         (
@@ -86,34 +87,40 @@ async def _stopped(store: Store) -> list[Finding]:
             "`everbell hold list`, `everbell hold release ID --missed once`",
         ),
     ):
-        groups.append((await store.list_jobs(where, Page(limit=NAMED)), text, hint))
-    return [
-        Finding(WARN, "jobs", f"{total} {text}: {_some([it.name for it in jobs], total)}", hint)
-        for (jobs, total), text, hint in groups
-        if total
-    ]
+        jobs, total = await store.list_jobs(where, Page(limit=NAMED))
+        if total:
+            names = _name_list([job.name for job in jobs], total)
+            findings.append(Finding(WARN, "jobs", f"{total} {text}: {names}", hint))
+    return findings
 
 
 async def _attention(store: Store, now_us: int) -> list[Finding]:
     """Name the jobs that need attention, and the causes that their output doesn't show."""
-    total, problems, *_, is_cut = await job_health.search(store, now_us, limit=10)
-    names = [
-        f"{' '.join(it.job.name.split()):.60}" + f" ({it.failures} in a row)" * (it.failures > 1)
-        for it in problems
-    ]
-    hint = "`everbell why NAME` shows the cause, `everbell logs NAME` the last output"
-    text = f"{'at least ' * is_cut}{total} failing: {_some(names, total)}"
-    found = [Finding(WARN, "jobs", text, hint)] * bool(total)
-    for it in problems:
-        if it.is_stall or it.code in {"lost", "gave_up"}:
-            what = "stalled" if it.is_stall else "failing"
+    attention = await job_health.search(store, now_us, limit=10)
+    findings = []
+    if attention.total:
+        names = [_name_with_failures(problem) for problem in attention.problems]
+        text = f"{attention.total} failing: {_name_list(names, attention.total)}"
+        if attention.is_cut:
+            text = f"at least {text}"
+        hint = "`everbell why NAME` shows the cause, `everbell logs NAME` the last output"
+        findings.append(Finding(WARN, "jobs", text, hint))
+    for problem in attention.problems:
+        if problem.is_stall or problem.code in {"lost", "gave_up"}:
+            subject = "stalled" if problem.is_stall else "failing"
             # A node is up and could plan the job, so the fault is the server's.
-            level = BAD if it.code == "waiting" and it.run is None else WARN
-            found.append(Finding(level, what, f"job `{it.job.name}` {it.text}", f"`{it.hint}`"))
-    return found
+            level = BAD if problem.code == "waiting" and problem.run is None else WARN
+            text = f"job `{problem.job.name}` {problem.text}"
+            findings.append(Finding(level, subject, text, f"`{problem.hint}`"))
+    return findings
 
 
-def _some(names: Sequence[str], total: int) -> str:
+def _name_with_failures(problem: Problem) -> str:
+    name = " ".join(problem.job.name.split())[:60]
+    return f"{name} ({problem.failures} in a row)" if problem.failures > 1 else name
+
+
+def _name_list(names: Sequence[str], total: int) -> str:
     return ", ".join(names[:NAMED]) + (", ..." if total > NAMED else "")
 
 
@@ -130,14 +137,14 @@ def check_nodes(
     ``problems`` are those of this machine. They can keep a running node from renewing its lease.
     """
     agents = latest_sessions(nodes)
-    nodes = [it for it in nodes if not it.is_agent]
-    if off := sorted(name for name, it in agents.items() if not is_alive(it, now_us)):
-        text = f"{len(off)} of {len(agents)} offline: {_some(off, len(off))}"
+    nodes = [node for node in nodes if not node.is_agent]
+    if offline := sorted(name for name, agent in agents.items() if not is_alive(agent, now_us)):
+        text = f"{len(offline)} of {len(agents)} offline: {_name_list(offline, len(offline))}"
         yield Finding(WARN, "agents", text, "start it there, or `everbell agent remove NAME`")
     elif agents:
         yield Finding(OK, "agents", f"{len(agents)} up")
-    up = [one for one in nodes if is_alive(one, now_us) and not one.is_finishing]
-    names = ", ".join(f"{one.name} ({one.state})" for one in up)
+    up = [node for node in nodes if is_alive(node, now_us) and not node.is_finishing]
+    names = ", ".join(f"{node.name} ({node.state})" for node in up)
     if up:
         yield Finding(OK, "nodes", f"{len(up)} up: {names}")
     elif problems and any(node.state != "left" for node in nodes):
@@ -153,15 +160,15 @@ def check_nodes(
         has_agent = any(is_alive(agent, now_us) for agent in agents.values())
         level = WARN if role == "worker" and has_agent else BAD
         yield Finding(level, "roles", text, f"start a node whose node.roles has {role}")
-    for one in up:
-        if one.heartbeat_us > now_us + 2_000_000:
-            ahead = (one.heartbeat_us - now_us) / 1e6
-            text = f"the clock of {one.name} is {ahead:.1f} s ahead of this machine's"
+    for node in up:
+        if node.heartbeat_us > now_us + 2_000_000:
+            ahead_s = (node.heartbeat_us - now_us) / 1e6
+            text = f"the clock of {node.name} is {ahead_s:.1f} s ahead of this machine's"
             yield Finding(BAD, "clock", text, "synchronize the clocks of all machines (NTP)")
-        if one.state == "throttled":
-            text = f"{one.name} starts no new runs: {one.reason or 'its limits are reached'}"
+        if node.state == "throttled":
+            text = f"{node.name} starts no new runs: {node.reason or 'its limits are reached'}"
             yield Finding(WARN, "nodes", text, "see node.max_memory and node.max_cpu")
-    dead = [one.name for one in nodes if one.state != "left" and not is_alive(one, now_us)]
+    dead = [node.name for node in nodes if node.state != "left" and not is_alive(node, now_us)]
     if dead:
         text = f"{len(dead)} crashed or were killed in the last 24 hours: {', '.join(dead[:5])}"
         yield Finding(WARN, "nodes", text, "check the system log, for example for lack of memory")
@@ -174,77 +181,90 @@ async def check_work(
 
     ``rules`` are the access rules, whose people count like keys.
     """
-    found = await _attention(store, now_us)
+    findings = await _attention(store, now_us)
     for problem in await second_instances(store, now_us):
-        found.append(Finding(WARN, "agents", f"{problem.node} {problem.trouble}", problem.detail))
+        findings.append(
+            Finding(WARN, "agents", f"{problem.node} {problem.trouble}", problem.detail)
+        )
     if changed := await other_user(store):
         text = f"{len(changed)} imported jobs don't run as the user of their crontab"
         hint = "choose the user: `everbell job edit NAME --user root`"
-        found.append(Finding(WARN, "jobs", f"{text}: {_some(changed, len(changed))}", hint))
+        findings.append(Finding(WARN, "jobs", f"{text}: {_name_list(changed, len(changed))}", hint))
     bound, _ = await store.list_jobs(JobFilter(bound=True, enabled=True), Page(limit=1000))
     waiting = await without_machine(store, [job.definition for job in bound], now_us)
     for name, why in list(waiting.items())[:10]:
         hint = "`everbell node list` shows the labels of nodes"
-        found.append(Finding(WARN, "machines", f"job `{name}` can't run: {why}", hint))
-    long = await long_runs(store, now_us)
-    names = {job.id: job.name for job in await store.get_jobs([it.run.key.job_id for it in long])}
-    for one in long:
-        name = names.get(one.run.key.job_id, "?")
-        hint = f"`everbell run cancel {one.run.id}`"
-        text = long_run_text(name, one.running_s, one.usual_s, one.blocked)
-        found.append(Finding(WARN, "long run", text, f"cancel it: {hint}"))
-    found += [*await _still_finishing(store, now_us), *await _labels(store, now_us)]
+        findings.append(Finding(WARN, "machines", f"job `{name}` can't run: {why}", hint))
+    findings += await _long_runs(store, now_us)
+    findings += await _still_finishing(store, now_us)
+    findings += await _labels(store, now_us)
     for job, name in (await broken_references(store))[:10]:
         text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
-        found.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
+        findings.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
     needs = await job_warnings.of_needs(store, now_us, history_days)
-    found += [Finding(WARN, "needs", it) for it in needs]
-    found += [*await _chains(store, rules), *await _holidays(store, now_us)]
+    findings += [Finding(WARN, "needs", text) for text in needs]
+    findings += await _chains(store, rules)
+    findings += await _holidays(store, now_us)
     # No alert reports that an alert can't send its messages.
     hint = "check notifications.smtp and the alert's addresses; messages are retried"
-    failing = await unsent(store)
-    return found + [
-        Finding(WARN, "alerts", f"`{it}` can't send: {why}", hint) for it, why in failing
-    ]
+    for name, error in await unsent(store):
+        findings.append(Finding(WARN, "alerts", f"`{name}` can't send: {error}", hint))
+    return findings
+
+
+async def _long_runs(store: Store, now_us: int) -> list[Finding]:
+    """Find runs that take much longer than usual."""
+    slow_runs = await long_runs(store, now_us)
+    jobs = await store.get_jobs([slow.run.key.job_id for slow in slow_runs])
+    names = {job.id: job.name for job in jobs}
+    findings = []
+    for slow in slow_runs:
+        name = names.get(slow.run.key.job_id, "?")
+        text = long_run_text(name, slow.running_s, slow.usual_s, slow.blocked)
+        hint = f"cancel it: `everbell run cancel {slow.run.id}`"
+        findings.append(Finding(WARN, "long run", text, hint))
+    return findings
 
 
 async def _still_finishing(store: Store, now_us: int) -> list[Finding]:
     """Find runs of over a day that keep a node from before a restart alive."""
     nodes = await store.list_nodes()
-    old = {it.id: it for it in nodes if it.is_finishing and is_alive(it, now_us)}
-    where = RunFilter(states=("running",), nodes=tuple(old))
-    runs = await store.list_runs(where, 1000) if old else []
-    runs = [it for it in runs if (it.started_us or now_us) < now_us - _FINISHING_US][:NAMED]
-    names = {job.id: job.name for job in await store.get_jobs([it.key.job_id for it in runs])}
-    return [
-        Finding(
-            WARN,
-            "nodes",
-            f"`{names.get(run.key.job_id, '?')}` has been running for over a day, and keeps"
-            f" a node from before a restart alive ({old[run.node].name}, pid {old[run.node].pid})",
-            f"cancel it: `everbell run cancel {run.id}`",
+    old_nodes = {node.id: node for node in nodes if node.is_finishing and is_alive(node, now_us)}
+    where = RunFilter(states=("running",), nodes=tuple(old_nodes))
+    runs = await store.list_runs(where, 1000) if old_nodes else []
+    runs = [run for run in runs if (run.started_us or now_us) < now_us - _FINISHING_US][:NAMED]
+    names = {job.id: job.name for job in await store.get_jobs([run.key.job_id for run in runs])}
+    findings = []
+    for run in runs:
+        name = names.get(run.key.job_id, "?")
+        node = old_nodes[run.node]
+        text = (
+            f"`{name}` has been running for over a day, and keeps"
+            f" a node from before a restart alive ({node.name}, pid {node.pid})"
         )
-        for run in runs
-    ]
+        findings.append(Finding(WARN, "nodes", text, f"cancel it: `everbell run cancel {run.id}`"))
+    return findings
 
 
 async def _labels(store: Store, now_us: int) -> list[Finding]:
     """Return the problems of the labels of containers, as their machines last reported them."""
-    hosts = (it.host for it in await store.list_nodes() if has_containers(it.labels))
-    found = []
+    hosts = (node.host for node in await store.list_nodes() if has_containers(node.labels))
+    findings = []
     for host, report in (await container_labels.reports(store, hosts, now_us)).items():
-        found += [
-            Finding(WARN, "labels", f"on {host}: {text}", hint) for text, hint in report.problems
-        ]
-        found += [] if report.problems else [Finding(OK, "labels", f"those on {host} are valid")]
-    return found
+        for text, hint in report.problems:
+            findings.append(Finding(WARN, "labels", f"on {host}: {text}", hint))
+        if not report.problems:
+            findings.append(Finding(OK, "labels", f"those on {host} are valid"))
+    return findings
 
 
 async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
     """Find followers that don't start, and chains that couldn't be stored as they are today."""
     where = JobFilter(with_followers=True, without_copies=True)
     chained = [job async for job in all_jobs(store, where)]
-    found = [Finding(WARN, "rights", it) for it in await control.stopped_links(store, chained)]
+    findings = [
+        Finding(WARN, "rights", text) for text in await control.stopped_links(store, chained)
+    ]
     for job in await control.unchecked_jobs(store, rules, chained):
         text = f"`{job.name}` feeds a command, with text that a user with fewer rights"
         if kind_of(job.definition.action).sends_messages:
@@ -253,22 +273,21 @@ async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
         else:
             text += " may have chosen"
             hint = "check the job, then remove its followers (`--no-then`) and add them again"
-        found.append(Finding(WARN, "rights", text, hint))
-    return found
+        findings.append(Finding(WARN, "rights", text, hint))
+    return findings
 
 
 async def _holidays(store: Store, now_us: int) -> list[Finding]:
     """Find jobs whose excluded dates end soon, or have ended."""
     today = day_of(now_us)
-    names = defaultdict[date, list[str]](list)
+    names_by_day = defaultdict[date, list[str]](list)
     where = JobFilter(with_exclusions=True, enabled=True, without_copies=True)
     async for job in all_jobs(store, where):
-        if last := running_out(job.definition, today):
-            names[last].append(job.name)
+        if last_day := running_out(job.definition, today):
+            names_by_day[last_day].append(job.name)
     hint = "`everbell job edit NAME --exclude @FILE` with a newer calendar, or remove the dates"
-    return [
-        Finding(
-            WARN, "holidays", f"no date after {last} is excluded for {_some(some, len(some))}", hint
-        )
-        for last, some in sorted(names.items())[:10]
-    ]
+    findings = []
+    for last_day, names in sorted(names_by_day.items())[:10]:
+        text = f"no date after {last_day} is excluded for {_name_list(names, len(names))}"
+        findings.append(Finding(WARN, "holidays", text, hint))
+    return findings

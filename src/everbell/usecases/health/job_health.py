@@ -37,7 +37,7 @@ class Attention(NamedTuple):
     @property
     def stalls(self) -> list[Problem]:
         """The problems of the jobs whose work is overdue."""
-        return [it for it in self.problems if it.is_stall]
+        return [problem for problem in self.problems if problem.is_stall]
 
 
 async def attention(services: Services, actor: Actor, limit: int = SHOWN) -> Attention | None:
@@ -47,11 +47,11 @@ async def attention(services: Services, actor: Actor, limit: int = SHOWN) -> Att
     """
     actor.require("read")
     clock = services.clock
-    ids = actor.project_ids
+    project_ids = actor.project_ids
     return await services.recent.get(
         clock,
-        ("attention", ids, limit),
-        lambda _: search(services.store, clock.now_us(), ids, limit),
+        ("attention", project_ids, limit),
+        lambda _: search(services.store, clock.now_us(), project_ids, limit),
         max_age_s=CURRENT_S,
     )
 
@@ -61,19 +61,31 @@ async def search(
 ) -> Attention:
     """Return the jobs of projects (None = all) that need attention. Raises StoreError."""
     examiner = Examiner(store, now_us)
-    suspects, rest = await examiner.suspects(project_ids)
-    found = {job.id: causes[0] for job in suspects if (causes := await examiner.problems(job))}
-    where = JobFilter(project_ids=project_ids, failing=True, also_failing=tuple(found))
+    suspects, next_after = await examiner.suspects(project_ids)
+    problem_by_job = {
+        problem.job.id: problem for problem in await _most_pressing(examiner, suspects)
+    }
+    where = JobFilter(project_ids=project_ids, failing=True, also_failing=tuple(problem_by_job))
     enabled = replace(where, enabled=True, order="attention")
-    failing, total = await store.list_jobs(enabled, Page(limit=limit, max_bytes=PAGE_BYTES))
-    total += sum(not it.job.enabled for it in found.values())
-    stalls = [it for it in found.values() if it.is_stall]
-    shown = {it.job.id: it for it in sorted(stalls, key=lambda it: it.since_us)[:limit]}
+    failing, enabled_count = await store.list_jobs(enabled, Page(limit=limit, max_bytes=PAGE_BYTES))
+    disabled_count = sum(1 for problem in problem_by_job.values() if not problem.job.enabled)
+    stalls = [problem for problem in problem_by_job.values() if problem.is_stall]
+    stalls.sort(key=lambda stall: stall.since_us)
+    shown = {stall.job.id: stall for stall in stalls[:limit]}
     for job in failing:
-        if job.id not in shown and len(shown) < limit:
-            known = [found[job.id]] if job.id in found else await examiner.problems(job)
-            shown.update((job.id, it) for it in known[:1])
-    return Attention(total, list(shown.values()), where, len(stalls), bool(rest))
+        if job.id in shown or len(shown) >= limit:
+            continue
+        if job.id in problem_by_job:
+            shown[job.id] = problem_by_job[job.id]
+        elif problems := await examiner.problems(job):
+            shown[job.id] = problems[0]
+    return Attention(
+        total=enabled_count + disabled_count,
+        problems=list(shown.values()),
+        where=where,
+        stall_count=len(stalls),
+        is_cut=bool(next_after),
+    )
 
 
 async def problems_of(services: Services, actor: Actor, job: Job) -> list[Problem]:
@@ -88,9 +100,18 @@ async def first_problems(store: Store, jobs: Sequence[Job], now_us: int) -> list
     """Return the most pressing problem of each of the jobs that has one. Raises StoreError."""
     examiner = Examiner(store, now_us)
     suspects, _ = await examiner.suspects(tuple({job.project_id for job in jobs}))
-    ids = {job.id for job in suspects}
-    chosen = (job for job in jobs if job.id in ids or job.failures or job.quarantined)
-    return [all_[0] for job in chosen if (all_ := await examiner.problems(job))]
+    suspect_ids = {job.id for job in suspects}
+    candidates = [job for job in jobs if job.id in suspect_ids or job.failures or job.quarantined]
+    return await _most_pressing(examiner, candidates)
+
+
+async def _most_pressing(examiner: Examiner, jobs: Sequence[Job]) -> list[Problem]:
+    most_pressing = []
+    for job in jobs:
+        problems = await examiner.problems(job)
+        if problems:
+            most_pressing.append(problems[0])
+    return most_pressing
 
 
 async def last_successes(services: Services, limit: int) -> dict[int, int]:
@@ -100,15 +121,15 @@ async def last_successes(services: Services, limit: int) -> dict[int, int]:
     """
 
     async def read(pause: Pause) -> dict[int, int]:
-        found: dict[int, int] = {}
+        successes_us: dict[int, int] = {}
         async for job in all_jobs(services.store, JobFilter(enabled=True, without_alerts=True)):
-            if len(found) == limit:
+            if len(successes_us) == limit:
                 break
             if not job.definition.on_each:
                 where = RunFilter(job_id=job.id, states=("succeeded",))
                 success = last_success(await services.store.list_runs(where, 2))
-                found[job.id] = (success.finished_us or 0) if success else 0
+                successes_us[job.id] = (success.finished_us or 0) if success else 0
                 await pause()
-        return found
+        return successes_us
 
     return await services.recent.get(services.clock, ("last successes", limit), read) or {}

@@ -29,16 +29,16 @@ async def long_runs(
 
     ``node``: only runs of this node (an id).
     """
-    found = []
+    slow_runs = []
     for run in await _active(store, now_us, project_ids, node):
         durations = await recent_durations(store, run)
         running_s = (now_us - (run.started_us or now_us)) / US
         if is_long(running_s, durations):
             blocked = await _blocked(store, run)
-            found.append(
+            slow_runs.append(
                 LongRun(run=run, running_s=running_s, usual_s=usual_s(durations), blocked=blocked)
             )
-    return tuple(found)
+    return tuple(slow_runs)
 
 
 async def _active(
@@ -82,7 +82,7 @@ async def _blocked(store: Store, run: Run) -> int:
         now_us=run.started_us or 0,
     )
     rows = await store.list_runs(where, MAX_BLOCKED)
-    return sum(one.count for one in rows if one.reason in _WAITS)
+    return sum(row.count for row in rows if row.reason in _WAITS)
 
 
 async def usual_durations(services: Services, actor: Actor, run: Run) -> list[float]:

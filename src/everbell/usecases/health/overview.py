@@ -52,14 +52,17 @@ async def group_sizes(
     actor.require("read")
     where = replace(where, project_ids=actor.project_ids or where.project_ids, order="id")
 
-    async def count(_: Pause) -> dict[Group, int]:
+    async def count(_pause: Pause) -> dict[Group, int]:
         store = services.store
         now_us = services.clock.now_us()
-        filters = {it: await with_problems(store, in_group(where, it), now_us) for it in groups}
-        return {
-            group: (await store.list_jobs(of_group, counted(of_group, Page(limit=0))))[1]
-            for group, of_group in filters.items()
+        filters = {
+            group: await with_problems(store, in_group(where, group), now_us) for group in groups
         }
+        sizes = {}
+        for group, group_filter in filters.items():
+            _, total = await store.list_jobs(group_filter, counted(group_filter, Page(limit=0)))
+            sizes[group] = total
+        return sizes
 
     return await services.recent.get(services.clock, ("groups", where, *groups), count)
 
@@ -68,11 +71,13 @@ async def stalled(services: Services, actor: Actor) -> list[Problem]:
     """Return the stalled jobs that the latest search found. Raises ForbiddenError."""
     actor.require("read")
     now_us = services.clock.now_us()
-    ids = actor.project_ids
-    found = await services.recent.get(
-        services.clock, ("stalls", ids), lambda _: stalls(services.store, now_us, project_ids=ids)
+    project_ids = actor.project_ids
+    stalled_jobs = await services.recent.get(
+        services.clock,
+        ("stalls", project_ids),
+        lambda _: stalls(services.store, now_us, project_ids=project_ids),
     )
-    return found or []
+    return stalled_jobs or []
 
 
 class Running(NamedTuple):
@@ -92,8 +97,8 @@ async def running(services: Services, actor: Actor, limit: int) -> list[Running]
     jobs = {job.id: job for job in await store.get_jobs([run.key.job_id for run in runs])}
     durations = await asyncio.gather(*(recent_durations(store, run) for run in runs))
     return [
-        Running(run, jobs[run.key.job_id], usual_s(took))
-        for run, took in zip(runs, durations, strict=True)
+        Running(run, jobs[run.key.job_id], usual_s(durations_s))
+        for run, durations_s in zip(runs, durations, strict=True)
         if run.key.job_id in jobs
     ]
 
@@ -133,15 +138,20 @@ async def passed(services: Services, actor: Actor, hold: Hold) -> Passed:
             target = (await store.get_project(hold.target_id)).name
             where = replace(where, project_ids=(hold.target_id,))
         jobs, _ = await store.list_jobs(where, Page(limit=PASSED_JOBS))
-    due = [it for it in jobs if (it.next_slot_us or now_us) < now_us and holds.held_by(it, [hold])]
-    counted = await services.offload.run(_with_passed_slots, due, now_us)
-    return Passed(hold, target, counted, is_whole=len(due) < PASSED_JOBS)
+    due = [
+        job for job in jobs if (job.next_slot_us or now_us) < now_us and holds.held_by(job, [hold])
+    ]
+    slot_counts = await services.offload.run(_with_passed_slots, due, now_us)
+    return Passed(hold, target, slot_counts, is_whole=len(due) < PASSED_JOBS)
 
 
 def _with_passed_slots(jobs: Sequence[Job], now_us: int) -> list[tuple[Job, int]]:
-    found = [
-        (job, count_slots(schedule, job.next_slot_us - 1, now_us, PASSED_SLOTS))
-        for job in jobs
-        if (schedule := schedule_of(job)) and job.next_slot_us is not None
-    ]
-    return sorted((it for it in found if it[1]), key=lambda it: -it[1])
+    slot_counts = []
+    for job in jobs:
+        schedule = schedule_of(job)
+        if not schedule or job.next_slot_us is None:
+            continue
+        count = count_slots(schedule, job.next_slot_us - 1, now_us, PASSED_SLOTS)
+        if count:
+            slot_counts.append((job, count))
+    return sorted(slot_counts, key=lambda job_and_count: job_and_count[1], reverse=True)

@@ -19,8 +19,8 @@ async def stalls(
 
     If there are more, those with the lowest ids are returned. Raises StoreError.
     """
-    found, _ = await stalls_after(store, now_us, 0, project_ids=project_ids, limit=limit)
-    return sorted(found, key=lambda stall: stall.since_us)
+    stalled, _ = await stalls_after(store, now_us, 0, project_ids=project_ids, limit=limit)
+    return sorted(stalled, key=lambda stall: stall.since_us)
 
 
 async def stalls_after(
@@ -34,17 +34,18 @@ async def stalls_after(
     """Return stalled jobs with an id above ``after``, and the next ``after``; 0 = no more."""
     examiner = Examiner(store, now_us)
     suspects, after = await examiner.suspects(project_ids, after)
-    found: list[Problem] = []
+    stalled: list[Problem] = []
     for job in suspects:
-        found += [it for it in await examiner.problems(job) if it.is_stall]
-        if len(found) == limit:
-            return found, job.id
-    return found, after
+        stalled += [problem for problem in await examiner.problems(job) if problem.is_stall]
+        if len(stalled) == limit:
+            return stalled, job.id
+    return stalled, after
 
 
 async def stall_of(store: Store, job: Job, now_us: int) -> Problem | None:
     """Return the stall of one job; None = it isn't stalled. Raises StoreError."""
-    return next((it for it in await Examiner(store, now_us).problems(job) if it.is_stall), None)
+    problems = await Examiner(store, now_us).problems(job)
+    return next((problem for problem in problems if problem.is_stall), None)
 
 
 async def of_job(services: Services, actor: Actor, job: Job) -> Problem | None:
@@ -56,5 +57,6 @@ async def of_job(services: Services, actor: Actor, job: Job) -> Problem | None:
 async def visible(services: Services, actor: Actor, project_id: int | None = None) -> list[Problem]:
     """Return the stalls in the actor's projects, or in one of them."""
     actor.require("read")
-    ids = actor.project_ids or (None if project_id is None else (project_id,))
-    return await stalls(services.store, services.clock.now_us(), project_ids=ids)
+    requested_ids = None if project_id is None else (project_id,)
+    project_ids = actor.project_ids or requested_ids
+    return await stalls(services.store, services.clock.now_us(), project_ids=project_ids)

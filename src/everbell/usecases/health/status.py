@@ -38,28 +38,29 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     """Return what is going on in the actor's projects. Raises ForbiddenError."""
     actor.require("read")
     store = services.store
-    ids = actor.project_ids
+    project_ids = actor.project_ids
     now_us = services.clock.now_us()
     held = await holds.list_all(services, actor)
 
     totals: dict[str, int] = {}
 
     async def jobs(name: str, where: JobFilter) -> tuple[JobOut, ...]:
-        found, totals[name] = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
-        return tuple(await views.jobs(services, actor, found))
+        page, total = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
+        totals[name] = total
+        return tuple(await views.jobs(services, actor, page))
 
     async def runs(name: str, where: RunFilter) -> list[Run]:
-        first = await store.list_runs(where, RUNS)
-        total = await store.count_unfinished_runs(where) if len(first) == RUNS else len(first)
+        page = await store.list_runs(where, RUNS)
+        total = await store.count_unfinished_runs(where) if len(page) == RUNS else len(page)
         # Summaries of alerts wait on purpose.
-        shown = [run for run in first if run.state != "queued" or run.key.trigger_id != REST]
-        totals[name] = total - len(first) + len(shown)
+        shown = [run for run in page if run.state != "queued" or run.key.trigger_id != REST]
+        totals[name] = total - len(page) + len(shown)
         return shown
 
-    running = await runs("running", RunFilter(project_ids=ids, states=("running",)))
-    waiting = RunFilter(project_ids=ids, future=False).only_waiting(now_us)
+    running = await runs("running", RunFilter(project_ids=project_ids, states=("running",)))
+    waiting = RunFilter(project_ids=project_ids, future=False).only_waiting(now_us)
     late = await overdue(services, actor, held)
-    attention = await job_health.search(store, now_us, ids)
+    attention = await job_health.search(store, now_us, project_ids)
     totals |= {"stalled": attention.stall_count, "attention": attention.total, "overdue": len(late)}
     return StatusOut(
         timezone=services.settings.server.timezone,
@@ -73,11 +74,13 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         failed_work=await failed_work.summary(services, actor, failed_work.Selection()),
-        long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
+        long_runs=await views.long_runs(
+            services, await long_runs(store, now_us, project_ids=project_ids)
+        ),
         stalled=await views.stalls(services, attention.stalls),
         failing=await jobs("failing", attention.where),
         attention=await views.stalls(services, attention.problems),
-        parked=await jobs("parked", JobFilter(project_ids=ids, parked=True)),
+        parked=await jobs("parked", JobFilter(project_ids=project_ids, parked=True)),
         overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
         totals=totals,
         server_problems=tuple(
@@ -91,13 +94,13 @@ async def status(services: Services, actor: Actor) -> StatusOut:
 
 
 async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:
-    shown = await explained_runs(services, runs)
-    found = await services.store.get_jobs(sorted({run.key.job_id for run in runs[:EXPLAINED]}))
-    jobs = {job.id: job for job in found}
+    run_views = await explained_runs(services, runs)
+    job_ids = sorted({run.key.job_id for run in runs[:EXPLAINED]})
+    jobs = {job.id: job for job in await services.store.get_jobs(job_ids)}
     for index, run in enumerate(runs[:EXPLAINED]):
         if job := jobs.get(run.key.job_id):
-            shown[index] = replace(shown[index], why=await why_run(services, run, job))
-    return tuple(shown)
+            run_views[index] = replace(run_views[index], why=await why_run(services, run, job))
+    return tuple(run_views)
 
 
 async def overdue(
@@ -111,21 +114,25 @@ async def overdue(
     actor.require("read")
     store = services.store
     limit_us = services.clock.now_us() - UNSTARTED_US
-    ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
+    project_ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
     states: tuple[State, ...] = ("queued", "claimed")
-    unfinished = RunFilter(project_ids=ids, states=states, future=False, now_us=limit_us)
+    unfinished = RunFilter(project_ids=project_ids, states=states, future=False, now_us=limit_us)
     runs = await store.list_runs(unfinished, SEARCHED)
-    old = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
-    waiting = {run.key.job_id for run in old}
-    if_disabled = {run.key.job_id for run in old if not is_later(run.key)}
+    late_runs = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
+    waiting_ids = {run.key.job_id for run in late_runs}
+    # A run that was requested for a later time is meant to wait while its job is disabled.
+    late_even_if_disabled = {run.key.job_id for run in late_runs if not is_later(run.key)}
     if among is None:
-        where = JobFilter(project_ids=ids, enabled=True, parked=False, order="next")
-        first, _ = await store.list_jobs(where, Page(limit=SEARCHED, max_bytes=PAGE_BYTES))
-        among = [*first, *await store.get_jobs(sorted(waiting - {job.id for job in first}))]
-    return [
-        job
-        for job in among
-        if job.id in (waiting if job.enabled else if_disabled)
-        or (job.enabled and (job.next_slot_us or limit_us) < limit_us)
-        if not (job.parked or job.quarantined or holds.held_by(job, held))
-    ]
+        where = JobFilter(project_ids=project_ids, enabled=True, parked=False, order="next")
+        first_due, _ = await store.list_jobs(where, Page(limit=SEARCHED, max_bytes=PAGE_BYTES))
+        unread_ids = waiting_ids - {job.id for job in first_due}
+        among = [*first_due, *await store.get_jobs(sorted(unread_ids))]
+    overdue_jobs = []
+    for job in among:
+        if job.enabled:
+            is_late = job.id in waiting_ids or (job.next_slot_us or limit_us) < limit_us
+        else:
+            is_late = job.id in late_even_if_disabled
+        if is_late and not (job.parked or job.quarantined or holds.held_by(job, held)):
+            overdue_jobs.append(job)
+    return overdue_jobs
