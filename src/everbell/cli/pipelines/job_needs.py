@@ -20,45 +20,52 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
     Options that were given stay. Raises UsageError if no schedule can be copied.
     """
     name = body["needs"]["jobs"][0]
-    listed = api.call("jobs_list", query={"name": name, "project": project})["data"]
-    same = [it for it in listed if project or len(listed) == 1 or it["project"] == "default"]
-    schedule = same and (same[0]["override"] or same[0]["schedule"])
+    candidates = api.call("jobs_list", query={"name": name, "project": project})["data"]
+    if not project and len(candidates) > 1:
+        candidates = [job for job in candidates if job["project"] == "default"]
+    schedule = None
+    if candidates:
+        schedule = candidates[0]["override"] or candidates[0]["schedule"]
     if not schedule:
-        problem = "has no schedule" if same else "doesn't exist"
+        problem = "has no schedule" if candidates else "doesn't exist"
         hint = "a job with --needs has its own schedule: add --schedule or --every"
         raise UsageError(f"can't copy the schedule of `{name}`: it {problem}", hint=hint)
-    other = same[0]
-    if other["jitter"] or _depends_on_job(schedule):
+    needed_job = candidates[0]
+    if needed_job["jitter"] or _depends_on_job(schedule):
         message = f"can't copy the schedule of `{name}`: H, ~ or jitter gives each job other times"
         hint = (
             f"add --schedule with a time at or after its own, which `everbell job get {name}` shows"
         )
         raise UsageError(message, hint=hint)
-    copied = {field: other[field] for field in ("timezone", "dst", "week_start")}
-    body["exclude"] = list(dict.fromkeys([*other["exclude"], *(body.get("exclude") or ())]))
-    if other.get("on_day_off"):
-        copied["on_day_off"] = other["on_day_off"]
+    copied = {field: needed_job[field] for field in ("timezone", "dst", "week_start")}
+    exclusions = [*needed_job["exclude"], *(body.get("exclude") or ())]
+    body["exclude"] = list(dict.fromkeys(exclusions))
+    if needed_job.get("on_day_off"):
+        copied["on_day_off"] = needed_job["on_day_off"]
     if counts_weeks(schedule):
-        copied["start_at"] = other["start_at"]
+        copied["start_at"] = needed_job["start_at"]
     if _is_interval(schedule):
-        copied["anchor_at"] = other["anchor_at"] or other["start_at"] or other["created_at"]
+        copied["anchor_at"] = (
+            needed_job["anchor_at"] or needed_job["start_at"] or needed_job["created_at"]
+        )
     body |= {"schedule": schedule, **copied, **body}
     return f"uses the schedule of `{name}`: {schedule} ({body['timezone']})"
 
 
 def _depends_on_job(schedule: str) -> bool:
+    """Return whether the times depend on the hash key of a job, by trying many keys."""
     try:
-        first, *others = (
-            parse_schedule(schedule, "UTC", hash_key=it).rule() for it in ascii_letters
-        )
+        rules = [parse_schedule(schedule, "UTC", hash_key=key).rule() for key in ascii_letters]
     except ScheduleError:
         return False
-    return any(it != first for it in others)
+    return any(rule != rules[0] for rule in rules[1:])
 
 
 def _is_interval(schedule: str) -> bool:
     """Return whether slots are counted from an anchor, which by default is the job's creation."""
     try:
-        return bool(parse_schedule(schedule, "UTC").core()[0].rule()[0] == "every")
+        core_schedule, *_ = parse_schedule(schedule, "UTC").core()
+        kind, *_ = core_schedule.rule()
+        return bool(kind == "every")
     except ScheduleError:  # a newer server may know more kinds
         return False

@@ -42,27 +42,34 @@ def print_tree(api: Api, answer: dict[str, Any]) -> None:
 
 
 def _lines(step: dict[str, Any], zone: str, branch: str, indent: str) -> Iterator[str]:
-    slot = step["slot"] and short_time(step["slot"], zone)
-    result = step["state"].replace("_", " ") + (f": {step['why']}" if step["why"] else "")
-    yield branch + "  ".join(cell(it) for it in (step["job"], slot, step["run"], result) if it)
+    slot = short_time(step["slot"], zone) if step["slot"] else ""
+    outcome = step["state"].replace("_", " ")
+    if step["why"]:
+        outcome += f": {step['why']}"
+    columns = (step["job"], slot, step["run"], outcome)
+    yield branch + "  ".join(cell(column) for column in columns if column)
     needs = step.get("needs", [])
-    for at, need in enumerate(needs, 1):
-        own, below = ("`- ", "   ") if at == len(needs) else ("|- ", "|  ")
-        yield from _lines(need, zone, indent + own, indent + below)
+    for number, need in enumerate(needs, 1):
+        if number == len(needs):
+            yield from _lines(need, zone, indent + "`- ", indent + "   ")
+        else:
+            yield from _lines(need, zone, indent + "|- ", indent + "|  ")
 
 
 def retry_downstream(api: Api, run_id: str, *, yes: bool) -> None:
     """List the runs that gave up waiting for a run, ask on a terminal, and retry all of them."""
     with suppress(Forbidden):  # a key may have the scope `run` without `read`
-        behind = api.call("runs_get", run_id, query={"downstream": True})["data"]["downstream"]
-        say(f"{count(len(behind['runs']), 'run')} gave up waiting for run {run_id}")
-        for one in behind["runs"]:
-            say(f"  {cell(one['job'])}  {short_time(one['slot'], one['timezone'])}  {one['id']}")
-        if behind["runs"] and can_ask():
+        answer = api.call("runs_get", run_id, query={"downstream": True})
+        downstream_runs = answer["data"]["downstream"]["runs"]
+        say(f"{count(len(downstream_runs), 'run')} gave up waiting for run {run_id}")
+        for run in downstream_runs:
+            say(f"  {cell(run['job'])}  {short_time(run['slot'], run['timezone'])}  {run['id']}")
+        if downstream_runs and can_ask():
             confirm("Retry them?", yes=yes)
     answer = api.call("runs_retry", run_id, body={"downstream": True})
     run = answer["data"]
-    is_table = state().form in {"table", "csv"}
-    print_answer({"data": [run, *run["downstream"]["runs"]]} if is_table else answer, COLUMNS)
+    if state().form in {"table", "csv"}:
+        answer = {"data": [run, *run["downstream"]["runs"]]}
+    print_answer(answer, COLUMNS)
     if run["downstream"]["more"]:
         note("more runs have given up; repeat the command to retry them")

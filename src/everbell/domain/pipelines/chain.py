@@ -17,12 +17,14 @@ _KINDS: dict[str, frozenset[str]] = {
     "failure": FAILED,
     "always": FAILED | {"succeeded", "cancelled"},
 }
+_SHORT_BYTES = 4
 _LONG_BYTES = 10
+"""The sizes of the hash in a follower's key, where each byte takes two characters."""
 
 
 def followers(definition: Definition, state: State) -> tuple[Then, ...]:
     """Return the jobs that follow a run which ended in ``state``; none follow a skipped run."""
-    return tuple(one for one in definition.then if state in _KINDS[one.on])
+    return tuple(link for link in definition.then if state in _KINDS[link.on])
 
 
 def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
@@ -33,7 +35,6 @@ def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
     text = f"{parent.id}/{then.job}/{then.on}"
     # 100,000 runs for one time share a slot, and so do their followers, down the whole chain.
     shares_slot = comes_from_later(parent) or len(parent.trigger_id) > 2 * _LONG_BYTES
-    digest = hashlib.blake2b(
-        text.encode(), digest_size=_LONG_BYTES if shares_slot else 4
-    ).hexdigest()
+    digest_size = _LONG_BYTES if shares_slot else _SHORT_BYTES
+    digest = hashlib.blake2b(text.encode(), digest_size=digest_size).hexdigest()
     return link_key(parent, job_id, digest)

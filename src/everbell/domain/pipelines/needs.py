@@ -40,7 +40,7 @@ NeedState = Literal[
 """``skipped``: on purpose, by the job's check, a person or ``needs``. ``not_run``: skipped for
 another reason. A run waits for all states except the first two."""
 
-_WHICH: dict[NeedState, str] = {
+_STATE_TEXTS: dict[NeedState, str] = {
     "succeeded": "succeeded",
     "skipped": "was skipped",
     "undecided": "hasn't started yet",
@@ -74,7 +74,7 @@ class Need(Record, frozen=True):
         """Return the job, its slot and its state in words."""
         slot = "" if self.slot_us is None else f" of {show_time(self.slot_us)}"
         detail = f": {self.detail}" if self.detail else ""
-        return f"`{self.job}`{slot}, which {_WHICH[self.state]}{detail}"
+        return f"`{self.job}`{slot}, which {_STATE_TEXTS[self.state]}{detail}"
 
 
 def wait_us(needs: Needs, slot_us: int, next_slot_us: int | None) -> int:
@@ -102,15 +102,17 @@ def has_given_up(run: Run) -> bool:
 
 def reason_after_wait(run: Run) -> str:
     """Return the reason to store for a run that got past its wait; "" = keep the stored one."""
-    return (run.reason_parts.note or NEEDS_MET) if has_waited(run) else ""
+    if not has_waited(run):
+        return ""
+    return run.reason_parts.note or NEEDS_MET
 
 
 def state_of(run: Run) -> NeedState:
     """Return what the deciding run of a slot means for runs that need it."""
     match run.state:
         case "skipped":
-            is_own = run.started_us is not None or run.reason in {NEEDS, "nothing_to_do"}
-            return "skipped" if is_own or run.skip_note is not None else "not_run"
+            is_by_job = run.started_us is not None or run.reason in {NEEDS, "nothing_to_do"}
+            return "skipped" if is_by_job or run.skip_note is not None else "not_run"
         case "claimed":
             return "running"
         case "timed_out" | "lost":
@@ -121,8 +123,10 @@ def state_of(run: Run) -> NeedState:
 
 def latest_slot(runs: Iterable[Run]) -> int | None:
     """Return the latest slot that was planned or backfilled among these runs."""
-    slots = (it.key.slot_us for it in runs if it.trigger in PLANNED or it.trigger == "backfill")
-    return max(slots, default=None)
+    slots_us = (
+        run.key.slot_us for run in runs if run.trigger in PLANNED or run.trigger == "backfill"
+    )
+    return max(slots_us, default=None)
 
 
 def replaced_until_us(run: Run, definition: Definition) -> int | None:
@@ -140,19 +144,24 @@ def is_left_undone(runs: Sequence[Run]) -> bool:
 def obstacle(needs: Sequence[Need]) -> Need | None:
     """Return why a run can't start: a skipped need, else the first unmet one; None = it can."""
     unmet = [need for need in needs if need.state != "succeeded"]
-    return next((need for need in unmet if need.state == "skipped"), unmet[0] if unmet else None)
+    for need in unmet:
+        if need.state == "skipped":
+            return need
+    return unmet[0] if unmet else None
 
 
 def must_wait(needs: Sequence[Need]) -> bool:
     """Return whether a run can neither start nor be skipped yet."""
-    return (found := obstacle(needs)) is not None and found.state != "skipped"
+    need = obstacle(needs)
+    return need is not None and need.state != "skipped"
 
 
 def refusal(needs: Sequence[Need]) -> Outcome | None:
     """Return how a run ends whose wait is over; None = it may start."""
-    if (found := obstacle(needs)) is None:
+    need = obstacle(needs)
+    if need is None:
         return None
-    if found.state == "skipped":
-        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {found.text()}")
-    error = f"gave up waiting for {found.text()}"
+    if need.state == "skipped":
+        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {need.text()}")
+    error = f"gave up waiting for {need.text()}"
     return Outcome(state="failed", reason=NEEDS, error=error, retryable=False)

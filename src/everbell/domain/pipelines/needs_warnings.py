@@ -36,6 +36,14 @@ class _Early(NamedTuple):
     meant_us: int
 
 
+class _Around(NamedTuple):
+    """The slots before and after a time, and the interval of the schedule there."""
+
+    before_us: int | None
+    after_us: int | None
+    gap_us: int
+
+
 def warnings_of(job: Job, name: str, needed: Job | None, now_us: int, days: float) -> Iterator[str]:
     """Yield the warnings about a job and one that it needs; runs are kept for ``days``."""
     if needed is None:
@@ -43,97 +51,113 @@ def warnings_of(job: Job, name: str, needed: Job | None, now_us: int, days: floa
         return
     if job.enabled and not needed.enabled:
         yield f"`{job.name:.80}` needs `{name:.80}`, which is disabled, so it will wait and fail"
-    if more := _more_excluded(needed, job, now_us):
+    if exclusion := _extra_exclusion(needed, job, now_us):
         yield (
-            f"`{name:.80}` excludes {more:.80}, but `{job.name:.80}` doesn't; if it runs then, it"
-            f" uses an earlier run of `{name:.80}`"
+            f"`{name:.80}` excludes {exclusion:.80}, but `{job.name:.80}` doesn't; if it runs then,"
+            f" it uses an earlier run of `{name:.80}`"
         )
     yield from _about_times(job, needed, now_us, days)
 
 
-def _more_excluded(needed: Job, job: Job, now_us: int) -> str:
+def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:
     """Return an exclusion that only ``needed`` has, and that isn't over; "" = there is none."""
-    own = set(job.definition.exclude)
+    job_exclusions = set(job.definition.exclude)
     today = day_of(now_us).isoformat()
-    more = (it for it in needed.definition.exclude if it not in own)
-    return next((it for it in more if (last_day(it) or today) >= today), "")
+    for exclusion in needed.definition.exclude:
+        if exclusion in job_exclusions:
+            continue
+        end_day = last_day(exclusion)
+        if not end_day or end_day >= today:
+            return exclusion
+    return ""
 
 
 def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[str]:
-    own = _schedule(job, job.definition)
-    other = _schedule(needed, needed.definition)
-    if own is None or other is None or (next_us := own.next_us(now_us)) is None:
+    schedule = _schedule(job, job.definition)
+    needed_schedule = _schedule(needed, needed.definition)
+    if schedule is None or needed_schedule is None:
+        return
+    next_us = schedule.next_us(now_us)
+    if next_us is None:
         return
     name = f"`{needed.name:.80}`"
     waiting = f"`{job.name:.80}`"
-    usual = other
-    if (dst := needed.definition.dst).gap == "skip":
+    gapless = needed_schedule
+    dst = needed.definition.dst
+    if dst.gap == "skip":
         without_gaps = replace(needed.definition, dst=replace(dst, gap="run_after"))
-        usual = _schedule(needed, without_gaps) or other
-    if overtaken := _overtaken(own, needed, now_us):
-        stays = time_text(overtaken.meant_us)
+        gapless = _schedule(needed, without_gaps) or needed_schedule
+    if overtaken := _overtaken(schedule, needed, now_us):
+        pinned_time = time_text(overtaken.meant_us)
         yield (
             f"{waiting} at {time_text(overtaken.slot_us)} will use an earlier run of {name}, whose"
-            f" run had to stay on {stays} when its calendar changed; to do that run first:"
-            f" `everbell job run-instead {quote(needed.name)} --slot {stays}`"
+            f" run had to stay on {pinned_time} when its calendar changed; to do that run first:"
+            f" `everbell job run-instead {quote(needed.name)} --slot {pinned_time}`"
         )
-    elif early := _first_early(own, other, usual, now_us):
+    elif early := _first_early(schedule, needed_schedule, gapless, now_us):
         used = f"the run of {time_text(early.used_us)}" if early.used_us else "an earlier run"
         if early.meant_us <= early.slot_us:
             why = f"skips a run when the clocks change; set `dst.gap` of {name} to `run_after`"
         else:
             later = duration_text(math.ceil((early.meant_us - early.slot_us) / US))
             why = f"runs again {later} later; schedule {waiting} at or after that time"
-            why += f", in its time zone ({other.tz})" if own.tz != other.tz else ""
+            if schedule.tz != needed_schedule.tz:
+                why += f", in its time zone ({needed_schedule.tz})"
         yield f"{waiting} at {time_text(early.slot_us)} will use {used} of {name}, which {why}"
-    if _around(other, next_us)[2] > days * DAY_S * US:
+    if _around(needed_schedule, next_us).gap_us > days * DAY_S * US:
         yield (
             f"the runs of {name} are further apart than they are kept ({days:g} days, setting"
             f" engine.history_days), so {waiting} will fail when the last one is deleted"
         )
 
 
-def _overtaken(own: Schedule, needed: Job, now_us: int) -> _Early | None:
+def _overtaken(schedule: Schedule, needed: Job, now_us: int) -> _Early | None:
     """Return a slot that comes before a run of the needed job only because that run is pinned."""
     for pin in needed.definition.pins:
         if pin.at_us is not None and pin.calendar_us is not None:
-            slot_us = own.next_us(max(pin.calendar_us - 1, now_us))
+            slot_us = schedule.next_us(max(pin.calendar_us - 1, now_us))
             if slot_us is not None and slot_us < pin.at_us:
                 return _Early(slot_us, None, pin.at_us)
     return None
 
 
 @lru_cache(maxsize=256)  # the jobs of one file share a few schedules
-def _first_early(own: Schedule, other: Schedule, usual: Schedule, now_us: int) -> _Early | None:
-    """Return the first slot of ``own`` that misses a run of ``other``, or of ``usual``.
+def _first_early(
+    schedule: Schedule, needed: Schedule, gapless: Schedule, now_us: int
+) -> _Early | None:
+    """Return the first slot of ``schedule`` that misses a run of ``needed``, or of ``gapless``.
 
-    ``usual`` is that schedule without the gaps of clock changes.
+    ``gapless`` is the needed schedule without the gaps of clock changes.
     """
-    starts = {now_us, *_clock_changes(own, now_us), *_clock_changes(other, now_us)}
-    slots = sorted({slot for at_us in starts for slot in own.slots_us(at_us, SLOTS_CHECKED)})
-    for slot_us in slots:
-        before_us, after_us, gap_us = _around(other, slot_us)
-        if after_us is None or (gap_us < OLD_US and slot_us != slots[0]):
+    starts_us = {now_us, *_clock_changes(schedule, now_us), *_clock_changes(needed, now_us)}
+    checked_us: set[int] = set()
+    for start_us in starts_us:
+        checked_us.update(schedule.slots_us(start_us, SLOTS_CHECKED))
+    slots_us = sorted(checked_us)
+    for slot_us in slots_us:
+        before_us, after_us, gap_us = _around(needed, slot_us)
+        if after_us is None or (gap_us < OLD_US and slot_us != slots_us[0]):
             continue
-        if usual is not other and (meant_us := usual.previous_us(slot_us + 1) or 0) > (
-            before_us or slot_us
-        ):
-            return _Early(slot_us, before_us, meant_us)
-        own_gap_us = (own.next_us(slot_us) or math.inf) - slot_us
-        if (after_us - slot_us) * NEAR_SHARE < min(gap_us, own_gap_us):
+        if gapless is not needed:
+            meant_us = gapless.previous_us(slot_us + 1) or 0
+            if meant_us > (before_us or slot_us):
+                return _Early(slot_us, before_us, meant_us)
+        interval_us = (schedule.next_us(slot_us) or math.inf) - slot_us
+        if (after_us - slot_us) * NEAR_SHARE < min(gap_us, interval_us):
             return _Early(slot_us, before_us, after_us)
     return None
 
 
-def _around(schedule: Schedule, at_us: int) -> tuple[int | None, int | None, int]:
-    """Return the slots before and after a time, and their distance; none after if it is a slot."""
+def _around(schedule: Schedule, at_us: int) -> _Around:
+    """Return the slots around a time; none after it if the time is a slot."""
     before_us = schedule.previous_us(at_us + 1)
     after_us = schedule.next_us(at_us)
     if after_us is None or before_us == at_us:
-        return before_us, None, 0
+        return _Around(before_us, None, 0)
     if before_us:
-        return before_us, after_us, after_us - before_us
-    return None, after_us, (schedule.next_us(after_us) or after_us) - after_us
+        return _Around(before_us, after_us, after_us - before_us)
+    second_slot_us = schedule.next_us(after_us) or after_us
+    return _Around(None, after_us, second_slot_us - after_us)
 
 
 def _clock_changes(schedule: Schedule, now_us: int) -> list[int]:
@@ -141,7 +165,7 @@ def _clock_changes(schedule: Schedule, now_us: int) -> list[int]:
     now_s = now_us // US
     year = datetime.fromtimestamp(now_s, UTC).year
     changes = get_zone(schedule.tz, schedule.tz, 0).transitions(year, year + 1)
-    return [it.start * US - 1 for it in changes if now_s < it.start <= now_s + AHEAD_S]
+    return [change.start * US - 1 for change in changes if now_s < change.start <= now_s + AHEAD_S]
 
 
 def _schedule(job: Job, definition: Definition) -> Schedule | None:

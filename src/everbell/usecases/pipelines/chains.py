@@ -31,13 +31,13 @@ class _Graph(NamedTuple):
     async def find(self, key: str) -> Definition | None:
         if key in self.new:
             return self.new[key]
-        found = await find_job(self.store, self.project_id, key)
-        if found is None:
+        stored_job = await find_job(self.store, self.project_id, key)
+        if stored_job is None:
             return None
-        if found.id == self.changed:
+        if stored_job.id == self.changed:
             # The key is its id, its uuid or its old name.
             return next(iter(self.new.values()))
-        return self.new.get(found.name, found.definition)
+        return self.new.get(stored_job.name, stored_job.definition)
 
 
 async def refuse_cycles(
@@ -56,11 +56,12 @@ async def refuse_cycles(
     if not cycle:
         return
     # Start the cycle with a job of this request.
-    first = next((at for at, name in enumerate(cycle) if name in new), 0)
+    first = next((index for index, name in enumerate(cycle) if name in new), 0)
     cycle = [*cycle[first:], *cycle[: first + 1]]
-    draft = next((one for one in drafts if one.definition.name == cycle[0]), drafts[0])
+    draft = next((draft for draft in drafts if draft.definition.name == cycle[0]), drafts[0])
+    link_index = links[cycle[0]][cycle[1]]
     problem = FieldProblem(
-        f"/then/{links[cycle[0]][cycle[1]]}/job",
+        f"/then/{link_index}/job",
         "forms a cycle: " + " > ".join(cycle),
         hint="a chain must end; use a schedule to repeat it",
     )
@@ -94,11 +95,14 @@ async def _links(graph: _Graph) -> dict[str, dict[str, int]]:
             continue
         for then in definition.then:
             if then.job not in names and len(names) < LOOKUPS_MAX + len(graph.new):
-                found = await graph.find(then.job)
-                names[then.job] = None if found is None else found.name
-                waiting += [] if found is None else [found]
+                follower = await graph.find(then.job)
+                if follower is None:
+                    names[then.job] = None
+                else:
+                    names[then.job] = follower.name
+                    waiting.append(follower)
         followers = enumerate(names.get(then.job) for then in definition.then)
-        links[definition.name] = {name: at for at, name in followers if name is not None}
+        links[definition.name] = {name: index for index, name in followers if name is not None}
     return links
 
 
@@ -108,7 +112,8 @@ def find_cycle(links: Mapping[str, Iterable[str]]) -> list[str]:
         TopologicalSorter(links).prepare()
     except CycleError as error:
         # The error lists predecessors, and repeats the first name at the end.
-        return list(reversed(error.args[1][1:]))
+        _, predecessors = error.args
+        return list(reversed(predecessors[1:]))
     return []
 
 

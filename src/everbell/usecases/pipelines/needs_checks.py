@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
+from typing import NamedTuple
 
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Definition, Job, needed_names
@@ -18,6 +19,13 @@ Changes = Sequence[tuple[Draft, Job | None]]
 """Drafts of one project, each with the stored job that it replaces."""
 
 
+class _Link(NamedTuple):
+    """A job, and the name of a job that it needs."""
+
+    job: Job
+    needed_name: str
+
+
 async def refuse_bad_needs(
     services: Services, project_id: int, changes: Changes, removed: Collection[str] = ()
 ) -> None:
@@ -27,48 +35,90 @@ async def refuse_bad_needs(
     allowed. Simultaneous changes can still create a cycle; its runs give up after their wait.
     """
     drafts = {draft.definition.name: draft for draft, _ in changes}
-    gone = {*removed, *(job.name for _, job in changes if job is not None)}
-    known = await _reachable(services, project_id, changes, gone)
-    for draft, job in changes:
-        before = () if job is None else needed_names(job.definition)
-        for at, name in enumerate(needed_names(draft.definition)):
-            is_changed = name not in before or name in drafts
-            if is_changed and name in known and not _has_schedule(known[name]):
+    # The stored jobs with these names are deleted or replaced, so their definitions don't count.
+    outdated_names = {job.name for _, job in changes if job is not None}
+    outdated_names.update(removed)
+    definitions = await _reachable(services, project_id, changes, outdated_names)
+    _refuse_unscheduled_needs(changes, drafts, definitions)
+    await _refuse_removed_schedules(services, project_id, changes, outdated_names)
+    await _refuse_cycle(services, drafts, definitions)
+
+
+def _refuse_unscheduled_needs(
+    changes: Changes, draft_names: Collection[str], definitions: Mapping[str, Definition]
+) -> None:
+    """Refuse a need for a job without a schedule, if the change adds the need or has that job."""
+    for draft, stored_job in changes:
+        stored_needs = () if stored_job is None else needed_names(stored_job.definition)
+        for index, name in enumerate(needed_names(draft.definition)):
+            is_changed = name not in stored_needs or name in draft_names
+            if is_changed and name in definitions and not _has_schedule(definitions[name]):
                 message = f"names `{name:.80}`, which has no schedule"
                 hint = "give that job a schedule, or let it start this one with `then`"
-                raise _refusal(draft, f"/needs/jobs/{at}", message, hint)
-    for draft, job in changes:
-        if job is not None and _has_schedule(job.definition) > _has_schedule(draft.definition):
-            for other in await services.store.needing_jobs(project_id, job.name, LOOKUPS_MAX):
-                if other.name not in gone and not other.copy_of:
-                    message = f"can't be removed, because `{other.name:.80}` needs this job"
-                    raise _refusal(draft, "/schedule", message, "disable the job instead")
-    links = {name: needed_names(definition) for name, definition in known.items()}
-    if any(links.values()) and (cycle := await services.offload.run(find_cycle, links)):
-        first = next((at for at, name in enumerate(cycle) if name in drafts), None)
-        if first is not None:
-            cycle = [*cycle[first:], *cycle[: first + 1]]
-            pointer = f"/needs/jobs/{links[cycle[0]].index(cycle[1])}"
-            message = "forms a cycle: " + " needs ".join(cycle)
-            raise _refusal(drafts[cycle[0]], pointer, message, "none of these jobs could start")
+                raise _refusal(draft, f"/needs/jobs/{index}", message, hint)
+
+
+async def _refuse_removed_schedules(
+    services: Services, project_id: int, changes: Changes, outdated_names: Collection[str]
+) -> None:
+    """Refuse to remove the schedule of a job that a job outside the change needs."""
+    for draft, stored_job in changes:
+        if stored_job is None:
+            continue
+        loses_schedule = _has_schedule(stored_job.definition) and not _has_schedule(
+            draft.definition
+        )
+        if not loses_schedule:
+            continue
+        dependents = await services.store.needing_jobs(project_id, stored_job.name, LOOKUPS_MAX)
+        for dependent in dependents:
+            if dependent.name not in outdated_names and not dependent.copy_of:
+                message = f"can't be removed, because `{dependent.name:.80}` needs this job"
+                raise _refusal(draft, "/schedule", message, "disable the job instead")
+
+
+async def _refuse_cycle(
+    services: Services, drafts: Mapping[str, Draft], definitions: Mapping[str, Definition]
+) -> None:
+    """Search for one cycle of needs, and refuse it if a draft is part of it."""
+    needs_by_name = {name: needed_names(definition) for name, definition in definitions.items()}
+    if not any(needs_by_name.values()):
+        return
+    cycle = await services.offload.run(find_cycle, needs_by_name)
+    draft_name = next((name for name in cycle if name in drafts), None)
+    if draft_name is None:
+        return
+    # The error is about the draft, so the path begins and ends there.
+    start = cycle.index(draft_name)
+    path = [*cycle[start:], *cycle[:start], draft_name]
+    need_index = needs_by_name[draft_name].index(path[1])
+    pointer = f"/needs/jobs/{need_index}"
+    message = "forms a cycle: " + " needs ".join(path)
+    raise _refusal(drafts[draft_name], pointer, message, "none of these jobs could start")
 
 
 async def _reachable(
-    services: Services, project_id: int, changes: Changes, gone: Collection[str]
+    services: Services, project_id: int, changes: Changes, outdated_names: Collection[str]
 ) -> dict[str, Definition]:
-    """Return the drafts and all jobs that they need, directly or not, by name."""
-    known = {draft.definition.name: draft.definition for draft, _ in changes}
-    asked = {*known, *gone}
-    latest = list(known.values())
-    while len(asked) < LOOKUPS_MAX + len(changes) + len(gone):
-        names = sorted({name for it in latest for name in needed_names(it)} - asked)[:LOOKUPS_MAX]
-        if not names:
+    """Return the drafts and all jobs that they need, directly or not, by name.
+
+    Each query reads one more level: the jobs that those of the previous level need.
+    """
+    definitions = {draft.definition.name: draft.definition for draft, _ in changes}
+    seen_names = {*definitions, *outdated_names}
+    # The names of the change need no lookup, so they don't use up the limit.
+    max_names = LOOKUPS_MAX + len(changes) + len(outdated_names)
+    level = list(definitions.values())
+    while len(seen_names) < max_names:
+        needed = {name for definition in level for name in needed_names(definition)}
+        new_names = sorted(needed - seen_names)[:LOOKUPS_MAX]
+        if not new_names:
             break
-        asked.update(names)
-        found = await services.store.named_jobs([(project_id, name) for name in names])
-        latest = [job.definition for job in found if job.name not in known]
-        known |= {it.name: it for it in latest}
-    return known
+        seen_names.update(new_names)
+        stored_jobs = await services.store.named_jobs([(project_id, name) for name in new_names])
+        level = [job.definition for job in stored_jobs if job.name not in definitions]
+        definitions |= {definition.name: definition for definition in level}
+    return definitions
 
 
 def _has_schedule(definition: Definition) -> bool:
@@ -81,36 +131,39 @@ def _refusal(draft: Draft, pointer: str, message: str, hint: str) -> ValidationE
 
 async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
     """Return what may surprise about jobs that need or are needed. They needn't be stored yet."""
-    pairs = [(job, name) for job in jobs for name in needed_names(job.definition)]
-    pairs = [*pairs, *await _needing(services, jobs)][:LOOKUPS_MAX]
-    if not pairs:
+    links = [_Link(job, name) for job in jobs for name in needed_names(job.definition)]
+    links += await _links_to(services, jobs)
+    links = links[:LOOKUPS_MAX]
+    if not links:
         return []
-    stored = await services.store.named_jobs([(job.project_id, name) for job, name in pairs])
-    named = {(job.project_id, job.name): job for job in (*stored, *jobs)}
+    stored_jobs = await services.store.named_jobs([(job.project_id, name) for job, name in links])
+    # ``jobs`` come last, so that they replace their stored versions.
+    jobs_by_name = {(job.project_id, job.name): job for job in (*stored_jobs, *jobs)}
     days = services.settings.engine.history_days
     now_us = services.clock.now_us()
 
-    def warnings() -> list[str]:
-        texts = (
-            text
-            for job, name in pairs
-            for text in warnings_of(job, name, named.get((job.project_id, name)), now_us, days)
-        )
-        return list(islice(texts, WARNINGS_MAX))
+    def all_warnings() -> Iterator[str]:
+        for job, name in links:
+            needed_job = jobs_by_name.get((job.project_id, name))
+            yield from warnings_of(job, name, needed_job, now_us, days)
 
-    return await services.offload.run(warnings)
+    def first_warnings() -> list[str]:
+        return list(islice(all_warnings(), WARNINGS_MAX))
+
+    return await services.offload.run(first_warnings)
 
 
-async def _needing(services: Services, jobs: Sequence[Job]) -> list[tuple[Job, str]]:
-    """Return other jobs that need one of these, each with the name of that one."""
+async def _links_to(services: Services, jobs: Sequence[Job]) -> list[_Link]:
+    """Return the needs of other jobs that name one of these jobs."""
     names = {(job.project_id, job.name) for job in jobs}
-    ids = {job.id for job in jobs}
-    only = jobs[0].name if len(jobs) == 1 else None
-    return [
-        (other, name)
-        for project_id in sorted({job.project_id for job in jobs})
-        for other in await services.store.needing_jobs(project_id, only, LOOKUPS_MAX)
-        if other.id not in ids and not other.copy_of
-        for name in needed_names(other.definition)
-        if (project_id, name) in names
-    ]
+    job_ids = {job.id for job in jobs}
+    # Without a name, one query returns the project's jobs that have any needs.
+    only_name = jobs[0].name if len(jobs) == 1 else None
+    links = []
+    for project_id in sorted({job.project_id for job in jobs}):
+        for dependent in await services.store.needing_jobs(project_id, only_name, LOOKUPS_MAX):
+            if dependent.id in job_ids or dependent.copy_of:
+                continue
+            needed = needed_names(dependent.definition)
+            links += [_Link(dependent, name) for name in needed if (project_id, name) in names]
+    return links

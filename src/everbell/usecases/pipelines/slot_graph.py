@@ -69,73 +69,100 @@ async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
     """
     if not is_of_slot(key):
         return Graph({}, is_complete=True)
-    slots = [(job, key.slot_us)]
-    seen = {job.id}
-    for step, slot_us in slots:
-        end_us = _next_slot_us(step, slot_us)
-        for other in await needing(store, step, STEPS_MAX) if len(slots) <= STEPS_MAX else ():
-            own_us = _next_slot_us(other, slot_us - 1)
-            is_within = own_us is not None and (end_us is None or own_us < end_us)
-            if own_us is not None and is_within and other.enabled and other.id not in seen:
-                seen.add(other.id)
-                slots += [(other, own_us)] if own_us > other.created_us else []
+    slots = await _with_waiting_slots(store, job, key.slot_us)
     if len(slots) == 1 and job.definition.needs is None:
         return Graph({}, is_complete=True)
     steps: dict[StepKey, Step] = {}
-    found = await read_slots(store, slots[: STEPS_MAX // 2])
-    is_complete = len(slots) == len(found)
-    while found := list({key_of(it): it for it in found if key_of(it) not in steps}.values()):
+    # Half of the steps are left for the slots that these need. Each pass adds one level of those.
+    level = await read_slots(store, slots[: STEPS_MAX // 2])
+    is_complete = len(slots) == len(level)
+    while True:
+        unseen = {key_of(need): need for need in level if key_of(need) not in steps}
+        if not unseen:
+            return Graph(steps, is_complete)
         room = STEPS_MAX - len(steps)
-        found, is_complete = found[:room], is_complete and len(found) <= room
-        steps |= {key_of(need): Step(need) for need in found}
-        jobs = {it.id: it for it in await store.get_jobs([need.job_id for need in found])}
-        known = [it for it in found if it.job_id in jobs and it.slot_us is not None]
-        asked = [(jobs[it.job_id], RunKey(it.slot_us or 0, it.job_id)) for it in known]
-        answers = await read_needs(store, asked)
-        for need, needs in zip(known, answers, strict=True):
-            steps[key_of(need)] = Step(need, tuple(map(key_of, needs)))
-        found = [need for needs in answers for need in needs] if room > 0 else []
-    return Graph(steps, is_complete)
+        if len(unseen) > room:
+            is_complete = False
+        level = await _add_steps(store, steps, list(unseen.values())[:room])
+
+
+async def _with_waiting_slots(store: Store, job: Job, slot_us: int) -> list[tuple[Job, int]]:
+    """Return a slot, and the first slot of each job that waits for it, directly or not."""
+    slots = [(job, slot_us)]
+    seen_ids = {job.id}
+    for needed_job, needed_us in slots:  # the list grows meanwhile
+        if len(slots) > STEPS_MAX:
+            break
+        end_us = _next_slot_us(needed_job, needed_us)
+        for dependent in await needing(store, needed_job, STEPS_MAX):
+            dependent_us = _next_slot_us(dependent, needed_us - 1)
+            if dependent_us is None or not dependent.enabled or dependent.id in seen_ids:
+                continue
+            if end_us is not None and dependent_us >= end_us:
+                continue  # it needs a later slot
+            seen_ids.add(dependent.id)
+            if dependent_us > dependent.created_us:
+                slots.append((dependent, dependent_us))
+    return slots
+
+
+async def _add_steps(store: Store, steps: dict[StepKey, Step], level: list[Need]) -> list[Need]:
+    """Add a step for each slot of ``level`` to ``steps``; return what these slots need."""
+    for need in level:
+        steps[key_of(need)] = Step(need)
+    jobs = {job.id: job for job in await store.get_jobs([need.job_id for need in level])}
+    with_slot = [need for need in level if need.job_id in jobs and need.slot_us is not None]
+    runs = [(jobs[need.job_id], RunKey(need.slot_us or 0, need.job_id)) for need in with_slot]
+    needs_by_run = await read_needs(store, runs)
+    next_level = []
+    for need, needs in zip(with_slot, needs_by_run, strict=True):
+        steps[key_of(need)] = Step(need, tuple(map(key_of, needs)))
+        next_level += needs
+    return next_level
 
 
 async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
     """Return the runs that gave up waiting for the slot of a run, directly or through others."""
-    found: list[tuple[Run, Job]] = []
+    given_up: list[tuple[Run, Job]] = []
     waiting = deque([(job, key.slot_us)] if is_of_slot(key) else [])
     seen = {(job.id, key.slot_us)}
-    while waiting and len(found) <= RETRIES_MAX and len(seen) <= SEARCHED_MAX:
-        step, slot_us = waiting.popleft()
-        for other in await needing(store, step, SEARCHED_MAX):
-            if len(found) > RETRIES_MAX:
+    while waiting and len(given_up) <= RETRIES_MAX and len(seen) <= SEARCHED_MAX:
+        needed_job, slot_us = waiting.popleft()
+        for dependent in await needing(store, needed_job, SEARCHED_MAX):
+            if len(given_up) > RETRIES_MAX:
                 break
-            for run in await _slots_behind(store, step, slot_us, other):
-                if (other.id, run.key.slot_us) not in seen:
-                    seen.add((other.id, run.key.slot_us))
-                    waiting.append((other, run.key.slot_us))
-                    found += [(run, other)] if has_given_up(run) and not other.quarantined else []
-    return Downstream(found[:RETRIES_MAX], bool(waiting) or len(found) > RETRIES_MAX)
+            for run in await _slots_behind(store, needed_job, slot_us, dependent):
+                if (dependent.id, run.key.slot_us) not in seen:
+                    seen.add((dependent.id, run.key.slot_us))
+                    waiting.append((dependent, run.key.slot_us))
+                    if has_given_up(run) and not dependent.quarantined:
+                        given_up.append((run, dependent))
+    has_more = bool(waiting) or len(given_up) > RETRIES_MAX
+    return Downstream(given_up[:RETRIES_MAX], has_more)
 
 
-async def _slots_behind(store: Store, job: Job, slot_us: int, other: Job) -> list[Run]:
-    """Return the deciding runs of the slots of ``other`` that need a slot of a job, and that wait
-    for it or have given up at some time.
+async def _slots_behind(store: Store, job: Job, slot_us: int, dependent: Job) -> list[Run]:
+    """Return the deciding runs of the slots of ``dependent`` that need a slot of a job.
+
+    Only those slots count that wait for it, or have given up at some time.
     """
     end_us = _next_slot_us(job, slot_us)
     from_us = await _first_replaced_us(store, job, slot_us)
-    where = RunFilter(job_id=other.id, from_us=from_us, to_us=end_us and end_us - 1, future=False)
+    to_us = end_us - 1 if end_us else end_us
+    where = RunFilter(job_id=dependent.id, from_us=from_us, to_us=to_us, future=False)
     slots: dict[int, list[Run]] = {}
     for run in reversed(await store.list_runs(where, 2 * SEARCHED_MAX)):
         if is_of_slot(run.key):
             slots.setdefault(run.key.slot_us, []).append(run)
     runs = [
-        deciding_run(runs)
-        for runs in slots.values()
-        if any(has_given_up(it) or it.state not in FINAL for it in runs)
+        deciding_run(slot_runs)
+        for slot_runs in slots.values()
+        if any(has_given_up(run) or run.state not in FINAL for run in slot_runs)
     ]
-    answers = await read_needs(store, [(other, run.key) for run in runs])
+    needs_by_run = await read_needs(store, [(dependent, run.key) for run in runs])
     return [
         run
-        for run, needs in zip(runs, answers, strict=True)
+        for run, needs in zip(runs, needs_by_run, strict=True)
         if any((need.job_id, need.slot_us) == (job.id, slot_us) for need in needs)
     ]
 
@@ -172,9 +199,11 @@ async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
 
 def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
     """Return a time such as ``02:00 CET``, with its date unless that is today."""
-    at, now = (datetime.fromtimestamp(it // US, zone) for it in (at_us, now_us))
-    day = "" if at.date() == now.date() else f"{at:%Y-%m-%d} "
-    return f"{day}{at:%H:%M}{f':{at:%S}' if at.second else ''} {at:%Z}"
+    moment = datetime.fromtimestamp(at_us // US, zone)
+    today = datetime.fromtimestamp(now_us // US, zone).date()
+    day = "" if moment.date() == today else f"{moment:%Y-%m-%d} "
+    seconds = f":{moment:%S}" if moment.second else ""
+    return f"{day}{moment:%H:%M}{seconds} {moment:%Z}"
 
 
 async def repair_hint(store: Store, job: Job, run: Run) -> str:
