@@ -23,7 +23,11 @@ def ntp_state() -> bool | None:
         answer: int = ctypes.pythonapi.adjtimex(state)  # all symbols of this process, also libc's
     except AttributeError:
         return None
-    if answer < 0 or abs(_TIMEX.unpack_from(state)[-1] - time.time()) >= 2:
+    if answer < 0:
+        return None
+    *_, kernel_time_s = _TIMEX.unpack_from(state)
+    # The kernel's time is read in whole seconds, so the same clock can differ by one.
+    if abs(kernel_time_s - time.time()) >= 2:
         return None
     return answer != _TIME_ERROR
 
@@ -53,10 +57,10 @@ class SystemClock:
         if seconds <= 0:
             await asyncio.sleep(0)
             return
-        end = time.monotonic() + seconds
+        end_s = time.monotonic() + seconds
         # A loop timer may fire up to its resolution too early.
-        while (left := end - time.monotonic()) > 0:  # noqa: ASYNC110  (it is the clock)
-            await asyncio.sleep(left)
+        while (left_s := end_s - time.monotonic()) > 0:  # noqa: ASYNC110  (it is the clock)
+            await asyncio.sleep(left_s)
 
 
 def thread_cpu_s() -> float:

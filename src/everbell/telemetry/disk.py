@@ -92,8 +92,10 @@ class DatabaseDisk:
             usage = shutil.disk_usage(self._directory)
         except OSError:  # if the disk is gone, writes fail, which is a problem of its own
             return []
-        limit = min(LOW_BYTES, usage.total * LOW_SHARE)
-        self._is_low = usage.free < limit * (RECOVERY_FACTOR if self._is_low else 1)
+        limit_bytes = min(LOW_BYTES, usage.total * LOW_SHARE)
+        if self._is_low:
+            limit_bytes *= RECOVERY_FACTOR
+        self._is_low = usage.free < limit_bytes
         free = f"{usage.free / 1e6:,.0f} MB are free on the disk of {self._directory}"
         if usage.free < 2 * RESERVE_BYTES and Reserve(self._directory).is_released:
             self._is_low = True

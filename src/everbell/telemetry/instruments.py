@@ -56,27 +56,27 @@ class _Metered:
         return _Metered(self._store.audited(entry), self._clock, self._metrics)
 
     def __getattr__(self, name: str) -> Any:
-        verb = getattr(self._store, name)
-        if not iscoroutinefunction(verb):
-            return verb
-        timed = self._timed(name, verb)
+        attribute = getattr(self._store, name)
+        if not iscoroutinefunction(attribute):
+            return attribute
+        timed = self._timed(name, attribute)
         setattr(self, name, timed)
         return timed
 
-    def _timed(self, name: str, verb: Callable[..., Any]) -> Callable[..., Any]:
+    def _timed(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         monotonic = self._clock.monotonic
         record = self._metrics.on_store_call
 
         async def call(*args: Any, **kwargs: Any) -> Any:
-            begun = monotonic()
+            start_s = monotonic()
             failed = False
             try:
-                return await verb(*args, **kwargs)
+                return await method(*args, **kwargs)
             except StoreError:
                 failed = True
                 raise
             finally:
-                record(name, monotonic() - begun, failed=failed)
+                record(name, monotonic() - start_s, failed=failed)
 
         return call
 
@@ -85,6 +85,6 @@ async def watch_loop(clock: Clock, metrics: Metrics, awake: Callable[[], Awaitab
     """Measure how late the event loop wakes this task: once a second, unless the node rests."""
     while True:
         await awake()
-        begun = clock.monotonic()
+        start_s = clock.monotonic()
         await clock.sleep(LAG_PERIOD_S)
-        metrics.lag.add(max(clock.monotonic() - begun - LAG_PERIOD_S, 0.0))
+        metrics.lag.add(max(clock.monotonic() - start_s - LAG_PERIOD_S, 0.0))

@@ -49,10 +49,10 @@ class SystemLoad:
     def memory_bytes(self) -> tuple[int, int]:
         """Return the machine's memory, and how much of it is free for programs; 0 = unknown."""
         try:
-            found = psutil.virtual_memory()
+            memory = psutil.virtual_memory()
         except (OSError, psutil.Error):
             return self._memory
-        self._memory = int(found.total), int(found.available)
+        self._memory = int(memory.total), int(memory.available)
         return self._memory
 
 
@@ -60,12 +60,12 @@ def _descendants(process: psutil.Process) -> list[int]:
     """Return the ids of all processes below one. On Linux, this needs no list of all processes."""
     if not Path(f"/proc/{process.pid}/task/{process.pid}/children").exists():
         return [child.pid for child in process.children(recursive=True)]
-    found = [process.pid]
-    for pid in found:
+    pids = [process.pid]
+    for pid in pids:
         with contextlib.suppress(OSError):  # it has ended meanwhile
             for task in Path(f"/proc/{pid}/task").iterdir():
-                found += map(int, (task / "children").read_bytes().split())
-    return found[1:]
+                pids += map(int, (task / "children").read_bytes().split())
+    return pids[1:]
 
 
 def _rss_of(pid: int) -> int:

@@ -41,16 +41,16 @@ def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = Non
     file can't be opened. May be called again; the last call wins.
     """
     target = stream if stream is not None else sys.stderr
-    text = log.format == "text" or (log.format == "auto" and target.isatty())
+    is_text = log.format == "text" or (log.format == "auto" and target.isatty())
     handlers: list[logging.Handler] = [logging.StreamHandler(target)]
-    handlers[0].setFormatter(_formatter(text=text, colors=text and target.isatty()))
+    handlers[0].setFormatter(_formatter(text=is_text, colors=is_text and target.isatty()))
     if log.file:
         path = Path(directory) / Path(log.file).expanduser()
         handlers.append(_file_handler(path, text=log.format == "text"))
     root = logging.getLogger()
-    for old in root.handlers[:]:
-        root.removeHandler(old)
-        old.close()
+    for old_handler in root.handlers[:]:
+        root.removeHandler(old_handler)
+        old_handler.close()
     for handler in handlers:
         root.addHandler(handler)
     root.setLevel(_LEVELS[log.level])
@@ -62,16 +62,16 @@ class LogFile(logging.handlers.RotatingFileHandler):
     def reopen(self) -> None:
         """Open the file again; keep writing to the old one if that fails."""
         with self.lock or contextlib.nullcontext():
-            old = self.stream
+            old_stream = self.stream
             try:
                 self.stream = self._open()
             except OSError as error:
-                self.stream = old
+                self.stream = old_stream
                 problem = error.strerror or str(error)
                 get_logger(__name__).warning("can't reopen %s: %s", self.baseFilename, problem)
             else:
-                if old is not None:
-                    old.close()
+                if old_stream is not None:
+                    old_stream.close()
 
 
 def reopen_files() -> None:
@@ -147,16 +147,16 @@ def _formatter(*, text: bool, colors: bool) -> logging.Formatter:
         structlog.stdlib.PositionalArgumentsFormatter(),
         structlog.processors.StackInfoRenderer(),
     ]
-    last: list[structlog.typing.Processor]
+    renderers: list[structlog.typing.Processor]
     if text:
         # The default shows local variables, which contain data of jobs.
         plain = structlog.dev.plain_traceback
-        last = [
+        renderers = [
             structlog.dev.ConsoleRenderer(colors=colors, pad_event_to=0, exception_formatter=plain)
         ]
     else:
-        last = [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
+        renderers = [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
     meta = structlog.stdlib.ProcessorFormatter.remove_processors_meta
     hide = cast("structlog.typing.Processor", _hide_secrets)  # comes after the renderer
-    processors = [meta, *last, hide]
+    processors = [meta, *renderers, hide]
     return structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=processors)

@@ -182,7 +182,8 @@ class Metrics:
         """Count a database call."""
         histogram = self.store.get(verb)
         if histogram is None:
-            histogram = self.store[verb] = Histogram(STORE_S)
+            histogram = Histogram(STORE_S)
+            self.store[verb] = histogram
         histogram.add(seconds)
         if failed:
             self.store_errors[verb] += 1
@@ -199,14 +200,19 @@ def destination_class(url: str) -> str:
         host = urlsplit(url).hostname or ""
         address = ipaddress.ip_address(host)
     except ValueError:
-        return "loopback" if url.split("/")[2:3] and _is_localhost(url) else "name"
+        return "loopback" if _is_localhost(url) else "name"
     if address.is_loopback:
         return "loopback"
     return "public" if address.is_global else "private"
 
 
 def _is_localhost(url: str) -> bool:
-    host = url.split("/")[2].rpartition("@")[2].partition(":")[0].lower()
+    parts = url.split("/")
+    if len(parts) < 3:
+        return False
+    authority = parts[2]  # scheme://user@host:port/path
+    host_and_port = authority.rpartition("@")[2]
+    host = host_and_port.partition(":")[0].lower()
     return host == "localhost" or host.endswith(".localhost")
 
 
@@ -263,109 +269,126 @@ class Exposition:
 
     def _health(self) -> Iterable[Metric]:
         jobs = self._jobs
-        head = ("project", "job")
+        labels = ("project", "job")
 
         def by_name(values: Mapping[int, float]) -> dict[tuple[str, str], float]:
-            return {jobs.names[job]: value for job, value in values.items() if job in jobs.names}
+            return {
+                jobs.names[job_id]: value
+                for job_id, value in values.items()
+                if job_id in jobs.names
+            }
 
         yield _gauge("jobs_need_attention", "Jobs that need attention.", (), {(): jobs.attention})
-        causes = {
-            (*jobs.names[it.job.id], it.code): max(jobs.now_us - it.since_us, 0) // US
-            for it in jobs.problems
-            if it.job.id in jobs.names
-        }
+        causes = {}
+        failures = dict(jobs.failures)
+        stalls = {}
+        for problem in jobs.problems:
+            job_id = problem.job.id
+            age_s = (jobs.now_us - problem.since_us) // US
+            if job_id in jobs.names:
+                project, job = jobs.names[job_id]
+                causes[project, job, problem.code] = max(age_s, 0)
+            if problem.failures:
+                failures[job_id] = problem.failures
+            if problem.is_stall:
+                stalls[job_id] = age_s
         text = "Seconds since a job's work failed or was due, of jobs that need attention."
-        yield _gauge("job_attention_seconds", text, (*head, "cause"), causes)
-        failures = {it.job.id: it.failures for it in jobs.problems if it.failures}
+        yield _gauge("job_attention_seconds", text, (*labels, "cause"), causes)
         text = "Failed runs in a row, of jobs whose last run failed."
-        yield _gauge("job_failures", text, head, by_name({**jobs.failures, **failures}))
-        stalls = {
-            it.job.id: (jobs.now_us - it.since_us) // US for it in jobs.problems if it.is_stall
-        }
+        yield _gauge("job_failures", text, labels, by_name(failures))
         text = "Seconds since the overdue work was due, of stalled jobs."
-        yield _gauge("job_stalled_seconds", text, head, by_name(stalls))
-        times = {job: at_us / US for job, at_us in jobs.successes_us.items()}
+        yield _gauge("job_stalled_seconds", text, labels, by_name(stalls))
+        times = {job_id: at_us / US for job_id, at_us in jobs.successes_us.items()}
         text = "When a job last succeeded; 0 = not within the history."
-        yield _gauge("job_last_success_timestamp_seconds", text, head, by_name(times))
+        yield _gauge("job_last_success_timestamp_seconds", text, labels, by_name(times))
 
     def _runs(self) -> Iterable[Metric]:
-        m = self._metrics
-        runs = _from_zero(m.runs, FINAL, get_args(Trigger))
+        metrics = self._metrics
+        runs = _from_zero(metrics.runs, FINAL, get_args(Trigger))
         yield _counter("runs", "Slots and runs with a final state.", ("state", "trigger"), runs)
-        if m.by_job is not None:
-            known = (self._jobs.names.get(job_id) for job_id in self._jobs.successes_us)
-            by_name = Counter({(*name, state): 0 for name in known if name for state in FINAL})
-            for (job_id, state), count in m.by_job.items():
+        if metrics.by_job is not None:
+            # These series start at 0, for the same reason as in ``_from_zero``.
+            by_name: Counter[tuple[str, str, str]] = Counter()
+            for job_id in self._jobs.successes_us:
+                if name := self._jobs.names.get(job_id):
+                    by_name.update({(*name, state): 0 for state in FINAL})
+            for (job_id, state), count in metrics.by_job.items():
                 project, job = self._jobs.names.get(job_id, ("", "other"))
                 by_name[project, job, state] += count
             by_job = ("project", "job", "state")
             yield _counter("job_runs", "Runs with a final state, by job.", by_job, by_name)
-        yield _counter("claims", "Runs claimed.", (), {(): m.claims})
-        yield _counter("retries", "Attempts that were retried.", (), {(): m.retries})
-        yield _counter("late_results", "Late results that were refused.", (), {(): m.refused})
-        calls = _from_zero(m.calls, _KINDS, _OUTCOMES)
+        yield _counter("claims", "Runs claimed.", (), {(): metrics.claims})
+        yield _counter("retries", "Attempts that were retried.", (), {(): metrics.retries})
+        yield _counter("late_results", "Late results that were refused.", (), {(): metrics.refused})
+        calls = _from_zero(metrics.calls, _KINDS, _OUTCOMES)
         yield _counter("actions", "Actions performed.", ("kind", "state"), calls)
-        head = ("destination", "answer")
-        yield _counter(
-            "callbacks", "HTTP callbacks.", head, _from_zero(m.callbacks, _PLACES, _ANSWERS)
-        )
+        labels = ("destination", "answer")
+        callbacks = _from_zero(metrics.callbacks, _PLACES, _ANSWERS)
+        yield _counter("callbacks", "HTTP callbacks.", labels, callbacks)
         yield _histogram(
-            "lateness_seconds", "Time from when a run was due to its start.", m.lateness
+            "lateness_seconds", "Time from when a run was due to its start.", metrics.lateness
         )
-        yield _histogram("duration_seconds", "Duration of attempts.", m.duration)
+        yield _histogram("duration_seconds", "Duration of attempts.", metrics.duration)
 
-    def _gauges(self, now: Reading) -> Iterable[Metric]:
+    def _gauges(self, reading: Reading) -> Iterable[Metric]:
         yield _gauge("node_info", "This node.", ("version",), {(self._version,): 1})
         for name, text, value in (
-            ("live_runs", "Running runs.", now.live),
-            ("workers", "Maximum number of concurrent runs.", now.workers),
-            ("lease_age_seconds", "Time since the lease was renewed.", now.lease_age_s),
-            ("lease_seconds", "Duration of a lease.", now.lease_s),
-            ("throttled", "Whether the node takes no new runs.", now.throttled),
-            ("followers", "Clients following run output.", now.followers),
-            ("callbacks_waiting", "Callbacks that wait for a rate limit.", now.rate_limited),
+            ("live_runs", "Running runs.", reading.live),
+            ("workers", "Maximum number of concurrent runs.", reading.workers),
+            ("lease_age_seconds", "Time since the lease was renewed.", reading.lease_age_s),
+            ("lease_seconds", "Duration of a lease.", reading.lease_s),
+            ("throttled", "Whether the node takes no new runs.", reading.throttled),
+            ("followers", "Clients following run output.", reading.followers),
+            ("callbacks_waiting", "Callbacks that wait for a rate limit.", reading.rate_limited),
         ):
             yield _gauge(name, text, (), {(): value})
-        queues = {("timer",): now.timed, ("worker",): now.waiting, ("store",): now.ending}
-        yield _gauge("queue_length", "Waiting runs, by what they wait for.", ("for",), queues)
-        healthy = {(name,): int(good) for name, good in now.healthy.items()}
-        healthy |= {
-            (old,): healthy[new,] for new, old in RENAMED_SERVICES.items() if (new,) in healthy
+        queues = {
+            ("timer",): reading.timed,
+            ("worker",): reading.waiting,
+            ("store",): reading.ending,
         }
+        yield _gauge("queue_length", "Waiting runs, by what they wait for.", ("for",), queues)
+        healthy = {(name,): int(is_healthy) for name, is_healthy in reading.healthy.items()}
+        for name, old_name in RENAMED_SERVICES.items():
+            if name in reading.healthy:
+                healthy[(old_name,)] = int(reading.healthy[name])
         yield _gauge("service_healthy", "Whether a component is healthy.", ("service",), healthy)
-        states = Counter[str](now.breakers)
-        shown = {(state,): states[state] for state in ("closed", "half_open", "open")}
+        states = Counter[str](reading.breakers)
+        destinations = {(state,): states[state] for state in ("closed", "half_open", "open")}
         text = "Destinations, by state of their circuit breaker."
-        yield _gauge("destinations", text, ("breaker",), shown)
+        yield _gauge("destinations", text, ("breaker",), destinations)
 
     def _long_runs(self) -> Iterable[Metric]:
         running: Counter[tuple[str, str]] = Counter()
         blocked: Counter[tuple[str, str]] = Counter()
-        for one in self._jobs.long:
-            name = self._jobs.names.get(one.run.key.job_id, ("", "other"))
-            running[name] = max(running[name], round(one.running_s))
-            blocked[name] = max(blocked[name], one.blocked)
-        head = ("project", "job")
+        for long_run in self._jobs.long:
+            name = self._jobs.names.get(long_run.run.key.job_id, ("", "other"))
+            running[name] = max(running[name], round(long_run.running_s))
+            blocked[name] = max(blocked[name], long_run.blocked)
+        labels = ("project", "job")
         text = "Seconds that a run has taken, where that is much longer than usual."
-        yield _gauge("long_run_seconds", text, head, running)
+        yield _gauge("long_run_seconds", text, labels, running)
         text = "Slots that such a run has blocked."
-        yield _gauge("long_run_blocked_slots", text, head, blocked)
+        yield _gauge("long_run_blocked_slots", text, labels, blocked)
 
     def _interfaces(self) -> Iterable[Metric]:
-        m = self._metrics
-        head = ("method", "route", "status")
-        requests = {(a, b, str(c)): count for (a, b, c), count in m.requests.items()}
-        yield _counter("api_requests", "Responses of the API.", head, requests)
+        metrics = self._metrics
+        labels = ("method", "route", "status")
+        requests = {
+            (method, route, str(status)): count
+            for (method, route, status), count in metrics.requests.items()
+        }
+        yield _counter("api_requests", "Responses of the API.", labels, requests)
         from prometheus_client.core import HistogramMetricFamily
 
         help_text = "Duration of database calls, including waits."
         family = HistogramMetricFamily("everbell_store_seconds", help_text, labels=["verb"])
-        for verb, histogram in sorted(m.store.items()):
+        for verb, histogram in sorted(metrics.store.items()):
             family.add_metric([verb], histogram.buckets(), histogram.total)
         yield family
-        errors = {(verb,): m.store_errors[verb] for verb in m.store}
+        errors = {(verb,): metrics.store_errors[verb] for verb in metrics.store}
         yield _counter("store_errors", "Failed database calls.", ("verb",), errors)
-        yield _histogram("loop_lag_seconds", "Delay of the event loop.", m.lag)
+        yield _histogram("loop_lag_seconds", "Delay of the event loop.", metrics.lag)
 
 
 def _from_zero(counts: Counter[tuple[str, str]], *labels: Iterable[str]) -> object:

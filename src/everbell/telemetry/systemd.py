@@ -31,19 +31,21 @@ class Supervisor:
         if self._address.startswith("@"):
             self._address = "\0" + self._address[1:]
         self.watchdog_s = 0.0
-        mine = env.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        period = env.get("WATCHDOG_USEC", "")
-        if self._address and mine and period.isascii() and period.isdigit():
-            self.watchdog_s = int(period) / 1_000_000
+        is_watched = env.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        period_us = env.get("WATCHDOG_USEC", "")
+        if self._address and is_watched and period_us.isascii() and period_us.isdigit():
+            self.watchdog_s = int(period_us) / 1_000_000
 
     def notify(self, *lines: str) -> None:
         """Send assignments such as ``READY=1``. Errors are only logged."""
         if not self._address:
             return
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as out:
-                out.setblocking(False)
-                out.sendto("\n".join(lines).encode(), self._address)
+            with socket.socket(
+                socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC
+            ) as connection:
+                connection.setblocking(False)
+                connection.sendto("\n".join(lines).encode(), self._address)
         except (OSError, ValueError) as error:
             log.warning("could not notify systemd of %s: %s", lines[0], error)
 
@@ -56,23 +58,23 @@ class Supervisor:
         )
 
     @contextlib.contextmanager
-    def watching(self, clock: Clock, well: Callable[[], bool]) -> Iterator[None]:
+    def watching(self, clock: Clock, is_healthy: Callable[[], bool]) -> Iterator[None]:
         """Run ``watch`` during a block. Include the shutdown, or the watchdog cuts that short."""
-        task = asyncio.get_running_loop().create_task(self.watch(clock, well))
+        task = asyncio.get_running_loop().create_task(self.watch(clock, is_healthy))
         try:
             yield
         finally:
             task.cancel()
 
-    async def watch(self, clock: Clock, well: Callable[[], bool]) -> None:
-        """Notify the watchdog twice per period while ``well`` returns True, until cancelled.
+    async def watch(self, clock: Clock, is_healthy: Callable[[], bool]) -> None:
+        """Notify the watchdog twice per period while ``is_healthy`` returns True, until cancelled.
 
         It runs on the node's event loop, so that a node whose loop hangs is restarted.
         """
         if not self.watchdog_s:
             await asyncio.get_running_loop().create_future()
         while True:
-            if well():
+            if is_healthy():
                 self.notify("WATCHDOG=1")
             await clock.sleep(self.watchdog_s / 2)
 

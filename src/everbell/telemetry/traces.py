@@ -43,13 +43,13 @@ class Traces:
         except ImportError as error:
             raise _missing(error) from error
         from_environment = OTELResourceDetector().detect().attributes
-        about = {
+        attributes = {
             "service.name": from_environment.get("service.name", "everbell"),
             "service.version": version,
             "service.instance.id": node,
         }
         self._provider = TracerProvider(
-            resource=Resource.create(about),
+            resource=Resource.create(attributes),
             sampler=ParentBased(TraceIdRatioBased(settings.traces_sample)),
             shutdown_on_exit=False,
         )
@@ -90,9 +90,9 @@ class Traces:
 class _Attempt:
     def __init__(self, span: Span) -> None:
         self._span = span
-        known = span.get_span_context()
+        context = span.get_span_context()
         self.traceparent = (
-            f"00-{known.trace_id:032x}-{known.span_id:016x}-{int(known.trace_flags):02x}"
+            f"00-{context.trace_id:032x}-{context.span_id:016x}-{int(context.trace_flags):02x}"
         )
 
     def end(self, state: str, error: str, at_us: int) -> None:
