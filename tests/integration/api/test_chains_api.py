@@ -77,3 +77,12 @@ async def test_circles_are_refused_however_they_are_made(world):
     # What was c is not c any more: the way back is cut.
     assert (await world.local.patch(f"/jobs/{c['id']}", {"name": "z"})).status == 200
     assert (await world.local.patch(f"/jobs/{d['id']}", {"then": then("a")})).status == 200
+
+
+async def test_a_rename_leaves_no_duplicate_link(world):
+    await world.job(name="old")
+    await world.job(name="first", then=then("old", "new"))
+    await world.local.patch("/jobs/old", {"name": "new"})
+    edited = await world.local.patch("/jobs/first", {"description": "still editable"})
+    assert edited.status == 200, edited.text
+    assert [link["job"] for link in edited.data["then"]] == ["new"]

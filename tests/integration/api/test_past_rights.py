@@ -134,3 +134,23 @@ async def test_a_reference_to_a_secret_shows_no_text_beside_it(world):
     await create(world.local, "load", COMMAND | {"env": env})
     seen = await (await world.client(name="viewer", scopes=["read"])).get("/jobs/load")
     assert seen.data["action"]["env"] == {"URL": "********", "A": "Bearer ${secret.host}"}
+
+
+@pytest.mark.parametrize("project_uids", ["", "60000-60999"])
+async def test_a_developer_whose_exec_has_no_effect_loses_the_url(world, project_uids):
+    old = (await create(world.local, "deploy", HOOK, start_by_url=True))["start_url"]
+    settings = world.services.settings
+    sign_in = replace(settings.sign_in, access=("developer group=shop project=default",))
+    execution = replace(settings.execution, project_uids=project_uids)
+    settings = replace(settings, sign_in=sign_in, execution=execution)
+    object.__setattr__(world.services, "settings", settings)
+    assert (await world.local.patch("/jobs/deploy", {"action": COMMAND})).status == 200
+    assert await works(world, old) == bool(project_uids)
+
+
+async def test_a_link_by_an_id_with_leading_zeros_counts(world, operator):
+    load = await create(world.local, "load", HOOK)
+    await create(world.local, "fetch", HOOK, start_by_url=True, then=[{"job": f"0{load['id']}"}])
+    assert (await world.local.patch("/jobs/load", {"action": COMMAND})).status == 409
+    [referrer] = (await world.local.get("/jobs?refers_to=load")).data
+    assert referrer["name"] == "fetch"

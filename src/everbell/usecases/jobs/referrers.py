@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs, find_job
+from everbell.domain.digits import whole_number
 from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
@@ -37,8 +38,10 @@ def _watched(definition: Definition) -> tuple[str, ...]:
 
 
 def _refers_to(job: Job, target: Job) -> bool:
-    keys = {target.name, str(target.id), target.uuid}
-    is_follower = any(then.job in keys for then in job.definition.then)
+    is_follower = any(
+        link.job in {target.name, target.uuid} or whole_number(link.job) == target.id
+        for link in job.definition.then
+    )
     is_named = is_follower or target.name in _watched(job.definition)
     return is_named and job.project_id == target.project_id
 
@@ -61,10 +64,16 @@ async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[
     ignored = {job.id for job in (*removed, *changed)}
     referring = await _referring(store, tuple(project_ids)) if removed else []
     others = [job for job in referring if job.id not in ignored]
+    return lost_reference_notes(removed, others)
+
+
+def lost_reference_notes(removed: Sequence[Job], others: Sequence[Job]) -> list[str]:
+    """Return a sentence for each of ``others`` that refers to a removed job."""
+    referring = [job for job in others if job.definition.then or _watched(job.definition)]
     return [
         f"job `{target.name:.80}` is removed, but `{job.name:.80}` still refers to it"
         for target in removed
-        for job in others
+        for job in referring
         if _refers_to(job, target)
     ]
 
@@ -95,7 +104,10 @@ def with_new_name(job: Job, old: str, new: str) -> Job:
     """Return a job whose chains, needs and alerts have the new name of another job."""
     definition = job.definition
     action = job.definition.action
-    then = tuple(replace(link, job=new) if link.job == old else link for link in definition.then)
+    # A link to the new name led nowhere so far, and must not become a duplicate.
+    duplicates = {(new, link.on) for link in definition.then if link.job == old and old != new}
+    links = [link for link in definition.then if (link.job, link.on) not in duplicates]
+    then = tuple(replace(link, job=new) if link.job == old else link for link in links)
     if isinstance(action, NotifyAction) and old in action.jobs:
         names = dict.fromkeys(new if name == old else name for name in action.jobs)
         action = replace(action, jobs=tuple(names))

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
 from everbell.core.rights import Chains, Edit
+from everbell.domain.digits import whole_number
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.job_rules import UUID
@@ -34,7 +35,7 @@ from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
 from everbell.ports.store import JobFilter, RunFilter, Store
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.rights import control
+from everbell.usecases.rights import control, credentials
 from everbell.usecases.rights.users import User, limited_users
 
 _RUNS_PAGE = 1000
@@ -163,8 +164,7 @@ class _ProjectChange:
         causes = [edit for edit in edits if _may_change_rights(edit)]
         if not causes:
             return []
-        access_rules = self._services.settings.sign_in.access
-        self._limited_users = await limited_users(self._store, access_rules, self._project_id)
+        self._limited_users = await self._read_limited_users()
         if not self._is_actor_limited and not self._limited_users:
             return []
 
@@ -191,6 +191,18 @@ class _ProjectChange:
             if self._does_user_lose(rise, "write", "run"):
                 rises.append(rise)
         return rises
+
+    async def _read_limited_users(self) -> list[User]:
+        """Return the limited users; one whose ``exec`` has no effect counts without it too."""
+        access_rules = self._services.settings.sign_in.access
+        users = await limited_users(self._store, access_rules, self._project_id)
+        with_exec = [user for user in users if user.has("exec")]
+        if with_exec:
+            try:
+                await credentials.require_separate_users(self._services)
+            except ConflictError:
+                users += [user._replace(scopes=set(user.scopes) - {"exec"}) for user in with_exec]
+        return users
 
     async def _check_present_chain(
         self, old: Definition, new: Definition, chains_after: Chains
@@ -274,6 +286,9 @@ async def _leading_to(store: Store, project_id: int, edits: Sequence[Edit]) -> l
     async for job in all_jobs(store, JobFilter(project_ids=(project_id,), with_followers=True)):
         for link in job.definition.then:
             jobs_by_follower[link.job].append(job)
+            follower_id = whole_number(link.job)
+            if follower_id is not None:  # "012" leads to job 12 too
+                jobs_by_follower[str(follower_id)].append(job)
     reached = {stored.id: stored for stored, _ in edits if stored is not None}
     followers = [new.name for _, new in edits if new is not None]
     for job in reached.values():
