@@ -82,6 +82,7 @@ def apply(
     if owner:
         body["owner"] = owner
     if project:
+        _warn_of_variable(project, body.get("project"))
         body["project"] = project
     if prune and not body.get("owner"):
         raise UsageError("--prune needs an owner", hint='`owner = "shop"` in the file, or --owner')
@@ -97,6 +98,13 @@ def apply(
     else:
         print_json(answer)
     return EXIT_PENDING if plan and answer["data"]["steps"] else None
+
+
+def _warn_of_variable(project: str, file_project: str | None) -> None:
+    """Warn if EVERBELL_PROJECT, which the command of each job has, replaces a file's project."""
+    source = click.get_current_context().get_parameter_source("project")
+    if source is click.core.ParameterSource.ENVIRONMENT and file_project not in {None, project}:
+        say(f"warning: the file is for {file_project!r}, but EVERBELL_PROJECT chooses {project!r}")
 
 
 def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from everbell.cli.files.job_file.parts import PART_JOBS
 from everbell.cli.messages import say
 from everbell.client.errors import ApiError
 
-POINTER = re.compile(r"/jobs/(\d+)")
+POINTER = re.compile(r"(?<![\w.~-])/jobs/(\d+)")  # not inside a path, such as /srv/jobs/1
 NOTES_MAX = 100
 
 

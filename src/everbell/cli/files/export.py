@@ -155,7 +155,9 @@ def _listed(names: list[str]) -> str:
 
 def _is_resting(job: dict[str, Any], held: set[tuple[str, int]]) -> bool:
     is_held = held & {("all", 0), ("project", job["project_id"]), ("job", job["id"])}
-    is_done = not job["repeat"] and job["schedule"] and not (job["next_run"] or job["start_at"])
+    schedule = job["override"] or job["schedule"]
+    has_more_times = schedule and "@at" not in schedule.split()
+    is_done = has_more_times and not job["repeat"] and not job["next_run"]
     return bool(job["enabled"] and (is_done or is_held or job["parked"]))
 
 

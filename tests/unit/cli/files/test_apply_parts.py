@@ -165,3 +165,26 @@ def test_an_export_names_the_jobs_that_would_run_again_elsewhere(ready):
         db.execute("UPDATE jobs SET next_slot_us = NULL WHERE name = 'job-3'")
     assert ready("export") == 0
     assert "on another server, 2 jobs would start to run: job-2, job-3" in ready.err
+
+
+def test_an_export_names_a_finished_job_with_a_start(ready):
+    assert apply(ready, [job(1, repeat=False, start_at="2001-01-01T00:00:00Z")]) == 0
+    with closing(sqlite3.connect("everbell.db")) as db, db:
+        assert db.execute("SELECT next_slot_us FROM jobs").fetchone()[0], "as a new job, it runs"
+        db.execute("UPDATE jobs SET next_slot_us = NULL")
+    assert ready("export") == 0
+    assert "1 job would start to run: job-1" in ready.err
+
+
+def test_a_variable_that_replaces_the_project_of_a_file_is_named(ready, monkeypatch):
+    Path("jobs.json").write_text(json.dumps({"project": "shop", "jobs": []}))
+    monkeypatch.setenv("EVERBELL_PROJECT", "default")
+    assert ready("apply", "-f", "jobs.json") == 0
+    assert "EVERBELL_PROJECT" in ready.err
+    assert ready("apply", "-f", "jobs.json", "--project", "default") == 0
+    assert "EVERBELL_PROJECT" not in ready.err
+
+
+def test_a_path_in_an_error_is_not_read_as_a_pointer(ready):
+    assert apply(ready, [job(1, name="/srv/jobs/01-dump")] * 2) == 2
+    assert "'/srv/jobs/01-dump' is used" in ready.err.splitlines()[0]

@@ -1,5 +1,6 @@
 """Files of jobs mean what people typed."""
 
+import io
 import json
 
 import pytest
@@ -216,3 +217,22 @@ def test_nan_can_be_the_text_of_a_variable(read):
 def test_json_in_other_commands_has_only_finite_numbers(number):
     with pytest.raises(UsageError, match=f"--data contains {number}"):
         read_json(f'{{"a": {number}}}', "--data")
+
+
+@pytest.mark.parametrize(("kind", "args"), [("python", [7, False]), ("script", ["7", "false"])])
+def test_yaml_is_read_by_the_kind_in_the_defaults(read, kind, args):
+    text = f"jobs:\n- action: {{args: [7, false]}}\ndefaults:\n  action: {{kind: {kind}}}"
+    [job] = read("a.yaml", text).body["jobs"]
+    assert job["action"]["args"] == args
+
+
+def test_a_list_on_stdin_is_read_as_json(monkeypatch):
+    jobs = [{"name": "a", "data": [1e-07, "\U0001f514"]}]
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(json.dumps(jobs).encode())))
+    assert read_job_file("-").body["jobs"] == jobs
+
+
+@pytest.mark.parametrize("value", ["!!bool x", "!!timestamp x", "!!int ''", r'"\ud83d"'])
+def test_a_value_that_cannot_be_read_is_refused(read, value):
+    with pytest.raises(UsageError, match=r"a\.yaml"):
+        read("a.yaml", f"- data: {value}")

@@ -9,6 +9,8 @@ from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
 
+import msgspec
+
 from everbell.cli.files.job_file.lines import Keys, Lines
 from everbell.cli.files.job_file.syntax import Fraction, parse
 from everbell.cli.jobs.holidays import CalendarFiles
@@ -73,6 +75,11 @@ def read_job_file(file: str) -> JobFile:
         defaults = {"timezone": "UTC", **defaults}  # what an export omits, on every server
     tree["jobs"] = [_with_defaults(_in_full(job), defaults) for job in tree["jobs"]]
     read = read._replace(body=_json_value(tree))
+    try:
+        msgspec.json.encode(read.body)
+    except UnicodeEncodeError:
+        message = f"{name} has an escape for half a character, such as \\ud83d"
+        raise UsageError(message, hint="write the character itself") from None
     calendars = CalendarFiles(Path(file).parent)
     for index, job in enumerate(read.body["jobs"]):
         calendars.fill(job)

@@ -64,6 +64,8 @@ def parse(file: str) -> Parsed:
         likely = "json" if re.match(r"\s*\{", text) else "toml"
         if file != "-" and likely == "toml":
             raise UsageError(f"unknown format: {file}", hint="name it .toml, .yaml or .json")
+        if re.match(r'\s*\[\s*\{\s*"', text):  # a list of jobs; YAML would read 1e-07 as text
+            likely = "json"
         likely = "yaml" if _YAML_START.match(text) else likely
     problem = None
     order: tuple[_Syntax, ...] = (likely, "toml", "yaml")

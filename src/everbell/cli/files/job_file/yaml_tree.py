@@ -75,12 +75,40 @@ class _Reader:
         self.file = file
         self.lines: Lines = {}
         self.warnings: dict[yaml.Node, str] = {}
+        self._default_kinds: dict[str, object] = {}
+
+    def read(self, root: yaml.Node) -> Any:
+        """Return the values of a whole file."""
+        for name in ("action", "check"):
+            self._default_kinds[name] = self._text_at(root, ("defaults", name, "kind"))
+        return self.value(root, None, ())
+
+    def _text_at(self, node: yaml.Node, keys: Keys) -> object:
+        """Return a value as it is typed; None = there is none."""
+        for key in keys:
+            pairs = self._pairs(node) if isinstance(node, yaml.MappingNode) else {}
+            if key not in pairs:
+                return None
+            _, node = pairs[key]
+        return node.value
+
+    def _constructed(self, node: yaml.Node) -> Any:
+        """Return a value with YAML's own meaning."""
+        try:
+            return self.loader.construct_object(node, deep=True)
+        except (LookupError, AttributeError):  # how the library fails on `!!bool maybe`
+            where = f"{self.file}, line {node.start_mark.line + 1}"
+            raise UsageError(
+                f"{where}: the value doesn't fit its tag", hint="remove the tag"
+            ) from None
 
     def value(self, node: yaml.Node, kind: types.Type | None, keys: Keys) -> Any:
         if node.tag == f"{_TAG}map" and isinstance(node, yaml.MappingNode):
             pairs = self._pairs(node)
             table = {}
-            tag = pairs["kind"][1].value if "kind" in pairs else None
+            # The kind decides the types: a script's `args` are text, but a function's aren't.
+            default_tag = self._default_kinds.get(keys[-1]) if keys else None
+            tag = pairs["kind"][1].value if "kind" in pairs else default_tag
             for key, (line, inner) in pairs.items():
                 self.lines[*keys, key] = line
                 table[key] = self.value(inner, _field(kind, key, tag), (*keys, key))
@@ -94,7 +122,7 @@ class _Reader:
             return items
         if isinstance(node, yaml.ScalarNode) and node.style is None and kind is not None:
             return self._unquoted(node, kind, keys)
-        return self.loader.construct_object(node, deep=True)
+        return self._constructed(node)
 
     def _pairs(self, node: yaml.Node) -> dict[str, tuple[int, yaml.Node]]:
         """Return the line and value of each key. Own keys replace those merged in by ``<<``."""
@@ -131,7 +159,7 @@ class _Reader:
         is_taken = any(isinstance(choice, _TAKES.get(tag, ())) for choice in choices)
         if is_text and not is_taken and not is_time and tag in {*_TAKES, "timestamp"}:
             return typed
-        value = self.loader.construct_object(node)
+        value = self._constructed(node)
         value = value.isoformat() if isinstance(value, date) else value
         is_free = isinstance(choices[0], types.AnyType)
         if (is_free or tag in {"int", "float"}) and not _is_obvious(typed, value, is_free=is_free):
@@ -156,7 +184,7 @@ def read_yaml(text: str, file: str) -> tuple[Any, Lines, list[str]]:
     try:
         reader = _Reader(text, file)
         root = reader.loader.get_single_node()
-        tree = None if root is None else reader.value(root, None, ())
+        tree = None if root is None else reader.read(root)
     except (yaml.YAMLError, ValueError) as error:
         mark = getattr(error, "problem_mark", None)
         where = f", line {mark.line + 1}" if mark else ""
