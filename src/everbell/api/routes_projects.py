@@ -319,7 +319,7 @@ async def rotate_credential(call: Call) -> Response:
     """
     body = await call.body(RotateIn, optional=True)
     credential, secret = await credentials.rotate(call.services, call.actor, call.key, body.grace)
-    return answer(views.credential(credential, secret))
+    return answer(views.credential(credential, secret), **call.notes)
 
 
 def _credential_answer(credential: Credential) -> Response:

@@ -228,3 +228,11 @@ async def test_unusable_credentials_are_refused(world):
     for grace in (-1, 1e9):
         refused = await world.local.post(f"/credentials/{made['id']}/rotate", {"grace": grace})
         assert refused.status == 422
+
+
+async def test_rotating_an_expired_key_warns(world):
+    key = (await world.local.post("/credentials", {"expires_in": 5})).data
+    path = f"/credentials/{key['id']}/rotate"
+    assert "has expired" not in (await world.local.post(path, {})).text
+    await world.clock.sleep(5)
+    assert "has expired" in (await world.local.post(path, {})).text

@@ -12,7 +12,7 @@ import click
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
 from everbell.cli.input_files import SECRET, reading
-from everbell.cli.messages import UsageError, can_ask, confirm, note, say
+from everbell.cli.messages import UsageError, can_ask, confirm, note, say, show_notes
 from everbell.cli.output import Column, cell, count, print_answer, print_record
 from everbell.cli.values import DURATION, TIME
 from everbell.client.errors import Conflict
@@ -158,6 +158,7 @@ def _show_secret(answer: dict[str, Any]) -> None:
     click.echo(f"api_secret  {answer['data']['api_secret']}")
     say(f"scopes: {cell(answer['data']['scopes'])}")
     say("store the secret now: it is not shown again")
+    show_notes(answer)
 
 
 @credential.command("grant")

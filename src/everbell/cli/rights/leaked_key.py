@@ -55,7 +55,9 @@ def replace_secrets(loaded: Loaded, old: Secrets) -> None:
         # They can't sign in without the old key, and an intruder may have added some.
         for kind, plural, hint in _KEYED:
             for credential in api.pages(f"{plural}_list", {})["data"]:
-                api.call(f"{plural}_remove", credential["name"])
+                # A person's name may have a slash, which can't be part of an address.
+                key = credential["id"] if kind == "person" else credential["name"]
+                api.call(f"{plural}_remove", key)
                 say(f"removed the {kind} {credential['name']}; {hint}")
     old_path = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
     say(f"kept the old secrets as {old_path}, only for older backups")

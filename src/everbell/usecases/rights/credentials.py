@@ -294,7 +294,10 @@ async def rotate(
             old_until_us=services.clock.now_us() + int(grace_s * US) if grace_s else 0,
         )
 
-    return await _change(services, actor, "credential.rotate", key, edit), secret
+    rotated = await _change(services, actor, "credential.rotate", key, edit)
+    if not _is_usable(rotated, services.clock.now_us()):
+        services.warn("this API key has expired, so its new secret doesn't work; create a new key")
+    return rotated, secret
 
 
 async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:

@@ -228,3 +228,10 @@ def test_an_export_holds_references_and_no_values(ready):
     assert ready("export") == 0
     assert "${secret.A}" in ready.out
     assert "swordfish" not in ready.out
+
+
+def test_no_name_of_a_person_prevents_replacing_a_leaked_key(ready):
+    assert ready("person", "invite", "ops/ann", "--role", "admin") == 0
+    assert ready("secret", "rekey", "--leaked", "--yes") == 0, ready.err
+    assert ready("person", "list") == 0
+    assert "ops/ann" not in ready.out
