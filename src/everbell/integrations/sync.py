@@ -36,6 +36,7 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.drafts import check_together
+from everbell.usecases.pipelines.chains import store_without_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects
 
@@ -192,8 +193,11 @@ class StoredJobs:
         for name, job in stored.items():
             _warn_if_still_enabled(job, drafts[name])
         await self._create([drafts[name] for name in report.created])
-        for name in report.changed:
+
+        async def update(name: str) -> None:
             await self.update(stored[name], lambda job: drafts[job.name])
+
+        await store_without_cycles(report.changed, update)
         for job in gone:
             await self.retire(job)
             log.warning("job %s is disabled: %s", job.name, RETIRED)

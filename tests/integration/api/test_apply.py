@@ -238,3 +238,38 @@ async def test_what_is_shown_of_any_job_applies_to_nothing(world):
     written = [without_defaults(job, JobIn) for job in (await stored(world)).values()]
     again = await apply(world, *written)
     assert (again["steps"], again["unchanged"]) == ([], 5)
+
+
+def linked(name, *followers, **fields):
+    return {"name": name, "action": HOOK, "then": [{"job": job} for job in followers], **fields}
+
+
+async def test_a_file_can_reverse_a_chain(world):
+    await apply(world, linked("a", "b"), linked("b", "c"), linked("c"))
+    backwards = (linked("c", "b"), linked("b", "a"), linked("a"))
+    assert counts(await apply(world, *backwards)) == (0, 3, 0, 0)
+    assert counts(await apply(world, *backwards)) == (0, 0, 0, 3)
+
+
+async def test_a_cycle_through_a_renamed_job_stores_nothing(world):
+    await apply(world, linked("a", "b"), linked("b"))
+    await apply(world, DAILY, linked("c", "a", renamed_from="b"), status=422)
+    assert set(await stored(world)) == {"a", "b"}
+
+
+async def test_a_change_that_no_agent_can_run_stores_nothing(world):
+    await apply(world, DAILY)
+    assert (await world.local.post("/agents", {"name": "edge"})).status == 201
+    await apply(world, HOURLY, DAILY | {"run_on": "host=edge"}, status=422)
+    assert set(await stored(world)) == {"daily"}
+
+
+async def test_a_plan_names_a_changed_job_that_loses_its_follower(world):
+    await apply(world, linked("a", "b"), linked("b"), owner="shop")
+    body = {"jobs": [linked("a", "b", description="new")], "owner": "shop", "plan": True}
+    assert "`a` still refers to it" in (await world.local.post("/apply", body)).text
+
+
+async def test_a_job_can_name_the_project_of_its_file_by_id(world):
+    project = (await world.local.post("/projects", {"name": "shop"})).data
+    await apply(world, DAILY | {"project": str(project["id"])}, project="shop")

@@ -38,7 +38,7 @@ from everbell.usecases.files.stored_jobs import StoredJobs, read_stored
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.jobs.referrers import with_new_name
-from everbell.usecases.pipelines.chains import refuse_cycles
+from everbell.usecases.pipelines.chains import refuse_cycles, store_without_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.rights import control
 from everbell.usecases.rights.approval import ProjectEdit, approve
@@ -76,14 +76,21 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     other_steps = [step for step in in_order(planned.steps) if step.what != "add"]
     done_count = len(planned.steps) - len(other_steps)
     renames: list[_Rename] = []
+
+    async def store(step: Step) -> None:
+        nonlocal done_count
+        assert step.job is not None
+        job = await _after_renames(services, step.job, renames)
+        await _apply_step(services, actor, job, step.draft)
+        if step.name != job.name:
+            renames.append(_Rename(job, step.name))
+        done_count += 1
+
     try:
+        await store_without_cycles([step for step in other_steps if step.what == "change"], store)
         for step in other_steps:
-            assert step.job is not None
-            job = await _after_renames(services, step.job, renames)
-            await _apply_step(services, actor, job, step.draft)
-            if step.name != job.name:
-                renames.append(_Rename(job, step.name))
-            done_count += 1
+            if step.what == "remove":
+                await store(step)
     except EverbellError as error:
         if not done_count:
             raise
@@ -215,7 +222,7 @@ async def _plan(
     for project_id in {step.project.id for step in steps}:
         project_steps = [step for step in steps if step.project.id == project_id]
         await _refuse_references(services, project_id, project_steps)
-    if request.is_part:  # storing checks these too, but by then other parts are stored
+    if is_applied or request.is_part:  # storing checks these too, but after other jobs are stored
         changes = [(step.draft.definition, _old_definition(step)) for step in steps if step.draft]
         await refuse_new_parts(services, actor, changes)
         await refuse_unsupported(services, changes)

@@ -80,11 +80,12 @@ async def _project(
         return file_project or await _default(services, actor)
     if file_project is None or draft.project in (
         file_project.id,
+        str(file_project.id),
         file_project.uuid,
         file_project.name,
     ):
         try:
-            return await projects.find(services, actor, draft.project)
+            return file_project or await projects.find(services, actor, draft.project)
         except NotFoundError as error:
             hint = f"create it with `everbell project create {draft.project}`"
             problem = draft.at(FieldProblem("/project", error.message, hint=hint))

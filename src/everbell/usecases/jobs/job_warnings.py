@@ -32,7 +32,7 @@ from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
 from everbell.usecases.importing.twins import twin_notes
-from everbell.usecases.jobs.referrers import removal_notes
+from everbell.usecases.jobs.referrers import lost_reference_notes, removal_notes
 from everbell.usecases.jobs.validate import job_warnings
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.chains import LOOKUPS_MAX, missing_followers
@@ -103,8 +103,10 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
 
 
 def _counts_from_creation(definition: Definition) -> bool:
+    if definition.start_us is not None or definition.anchor_us is not None:
+        return False
     try:
-        schedule = compile_schedule(definition, "-", 0) if definition.start_us is None else None
+        schedule = compile_schedule(definition, "-", 0)
     except ScheduleError:
         return False
     return schedule is not None and isinstance(schedule.core()[0], EverySchedule)
@@ -114,11 +116,13 @@ async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[st
     """Return the warnings about the jobs of a file, and about what it does to other jobs."""
     stored = [step.job for step in planned.steps if step.job is not None]
     removed = [step.job for step in planned.steps if step.job and step.what == "remove"]
+    changed = list(_changed_jobs(planned))
     return [
-        *await of_jobs(services, actor, [*_changed_jobs(planned), *planned.kept]),
+        *await of_jobs(services, actor, [*changed, *planned.kept]),
         *of_new(step.draft.definition for step in planned.steps if step.draft and not step.job),
         *(note for step in planned.steps for note in step.notes),
         *await removal_notes(services.store, removed, stored),
+        *await services.offload.run(lost_reference_notes, removed, changed),
         *await twin_notes(services.store, () if planned.is_part else planned.steps),
     ]
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from everbell.core.lookup import find_job
 from everbell.core.rights import Chains
@@ -20,13 +20,24 @@ LOOKUPS_MAX = 1_000
 """Maximum stored jobs that one request reads; longer chains end at runtime (``LINKS_MAX``)."""
 
 
+_Change = TypeVar("_Change")
+
+
+class ChainCycleError(ValidationError):
+    """Jobs would start each other in a cycle."""
+
+
 class _Graph(NamedTuple):
-    """The jobs of a project after a change; ``changed`` is the id of the changed job."""
+    """The jobs of a project after a change; ``changed`` is the id of the changed job.
+
+    ``renamed`` has those of ``new`` that a file renames, by their earlier names.
+    """
 
     store: Store
     project_id: int
     new: dict[str, Definition]
     changed: int | None
+    renamed: dict[str, Definition]
 
     async def find(self, key: str) -> Definition | None:
         if key in self.new:
@@ -37,7 +48,9 @@ class _Graph(NamedTuple):
         if stored_job.id == self.changed:
             # The key is its id, its uuid or its old name.
             return next(iter(self.new.values()))
-        return self.new.get(stored_job.name, stored_job.definition)
+        return self.new.get(stored_job.name) or self.renamed.get(
+            stored_job.name, stored_job.definition
+        )
 
 
 async def refuse_cycles(
@@ -50,7 +63,8 @@ async def refuse_cycles(
     cycle; it ends after LINKS_MAX runs.
     """
     new = {draft.definition.name: draft.definition for draft in drafts}
-    graph = _Graph(services.store, project_id, new, changed)
+    renamed = {draft.renamed_from: draft.definition for draft in drafts if draft.renamed_from}
+    graph = _Graph(services.store, project_id, new, changed, renamed)
     links = await _links(graph)
     cycle = await services.offload.run(find_cycle, links)
     if not cycle:
@@ -65,7 +79,26 @@ async def refuse_cycles(
         "forms a cycle: " + " > ".join(cycle),
         hint="a chain must end; use a schedule to repeat it",
     )
-    raise ValidationError.of(draft.at(problem))
+    raise ChainCycleError.of(draft.at(problem))
+
+
+async def store_without_cycles(
+    changes: Sequence[_Change], store_one: Callable[[_Change], Awaitable[None]]
+) -> None:
+    """Store changes of jobs in order, but postpone each that would form a cycle for the moment.
+
+    To turn "a, then b" into "b, then a", the old link must go first. Raises as ``store_one``.
+    """
+    while changes:
+        postponed = []
+        for change in changes:
+            try:
+                await store_one(change)
+            except ChainCycleError:
+                postponed.append(change)
+                if len(postponed) == len(changes):
+                    raise
+        changes = postponed[::-1]  # so a chain that is listed backwards takes only one more pass
 
 
 async def require_followers(

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import Definition, HttpAction, Then
+from everbell.domain.job import Definition, HttpAction, PythonAction, Then
+from everbell.integrations.sync import StoredJobs
 from everbell.ports.store import NewJob
 from everbell.shapes.job import Draft
 from everbell.telemetry.clock import SystemClock, SystemEntropy
@@ -64,3 +65,19 @@ async def test_each_job_behind_a_chain_is_looked_up_once():
     with pytest.raises(ValidationError) as caught:
         await refuse_cycles(services, project.id, [replace(first, definition=back)])
     assert caught.value.problems[0].message.startswith("forms a cycle: j99 > ")
+
+
+async def test_a_program_can_reverse_its_chain(services):
+    def declared(name, *followers):
+        action = PythonAction(function=f"shop:{name}", app="shop")
+        links = tuple(Then(job=follower) for follower in followers)
+        return Draft(definition=Definition(name=name, action=action, then=links))
+
+    services.checks["python"] = lambda _: None
+    stored = StoredJobs(services, "shop", "default")
+    await stored.store({"a": declared("a", "b"), "b": declared("b")})
+    backwards = {"b": declared("b", "a"), "a": declared("a")}
+    await stored.store(backwards)
+    assert (await stored.compare(backwards)).unchanged == 2
+    with pytest.raises(ValidationError, match="forms a cycle"):
+        await stored.store({"a": declared("a", "b")})
