@@ -561,6 +561,11 @@ def _parse(definition: Definition, uuid: str, anchor_us: int, end_us: int | None
     )
 
 
+_SAMPLE_HASH_KEYS = tuple(map(str, range(16)))
+"""``H`` has another value for each job, so with one key it would equal some fixed time. With this
+many keys, even an ``H`` with two values takes both."""
+
+
 def settle_override(definition: Definition) -> Definition:
     """Return the definition without an override that equals the default.
 
@@ -570,13 +575,13 @@ def settle_override(definition: Definition) -> Definition:
     if definition.override is None or definition.schedule is None:
         return definition
     alone = msgspec.structs.replace(definition, exclude=(), jitter_s=0.0, on_day_off=None)
-    try:
-        ours = _parse(alone, "", 0, None).core()[0].rule()
-        default = (
-            _parse(msgspec.structs.replace(alone, override=None), "", 0, None).core()[0].rule()
-        )
-    except ScheduleError:
-        return definition
-    if ours != default:
-        return definition
+    default = msgspec.structs.replace(alone, override=None)
+    for hash_key in _SAMPLE_HASH_KEYS:
+        try:
+            override_core, _ = _parse(alone, hash_key, 0, None).core()
+            default_core, _ = _parse(default, hash_key, 0, None).core()
+        except ScheduleError:
+            return definition
+        if override_core.rule() != default_core.rule():
+            return definition
     return msgspec.structs.replace(definition, override=None)

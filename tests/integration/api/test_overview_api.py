@@ -213,3 +213,30 @@ async def test_users_of_secrets_alerts_of_jobs_and_settings(world):
         50,
         False,
     )
+
+
+async def test_a_batch_runs_a_job_once_under_all_its_names(world):
+    job = await world.job()
+    answer = await world.local.post("/batch/runs", {"jobs": [job["id"], job["uuid"], job["name"]]})
+    assert len(answer.data) == 3
+    assert len((await world.local.get("/runs")).data) == 1
+
+
+async def test_a_restored_container_job_stays_on_machines_with_containers(world):
+    world.services.checks["container"] = lambda _: None
+    await world.job()
+    await world.local.patch("/jobs/nightly", {"action": {"kind": "container", "container": "db"}})
+    restored = await world.local.post("/jobs/nightly/restore", {"version": 1})
+    assert restored.data["run_on"] == "containers=yes"
+
+
+async def test_a_restored_alert_warns_of_a_name_that_is_gone(world):
+    world.services.checks["notify"] = lambda _: None
+    await world.job(name="dump")
+    await world.job(name="upload")
+    action = {"kind": "notify", "to": ["ops@example.com"], "jobs": ["dump", "upload"]}
+    await world.job(name="ops", schedule=None, action=action)
+    await world.local.patch("/jobs/ops", {"action": {"after": 2}})
+    await world.local.patch("/jobs/dump", {"name": "backup"})
+    restored = await world.local.post("/jobs/ops/restore", {"version": 1, "with_action": True})
+    assert "names the job `dump`, which doesn't exist" in restored.text

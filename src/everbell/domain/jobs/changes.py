@@ -84,9 +84,25 @@ def undone(now: R, before: R, after: R) -> R:
     restored = {}
     for name in changed_fields(before, after):
         current, old, new = (getattr(record, name) for record in (now, before, after))
-        has_parts = isinstance(old, Record) and type(current) is type(old) is type(new)
-        restored[name] = undone(current, old, new) if has_parts else old
+        is_same_type = type(current) is type(old) is type(new)
+        if is_same_type and isinstance(old, Record):
+            restored[name] = undone(current, old, new)
+        elif is_same_type and isinstance(old, dict) and name != "data":  # data is one value
+            restored[name] = _undone_table(current, old, new)
+        else:
+            restored[name] = old
     return replace(now, **restored)
+
+
+def _undone_table(now: dict[str, Any], before: dict[str, Any], after: dict[str, Any]) -> Any:
+    """Return a table, such as the variables, with the earlier values of the keys that changed."""
+    added = after.keys() - before.keys()
+    table = {key: value for key, value in now.items() if key not in added}
+    for key, value in before.items():
+        was_changed = key not in after or not is_same_json(value, after[key])
+        if was_changed:
+            table[key] = value
+    return table
 
 
 def difference(field: str, before: Any, after: Any) -> list[str]:

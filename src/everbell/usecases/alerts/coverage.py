@@ -21,6 +21,8 @@ CHECKED = 20_000
 """How many enabled jobs are checked for an alert; reading them takes about a second."""
 ALERTS_MAX = 50
 """How many alerts are checked for a job; each may take a search by tag."""
+NAMES_MAX = 200
+"""How many names of an alert are looked up for a warning, so that the query stays small."""
 TAGS_MAX = 10
 """How many tags of an alert are checked; each takes such a search."""
 NAMED = 5
@@ -71,7 +73,7 @@ async def _candidates(store: Store, alert: Job) -> AsyncIterator[Job]:
 
 
 async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Job]) -> list[str]:
-    """Warn of each alert among ``jobs`` that covers no job, or names a tag that no job has.
+    """Warn of each alert among ``jobs`` that covers no job, or names an unknown tag or job.
 
     The jobs ``beside`` it count too, although they may not be stored yet.
     """
@@ -84,7 +86,21 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
             warnings.append(f"{name} covers no job, so it reports no job's failure")
         elif unused := await _unused_tags(store, alert, others):
             warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
+        elif unknown := await _unknown_names(store, alert, others):
+            warnings.append(f"{name} names the job `{unknown[0]:.80}`, which doesn't exist")
     return warnings
+
+
+async def _unknown_names(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:
+    """Return the names in an alert that no job has, such as one from before a rename."""
+    assert isinstance(alert.definition.action, NotifyAction)
+    # No job's name has control characters, and PostgreSQL refuses a query with NUL.
+    names = filter(str.isprintable, alert.definition.action.jobs[:NAMES_MAX])
+    keys = [(alert.project_id, name) for name in names]
+    if not keys:
+        return []
+    known = {(job.project_id, job.name) for job in (*others, *await store.named_jobs(keys))}
+    return [name for project_id, name in keys if (project_id, name) not in known]
 
 
 async def _unused_tags(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:

@@ -45,11 +45,15 @@ async def perform(
         hint = f"at most {limit} (setting api.max_batch)"
         raise LimitError(f"{len(keys)} jobs in one request", hint=hint)
     results = []
+    results_by_id: dict[int, Result] = {}
     for key in dict.fromkeys(keys):
         job: Job | None = None
         made: Run | Hold | None = None
         try:
             job = await jobs.find(services, actor, key)
+            if job.id in results_by_id:  # it is listed by its name and by its id
+                results.append(results_by_id[job.id]._replace(key=key))
+                continue
             if action == "run":
                 made = await runs.trigger(services, job, reason=reason, actor=actor)
             elif action == "hold":
@@ -64,7 +68,8 @@ async def perform(
                 )
             else:
                 job = await jobs.set_enabled(services, actor, job.id, action == "enable")
-            results.append(Result(key, job, made))
+            results_by_id[job.id] = Result(key, job, made)
+            results.append(results_by_id[job.id])
         except UserError as error:
             results.append(Result(key, job, error=error))
     return results
@@ -116,13 +121,15 @@ async def release(
     """
     actor.require("write")
     held = await holds.list_all(services, actor)
+    selected_ids = {job.id for job in selected}
 
     async def release_one(job: Job) -> None:
         covering = [hold for hold in held if hold.covers(job)]
         own_holds = [hold for hold in covering if hold.scope == "job" and hold.target_id == job.id]
         for hold in own_holds:
             await holds.release(services, actor, hold.id, choice)
-        if len(own_holds) < len(covering):
+        # The hold of a copy's job ends too if that job is selected.
+        if any(hold.scope != "job" or hold.target_id not in selected_ids for hold in covering):
             raise ConflictError("it is still paused by a hold that covers other jobs too")
 
     return await _each(actor, [job for job in selected if holds.held_by(job, held)], release_one)

@@ -66,3 +66,11 @@ def test_an_override_equal_to_the_default_is_stored_as_none(default, override):
 def test_another_override_stays(default, override):
     made = definition(schedule=default, override=override)
     assert settle_override(made) is made
+
+
+def test_a_fixed_time_overrides_a_hashed_one():
+    for default in ("0 H * * *", "0 H(2-3) * * *"):
+        assert settle_override(definition(schedule=default, override=default)).override is None
+        for hour in range(24):
+            made = definition(schedule=default, override=f"0 {hour} * * *")
+            assert settle_override(made) is made

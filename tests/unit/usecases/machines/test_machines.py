@@ -10,8 +10,9 @@ from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import batches, jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.verify import VerifyRequest, verify
 from everbell.usecases.machines.machines import update_copies
@@ -213,3 +214,12 @@ async def test_copies_follow_the_new_labels_while_an_old_node_finishes(services)
     )
     await update_copies(services)
     assert set(await listed(services)) == {"a", "a@db1"}
+
+
+async def test_copies_are_released_together_with_their_job(services):
+    job = await made(services)
+    await update_copies(services)
+    await holds.add(services, LOCAL, "job", job.id)
+    selected = [*await jobs.copies(services, job), job]
+    results = await batches.release(services, LOCAL, selected, "skip")
+    assert [result.error for result in results] == [None] * 3
