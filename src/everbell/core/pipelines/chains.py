@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 TEXT_BYTES = 8_192
 """How many bytes from the end of its parent's output a run receives."""
 READ_BYTES = 262_144
-"""How many bytes are read to find the result, which comes after the output."""
+"""How many bytes are read at first to find the result, which comes after the output."""
 
 
 async def followers(
@@ -123,11 +123,19 @@ async def read_parent(store: Store, run_id: str) -> Parent:
 
 
 async def _end_of_output(store: Store, run: Run) -> tuple[str, Any]:
-    """Return the end of a run's output, and its result if all of it was read."""
-    chunks = await store.read_output(run.key, run.attempt, -READ_BYTES, READ_BYTES)
+    """Return the end of a run's output, and its result if all of it is stored."""
+    read_bytes = READ_BYTES
+    while True:
+        chunks = await store.read_output(run.key, run.attempt, -read_bytes, read_bytes)
+        total_bytes = sum(len(chunk.data) for chunk in chunks)
+        text_bytes = sum(len(chunk.data) for chunk in chunks if chunk.stream != "result")
+        is_all = total_bytes < read_bytes
+        if is_all or (text_bytes >= TEXT_BYTES and chunks[0].stream != "result"):
+            break
+        read_bytes *= 2  # ``python.result_bytes`` can allow a result of any size
     result = b"".join(chunk.data for chunk in chunks if chunk.stream == "result")
     try:
         value = msgspec.json.decode(result) if result else None
     except msgspec.DecodeError:
-        value = None  # the beginning is missing
+        value = None  # the limit on output has cut it
     return end_of_text(chunks, TEXT_BYTES), value

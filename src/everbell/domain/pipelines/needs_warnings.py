@@ -169,7 +169,9 @@ def _clock_changes(schedule: Schedule, now_us: int) -> list[int]:
 
 
 def _schedule(job: Job, definition: Definition) -> Schedule | None:
+    # With ``on_each``, a job has no slots itself, so read its schedule as for one machine.
+    for_one_machine = replace(definition, run_on="")
     try:
-        return compile_schedule(definition, job.uuid, job.created_us)
+        return compile_schedule(for_one_machine, job.uuid, job.created_us)
     except ScheduleError:
         return None

@@ -41,7 +41,7 @@ async def refuse_bad_needs(
     definitions = await _reachable(services, project_id, changes, outdated_names)
     _refuse_unscheduled_needs(changes, drafts, definitions)
     await _refuse_removed_schedules(services, project_id, changes, outdated_names)
-    await _refuse_cycle(services, drafts, definitions)
+    await _refuse_cycle(services, changes, drafts, definitions)
 
 
 def _refuse_unscheduled_needs(
@@ -78,10 +78,22 @@ async def _refuse_removed_schedules(
 
 
 async def _refuse_cycle(
-    services: Services, drafts: Mapping[str, Draft], definitions: Mapping[str, Definition]
+    services: Services,
+    changes: Changes,
+    drafts: Mapping[str, Draft],
+    definitions: Mapping[str, Definition],
 ) -> None:
     """Search for one cycle of needs, and refuse it if a draft is part of it."""
-    needs_by_name = {name: needed_names(definition) for name, definition in definitions.items()}
+    # The needs that name a renamed job get its new name after the change.
+    new_names = {
+        job.name: draft.definition.name
+        for draft, job in changes
+        if job is not None and job.name not in drafts
+    }
+    needs_by_name = {
+        name: [new_names.get(needed, needed) for needed in needed_names(definition)]
+        for name, definition in definitions.items()
+    }
     if not any(needs_by_name.values()):
         return
     cycle = await services.offload.run(find_cycle, needs_by_name)

@@ -33,3 +33,20 @@ def test_deleting_or_disabling_a_needed_job_names_those_that_need_it(ready):
     assert "`b` needs `a`, which is disabled" in ready.err
     assert ready("job", "delete", "a", "--yes") == 0
     assert "`b` needs this job" in ready.err
+
+
+@pytest.mark.parametrize("on_each", ["a", "b"])
+def test_the_times_of_a_job_on_each_machine_are_compared_too(ready, on_each):
+    options = {"a": ["--cron", "7 2 * * *"], "b": ["--cron", "0 2 * * *", "--needs", "a"]}
+    options[on_each] += ["--run-on", "each"]
+    for name in "ab":
+        assert ready("job", "create", name, *options[name], "--", "true") == 0
+    assert "runs again 7m later" in ready.err
+
+
+@pytest.mark.parametrize(("needed", "cycle"), [("b", "c needs b needs c"), ("a", "c needs c")])
+def test_a_rename_hides_no_cycle(ready, needed, cycle):
+    assert ready("job", "create", "a", "--cron", "@daily", "--", "true") == 0
+    assert ready("job", "create", "b", "--needs", "a", "--", "true") == 0
+    assert ready("job", "edit", "a", "--name", "c", "--needs", needed) == 2
+    assert f"forms a cycle: {cycle}" in ready.err

@@ -6,14 +6,18 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
+from everbell.core.pipelines.chains import READ_BYTES, read_parent
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import Definition, HttpAction, PythonAction, Then
 from everbell.integrations.sync import StoredJobs
+from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewJob
 from everbell.shapes.job import Draft
 from everbell.telemetry.clock import SystemClock, SystemEntropy
-from everbell.usecases.context import Services
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
 from everbell.usecases.pipelines.chains import refuse_cycles
+from everbell.usecases.runs import runs
 from support.contracts import making
 from support.memory_store import MemoryStore
 
@@ -81,3 +85,14 @@ async def test_a_program_can_reverse_its_chain(services):
     assert (await stored.compare(backwards)).unchanged == 2
     with pytest.raises(ValidationError, match="forms a cycle"):
         await stored.store({"a": declared("a", "b")})
+
+
+@pytest.mark.parametrize("length", [10, READ_BYTES - 4, 3 * READ_BYTES])
+async def test_a_follower_receives_a_result_of_any_stored_size_and_the_output(services, length):
+    [job] = await jobs.create(services, LOCAL, [Draft(definition=followed_by(0))])
+    run = await runs.trigger(services, job)
+    output = OutputChunk(key=run.key, attempt=1, offset=0, stream="out", at_us=1, data=b"done")
+    result = replace(output, offset=4, stream="result", data=b'"%s"' % (b"x" * length))
+    await services.store.append_output([output, result])
+    parent = await read_parent(services.store, run.id)
+    assert (parent.output, len(parent.result or "")) == ("done", length)
