@@ -16,6 +16,13 @@ class Names(Record, frozen=True):
     names: tuple[str, ...] = ()
 
 
+class UsedInterpreter(Record, frozen=True):
+    """The interpreter of some scripts, and the ``run_on`` of their jobs."""
+
+    name: str
+    run_on: str
+
+
 class Checkup(Record, frozen=True):
     """The results.
 
@@ -54,4 +61,4 @@ class Checkup(Record, frozen=True):
     wrong_owner: Names = Names()
     owner_repair: str = ""
     primaries: int = 1
-    interpreters: tuple[str, ...] = ()
+    interpreters: tuple[UsedInterpreter, ...] = ()

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.ports.checkup import NAMES, Checkup, Names
+from everbell.ports.checkup import NAMES, Checkup, Names, UsedInterpreter
 from everbell.stores import conditions, rows
 from everbell.stores.cluster import list_nodes
 from everbell.stores.rewind import DECIDED_TOO_EARLY
@@ -78,7 +78,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
     is_ahead = f"id IN ({later_slots} AND {DECIDED_TOO_EARLY})"
     ran_early = f"id IN ({later_slots} AND r.trigger_id = '' AND r.started_us < r.slot_us)"
     interpreters = await sql.rows(
-        f"SELECT DISTINCT {in_definition.interpreter} FROM definitions"
+        f"SELECT DISTINCT {in_definition.interpreter}, run_on FROM {_JOBS}"
         f" WHERE {in_definition.is_script}"
     )
     return replace(
@@ -93,7 +93,9 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
         early=await _job_names(sql, ran_early, now_us + AHEAD_US),
         holds=await _names(sql, _HOLDS),
         without_exec=await _keys_without_exec(sql, in_definition, now_us),
-        interpreters=tuple(row[0] or "" for row in interpreters),
+        interpreters=tuple(
+            UsedInterpreter(name=name or "", run_on=run_on) for name, run_on in interpreters
+        ),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import stat
 import sys
 from collections.abc import Iterable
@@ -36,6 +37,7 @@ from everbell.config.passwords import without_password
 from everbell.config.secrets import load_secrets, permission_note
 from everbell.domain.errors import EverbellError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.machines.machines import labels_of, matches
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.disk import DatabaseDisk
@@ -156,6 +158,7 @@ def _exposed(loaded: Loaded) -> Iterable[Finding]:
         "database.url": without_password(settings.database.url) != settings.database.url,
         "redis.password": bool(settings.redis.password),
         "notifications.smtp.password": bool(settings.notifications.smtp.password),
+        "notifications.heartbeat_url": bool(settings.notifications.heartbeat_url),
         "crypto.salt": bool(settings.crypto.salt),
         "sign_in.oidc.client_secret": bool(settings.sign_in.oidc.client_secret),
         "sign_in.proxy.secret": bool(settings.sign_in.proxy.secret),
@@ -238,15 +241,19 @@ def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]
     disk_problems = DatabaseDisk(loaded.database_directory).problems()
     yield from check_nodes(checkup.nodes, now_us, disk_problems)
     alive = tuple(node for node in checkup.nodes if is_alive(node, now_us))
-    yield from port(loaded.settings, alive)
-    yield from descriptors(loaded.settings, alive)
+    hosts = {state().host(), socket.gethostname()}  # `node.host` may be newer than the node
+    alive_here = [node for node in alive if node.host in hosts]
+    yield from port(loaded.settings, alive_here)
+    yield from descriptors(loaded.settings, alive_here)
     yield from _jobs(checkup, has_live_node=bool(alive))
     yield from processes(loaded.settings, alive, asyncio.run(_named_users(loaded)))
     yield from _credentials(checkup)
     yield from asyncio.run(_work(loaded, now_us))
     yield from asyncio.run(_keys_of_values(loaded))
     yield from asyncio.run(password_hashing(loaded))
-    yield from interpreters(loaded.settings, checkup.interpreters)
+    labels = labels_of(state().host(), loaded.settings.node.labels)
+    used_here = {used.name for used in checkup.interpreters if matches(used.run_on, labels)}
+    yield from interpreters(loaded.settings, sorted(used_here))
 
 
 def _server(loaded: Loaded) -> Iterable[Finding]:

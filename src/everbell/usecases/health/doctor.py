@@ -170,7 +170,7 @@ def check_nodes(
             yield Finding(WARN, "nodes", text, "see node.max_memory and node.max_cpu")
     dead = [node.name for node in nodes if node.state != "left" and not is_alive(node, now_us)]
     if dead:
-        text = f"{len(dead)} crashed or were killed in the last 24 hours: {', '.join(dead[:5])}"
+        text = f"{len(dead)} crashed or were killed: {', '.join(dead[:5])}"
         yield Finding(WARN, "nodes", text, "check the system log, for example for lack of memory")
 
 

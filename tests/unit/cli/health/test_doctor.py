@@ -18,6 +18,7 @@ from everbell.config.schema import Callbacks, Engine, Server, Settings
 from everbell.executors.launcher import connection
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases.health.doctor import check_nodes
 from support.certificates import make_certificates
 from support.contracts import making
 from support.interfaces import Interfaces
@@ -405,3 +406,39 @@ def test_an_old_cryptography_matters_only_where_people_have_passwords(ready, mon
     monkeypatch.setattr("cryptography.__version__", "49.0.0")
     assert ready("person", "remove", "sam", "--yes") == 0, ready.err
     assert levels(ready, "sign-in") == []
+
+
+def test_a_node_of_another_machine_says_nothing_about_this_one(ready, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as listener, Interfaces(ready, ()) as ways:
+        port = listener.getsockname()[1]
+        monkeypatch.setenv("EVERBELL_SERVER_PORT", str(port))
+        lease = SystemClock().now_us() + 3_600_000_000
+        node = making.node(lease=lease, host="far", pid=os.getpid(), address=f"http://far:{port}")
+        ways.run(ways.services.store.heartbeat(replace(node, heartbeat_us=1)))
+        said = {what: (level, text) for level, what, text in findings(ready, code=1)}
+    assert said["port"][0] == "bad"
+    assert "(here)" in said["open files"][1]
+
+
+def test_only_scripts_that_can_run_here_need_their_interpreter_here(ready):
+    settings = '[node]\nhost = "web1"\n[execution.interpreters]\nruby = "no-such-ruby"\n'
+    Path("everbell.toml").write_text(settings)
+    Path("script").write_text("puts 1")
+    script = ("--script", "script", "--interpreter", "ruby")
+    assert ready("job", "create", "far", *script, "--run-on", "host=web2") == 0
+    assert levels(ready, "interpreters") == ["ok"]
+    assert ready("job", "create", "near", *script, "--run-on", "host=web1") == 0
+    assert levels(ready, "interpreters", code=1) == ["bad", "ok"]
+
+
+def test_an_old_crash_is_not_called_recent():
+    node = making.node()
+    *_, finding = check_nodes([node], node.heartbeat_us + 48 * 3_600_000_000)
+    assert finding.found == "1 crashed or were killed: n1"
+
+
+def test_the_url_of_a_monitor_counts_as_a_secret(ready):
+    path = Path("everbell.toml")
+    path.write_text('[notifications]\nheartbeat_url = "http://127.0.0.1:1/token"\n')
+    path.chmod(0o644)
+    assert levels(ready, "configuration") == ["ok", "warn"]
