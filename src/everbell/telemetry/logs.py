@@ -45,7 +45,11 @@ def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = Non
     handlers: list[logging.Handler] = [logging.StreamHandler(target)]
     handlers[0].setFormatter(_formatter(text=is_text, colors=is_text and target.isatty()))
     if log.file:
-        path = Path(directory) / Path(log.file).expanduser()
+        try:
+            path = Path(directory) / Path(log.file).expanduser()
+        except RuntimeError as error:
+            message = f"can't find the home directory of the log file {log.file}"
+            raise ConfigError(message, hint="change `log.file`") from error
         handlers.append(_file_handler(path, text=log.format == "text"))
     root = logging.getLogger()
     for old_handler in root.handlers[:]:

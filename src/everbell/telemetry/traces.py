@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import TYPE_CHECKING
 
 from everbell.config.schema import Telemetry
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from opentelemetry.trace import Span
 
 NS = 1000
+CLOSE_S = 5.0
+"""How long a shutdown waits for the collector; the service manager may kill a slower node."""
 _GOOD = frozenset({"succeeded", "skipped"})
 
 
@@ -82,9 +85,11 @@ class Traces:
         return _Attempt(span)
 
     def close(self) -> None:
-        """Send the remaining spans, for at most 5 seconds."""
-        self._provider.force_flush(5000)
-        self._provider.shutdown()
+        """Send the remaining spans, for at most ``CLOSE_S`` seconds."""
+        # The library ignores the timeout of ``force_flush``, and ``shutdown`` takes none.
+        sender = threading.Thread(target=self._provider.shutdown, name="last spans", daemon=True)
+        sender.start()
+        sender.join(CLOSE_S)
 
 
 class _Attempt:

@@ -192,3 +192,8 @@ def test_the_token_of_a_ping_url_is_not_logged():
     set_up(Log(format="json", level="DEBUG"), stream=sink)
     get_logger("uvicorn.access").info('"GET %s HTTP/1.1" 200', f"/ping/7-{'a1' * 16}/start")
     assert json.loads(sink.getvalue())["event"] == '"GET /ping/7-***/start HTTP/1.1" 200'
+
+
+def test_a_file_in_the_home_of_an_unknown_user_is_refused(tmp_path):
+    with pytest.raises(ConfigError, match="home directory"):
+        set_up(Log(file="~no-such-user/everbell.log"), tmp_path)

@@ -1,4 +1,5 @@
 import sys
+import threading
 
 import pytest
 from opentelemetry import trace
@@ -128,3 +129,21 @@ def test_the_environment_can_name_the_service(monkeypatch, variable, value, name
     monkeypatch.setenv(variable, value)
     [span] = traced(Listening())
     assert span.resource.attributes["service.name"] == name
+
+
+def test_a_collector_that_hangs_does_not_hold_up_a_shutdown(monkeypatch):
+    is_closed = threading.Event()
+
+    class Hanging(InMemorySpanExporter):
+        def export(self, spans):
+            is_closed.wait(20)
+            return super().export(spans)
+
+    monkeypatch.setattr("everbell.telemetry.traces.CLOSE_S", 0.01)
+    exporter = Hanging()
+    traces = Traces(Telemetry(), node="n", version="1", exporter=exporter)
+    traces._tracer.start_span("run").end()
+    traces.close()
+    sent = exporter.get_finished_spans()
+    is_closed.set()
+    assert not sent
