@@ -19,6 +19,7 @@ from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
 from everbell.domain.jobs.selectors import covered_text
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import read_reason
 from everbell.domain.run import FINAL
 
@@ -163,7 +164,8 @@ def create(name: str, project: str | None, **options: Any) -> None:
         return
     click.echo(f"alert {answer['data']['id']} `{name}` created")
     _say_covered(api, answer["data"])
-    say(f"send a test message with: everbell alert test {quote(name)}")
+    project_option = project_flag(project, names_default=True)
+    say(f"send a test message with: everbell alert test {quote(name)}{project_option}")
 
 
 @alert.command("edit")

@@ -96,3 +96,9 @@ def test_doctor_finds_a_mail_password_that_others_can_read(ready, tmp_path):
     (tmp_path / "everbell.toml").chmod(0o644)
     ready("doctor")
     assert "which contains notifications.smtp.password" in ready.out
+
+
+def test_the_command_for_a_test_message_names_the_project(cli, alerts):
+    assert cli("project", "create", "shop") == 0
+    assert cli("alert", "create", "ops", "--project", "shop", "--to", "ops@example.com") == 0
+    assert "everbell alert test ops --project shop" in cli.err

@@ -6,10 +6,12 @@ import asyncio
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.bootstrap.node_start import log_errors
 from everbell.domain.alerts.alerts import REST
-from everbell.domain.job import Definition, NotifyAction, Then
+from everbell.domain.errors import ValidationError
+from everbell.domain.job import Definition, Needs, NotifyAction, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts import alerts, deliveries
@@ -237,5 +239,94 @@ def test_a_follower_counts_failures_in_the_order_in_which_the_runs_ended():
         await runs.retry(small.services, LOCAL, (await small.rows(job))[0].id)
         await passes(2)
         assert receivers.titles(A) == ["a failed", "a works again", "a succeeded"]
+
+    story(tell)
+
+
+def test_the_title_has_a_cause_that_is_also_the_error_of_the_run():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A)
+        error = "ValueError: no such customer"
+        prints(small, f"{error}\n", Outcome(state="failed", error=error, retryable=False))
+        await small.start(await small.job("a"))
+        await passes(1)
+        assert receivers.titles(A) == [f"a failed: {error}"]
+
+    story(tell)
+
+
+def test_a_job_is_parked_after_one_failure():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A)
+        await receivers.run(await small.job("a", on_failure=OnFailure(park_after=1)), FAILED)
+        assert receivers.titles(A) == ["a was parked after 1 failure"]
+
+    story(tell)
+
+
+def test_a_summary_has_the_output_after_the_recovery_and_not_the_first_event():
+    async def tell(small):
+        receivers = Receivers(small)
+        alert = await receivers.alert(A, on=("failure", "recovered", "output"), per_hour=720)
+        job = await small.job("a")
+        await receivers.run(job, FAILED)
+        prints(small, "3 files", DONE)
+        await small.start(job)
+        await passes(15)
+        assert [on for _, on in receivers.events] == ["failure", "recovered", "output"]
+        _, summary = await small.rows(alert)
+        shown = await deliveries.reported(small.services, LOCAL, [summary])
+        assert {event.on for event in shown[summary.key]} == {"recovered", "output"}
+
+    story(tell)
+
+
+def test_the_title_of_an_own_text_is_its_first_line_that_is_not_empty():
+    async def tell(small):
+        receivers = Receivers(small)
+        definition = Definition(name="rent", action=NotifyAction(to=(A,)), data="\nPay rent\nnow")
+        [job] = await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
+        await small.start(job)
+        await passes(1)
+        assert receivers.titles(A) == ["Pay rent"]
+
+    story(tell)
+
+
+def test_a_run_that_has_waited_for_another_job_can_still_become_late():
+    async def tell(small):
+        receivers = Receivers(small)
+        await receivers.alert(A)
+        small.script["a", "work"] = [(320, DONE)]
+        small.script["busy", "work"] = [(1000, DONE)]
+        await small.start(await small.job("busy", limits=("db",)))
+        await small.job("a", schedule="1 8 * * *")
+        await small.job("b", schedule="1 8 * * *", needs=Needs(jobs=("a",)), limits=("db",))
+        for wait_s, titles in ((370, []), (330, ["b is late"])):
+            await passes(wait_s)
+            await alerts.report_runs(small.services)
+            await passes(2)
+            assert receivers.titles(A) == titles
+
+    story(tell)
+
+
+def test_quiet_hours_of_a_whole_day_are_refused_unless_they_are_stored():
+    async def tell(small):
+        receivers = Receivers(small)
+        with pytest.raises(ValidationError):
+            await receivers.alert(A, quiet="7:00-07:00")
+        alert = await receivers.alert(A, quiet="7:00-07:01")
+        with pytest.raises(ValidationError):
+            await edit_alert(small, quiet="07:00-7:00")
+        definition = replace(alert.definition, action=NotifyAction(to=(A,), quiet="7:00-07:00"))
+        stored = replace(alert, definition=definition)
+        await small.store.change_job(stored, alert.version, small.clock.now_us())
+        await edit_alert(small, to=(B,))
+        await receivers.run(await small.job("a"), FAILED)
+        [summary] = await small.rows(alert)
+        assert summary.state == "queued"
 
     story(tell)

@@ -35,11 +35,21 @@ _PROCESS = re.compile(r":\d+$")
 
 
 async def last_line(store: Store, run: Run | None) -> str:
-    """Return the line of a failed run's output that shows the cause.
+    """Return what ``read_cause`` does, or "" if the run's error already contains that line."""
+    line = await read_cause(store, run)
+    return "" if run is None or is_in_error(run, line) else line
 
-    Return "" if no line shows it, or if the run's error already contains it. If a check has
-    skipped the run, return the check's last line, from either stream. Secrets were hidden before
-    the output was stored. Raises StoreError.
+
+def is_in_error(run: Run, line: str) -> bool:
+    """Return whether a run's error contains a line from ``read_cause``, which may be cut."""
+    return line.removesuffix("…") in " ".join(run.error.split())
+
+
+async def read_cause(store: Store, run: Run | None) -> str:
+    """Return the line of a failed run's output that shows the cause; "" = no line shows it.
+
+    If a check has skipped the run, return the check's last line, from either stream. Secrets were
+    hidden before the output was stored. Raises StoreError.
     """
     if run is None:
         return ""
@@ -53,8 +63,6 @@ async def last_line(store: Store, run: Run | None) -> str:
     else:
         cause = await _cause_of_failure(store, run, chunks)
     line = " ".join(cause.split())
-    if line[:LINE_LENGTH] in " ".join(run.error.split()):
-        return ""
     return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"
 
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.fields import DAY_S, MASK, MAX_URL
 from everbell.domain.job import (
+    Action,
     CommandAction,
     ContainerAction,
     ExternalAction,
@@ -354,9 +355,26 @@ def alert_problems(action: NotifyAction) -> Iterator[FieldProblem]:
     for name, highest in (("after", 1000), ("per_hour", 3600)):
         if not 1 <= (value := getattr(action, name)) <= highest:
             yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {highest}")
-    quiet_hours = QUIET.fullmatch(action.quiet)
-    if action.quiet and (
-        quiet_hours is None or quiet_hours.groups()[:2] == quiet_hours.groups()[2:]
-    ):
-        hint = "such as 22:00-07:00"
-        yield FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)
+    begin, _, end = action.quiet.partition("-")
+    if action.quiet and (not QUIET.fullmatch(action.quiet) or begin == end):
+        yield _quiet_problem(action)
+
+
+def new_quiet_problems(action: Action, stored: Action | None) -> Iterator[FieldProblem]:
+    """Yield a problem for quiet hours that end when they begin, such as ``7:00-07:00``.
+
+    They last all day. An alert that is ``stored`` with them may keep them.
+    """
+    if not isinstance(action, NotifyAction):
+        return
+    if isinstance(stored, NotifyAction) and stored.quiet == action.quiet:
+        return
+    if match := QUIET.fullmatch(action.quiet):
+        begin_hour, begin_minute, end_hour, end_minute = map(int, match.groups())
+        if (begin_hour, begin_minute) == (end_hour, end_minute):
+            yield _quiet_problem(action)
+
+
+def _quiet_problem(action: NotifyAction) -> FieldProblem:
+    hint = "two different times, such as 22:00-07:00"
+    return FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)

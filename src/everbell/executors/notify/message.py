@@ -10,7 +10,7 @@ from typing import Any, Literal, NamedTuple, get_args
 from zoneinfo import ZoneInfo
 
 from everbell.core.attempts.output import readable
-from everbell.core.health.failures import Comparison, with_line
+from everbell.core.health.failures import Comparison, is_in_error, with_line
 from everbell.core.pipelines.repair import Repair
 from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import AlertEvent
@@ -185,7 +185,8 @@ class Message(NamedTuple):
 
     def for_chat(self, max_characters: int) -> str:
         """Return the text below the title, without the first lines of output if it is too long."""
-        message = self
+        # More can't fit, and the loop writes the whole text again for each line that it removes.
+        message = self._replace(output=self.output[-max_characters:])
         text = message.text()
         while len(text) > max_characters and message.output:
             _, _, rest = message.output.partition("\n")
@@ -378,6 +379,8 @@ def _title(report: Report) -> str:
         return f"{event.job} failed {count} times in a row"
     if event.on == "parked" and not count:
         return f"{event.job} was parked: no node can read it"
+    if event.on == "parked" and count == 1:
+        return f"{event.job} was parked after 1 failure"
     if event.on == "parked":
         return f"{event.job} was parked after {count} failures in a row"
     if event.on == "missed" and count > 1:
@@ -446,7 +449,7 @@ def _summary_title(reports: Sequence[Report], events: Sequence[AlertEvent]) -> s
 
 def _error(run: Run, last_line: str) -> str:
     error_line = " ".join(readable(run.error).split())
-    return with_line(error_line[:100], last_line)
+    return with_line(error_line[:100], "" if is_in_error(run, last_line) else last_line)
 
 
 def _result(run: Run, definition: Definition) -> str:

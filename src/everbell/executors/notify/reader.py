@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 from everbell.core.alerts.periods import close_period
 from everbell.core.attempts.output import end_of_text
 from everbell.core.health.durations import of_successes
-from everbell.core.health.failures import compare, last_line
+from everbell.core.health.failures import compare, read_cause
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import repair_after
 from everbell.core.runs import work_keys
@@ -83,7 +83,8 @@ def _events_of(key: RunKey, period: Sequence[AlertEvent], first: Run | None) -> 
     if key.trigger_id == FIRST:
         return [] if at_once is None else [at_once]
     others = [event for event in period if event != at_once]
-    return sorted(others, key=lambda event: event.at_us)
+    # The output of a run that recovers has the same time as the recovery, and follows it.
+    return sorted(others, key=lambda event: (event.at_us, event.on == "output"))
 
 
 class AlertReader:
@@ -184,7 +185,7 @@ class AlertReader:
 
     async def _own_message(self, parent: Run | None) -> Message:
         """Return the message of a run that reports no event. ``parent``: the run before it."""
-        title, _, rest = self._own_text().partition("\n")
+        title, _, rest = self._own_text().lstrip().partition("\n")
         if not title and parent is not None:
             ending = "was cancelled" if parent.state == "cancelled" else parent.state
             title = f"{await self._job_name(parent)} {ending}"
@@ -275,7 +276,7 @@ class AlertReader:
         alert = self._work.action
         assert isinstance(alert, NotifyAction)
         if event.on in {"failure", "parked"}:
-            report = report._replace(last_line=await last_line(store, report.run))
+            report = report._replace(last_line=await read_cause(store, report.run))
         if event.on == "recovered":
             undone = await store.count_failed(WorkFilter(job_ids=(event.job_id,)))
             report = report._replace(undone=undone)

@@ -25,6 +25,7 @@ from everbell.domain.cluster.formats import oldest_format, without_new_choices
 from everbell.domain.errors import ConflictError, NotFoundError, RefusedError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.jobs.action_rules import alert_problems
+from everbell.domain.ledger.marks import planned_us
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import may_plan
@@ -234,6 +235,8 @@ async def report_runs(services: Services) -> None:
                 if job is None or scope in reported_scopes or not reports(alert, job):
                     continue
                 if on == "late":
+                    if planned_us(run) >= now_us - LATE_US:
+                        continue  # it may still become late, after its wait for other jobs
                     since_us = await examiner.late_since_us(job, run)
                     if since_us > now_us - LATE_US:
                         continue  # it may still become late, counted from the release

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from everbell.core.alerts.alerts import read_alerts
@@ -10,12 +11,14 @@ from everbell.core.runs import work_keys
 from everbell.domain.alerts.alerts import (
     FIRST,
     MESSAGES,
+    REST,
     AlertEvent,
     decode_event,
     first_of,
     reports,
     scope_of,
 )
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import FINAL, Run, RunKey
@@ -81,6 +84,11 @@ async def reported(
     first_parents = {
         run.key.slot_us: run.parent for run in messages if originals[run.key].trigger_id == FIRST
     }
+    for key in originals.values():
+        if key.trigger_id == REST and key.slot_us not in first_parents:
+            with suppress(NotFoundError):  # a quiet period has only the summary
+                first_message = await services.store.get_run(RunKey(key.slot_us, key.job_id, FIRST))
+                first_parents[key.slot_us] = first_message.parent
     reported_by_run: dict[RunKey, list[AlertEvent]] = {}
     for run in messages:
         trigger_id = originals[run.key].trigger_id

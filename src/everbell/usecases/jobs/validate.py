@@ -12,6 +12,7 @@ from everbell.domain.attempts.settle import timeout_of
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import FieldProblem, MissingOnNode, RefusedError, UserError
 from everbell.domain.job import Action, Definition, ScriptAction
+from everbell.domain.jobs.action_rules import new_quiet_problems
 from everbell.domain.jobs.job_rules import (
     action_problem_at,
     actions_of,
@@ -34,6 +35,8 @@ def job_problems(
     """
     unchanged = () if stored is None else (stored.action, stored.check)
     problems = [*own_problems(definition), *_data(services, definition)]
+    if all(problem.pointer != "/action/quiet" for problem in problems):
+        problems += new_quiet_problems(definition.action, None if stored is None else stored.action)
     handed = (definition.action, definition.check, definition.data)
     if stored is None or handed != (stored.action, stored.check, stored.data):
         problems += reference_problems(definition)

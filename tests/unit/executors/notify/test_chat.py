@@ -15,6 +15,7 @@ import requests
 
 from everbell.domain.jobs.action_rules import CHAT
 from everbell.executors.notify.chat import ChatMessage, Incident, address_of, main, send
+from everbell.executors.notify.message import Message
 
 # The library loads the modules of all services, and some use old names of Python.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -161,3 +162,18 @@ def test_pagerduty_opens_an_incident_for_a_failure_and_resolves_it(monkeypatch, 
     assert (payload["severity"], payload["source"]) == ("critical", "web1")
     assert payload["summary"].startswith("backup failed")
     assert len(payload["summary"]) <= 1024
+
+
+def test_a_long_text_is_shortened_without_writing_it_again_for_each_line(monkeypatch):
+    write = Message.text
+    lengths = []
+
+    def measured(message):
+        lengths.append(len(message.output))
+        return write(message)
+
+    monkeypatch.setattr(Message, "text", measured)
+    output = "\n".join(f"line {number}" for number in range(2000))
+    text = Message("title", output=output).for_chat(65)
+    assert text == "The end of the output:\n\n    line 1998\n    line 1999\n"
+    assert sum(lengths) < 2 * len(output)
