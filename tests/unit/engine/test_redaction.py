@@ -2,16 +2,21 @@
 
 import html
 import json
+from unittest import mock
 
 import pytest
 
+from everbell.core.attempts.error_reports import _without_secrets
 from everbell.core.secrets.redaction import LINE_MAX, RedactedSink, Redaction
+from everbell.core.secrets.search import Values
 from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.job import Definition, HttpAction, NotifyAction
 from everbell.domain.jobs.action_rules import read_url
 from everbell.domain.run import Outcome
+from everbell.domain.secrets.lookalikes import without_secrets
 from everbell.domain.secrets.references import fill
 from everbell.executors.output import BoundedSink
+from everbell.executors.process.programs import Program, refusal
 
 KEY = "-----BEGIN KEY-----\nMIIEpAIBAAKCAQEA\n{\n1234567890abcdef\n-----END KEY-----\n"
 
@@ -144,3 +149,50 @@ def test_a_value_is_hidden_if_it_would_be_whole_without_invisible_characters(uns
     for at in range(1, len(value)):
         written = f"error: {value[:at]}{unseen}{value[at:]}\r\n{other}"
         assert Redaction([value]).text(written) == f"error: ***\r\n{other}"
+
+
+def test_colored_lines_are_searched_together():
+    progress = b"\x1b[32m45%\x1b[0m\r\n" * 100
+    with mock.patch.object(Values, "spans", autospec=True, side_effect=Values.spans) as search:
+        hidden = Redaction(["swordfish"]).data(progress + b"a sword\x1b[1mfish\r\n" + progress)
+    assert hidden == progress + b"a ***\r\n" + progress
+    assert search.call_count < 10
+
+
+def test_a_colored_value_with_several_lines_leaves_the_other_lines_in_place():
+    output = b"a \x1b[1mone\ntw\x1b[0mo b\nplain\n\x1b[1mlast"
+    assert Redaction(["one\ntwo"]).data(output) == b"a ***\n*** b\nplain\n\x1b[1mlast"
+
+
+def test_the_code_of_a_reason_is_no_secret():
+    outcome = Outcome(state="failed", reason="expect")
+    assert Redaction(["expected-token"]).outcome(outcome).reason == "expect"
+
+
+@pytest.mark.parametrize(
+    ("url", "part"),
+    [
+        ("https://ghp_0123456789@example.com/shop.git", "ghp_0123456789"),
+        ("HTTPS://example.com/hook/abcdef", "/hook/abcdef"),
+    ],
+)
+def test_a_token_as_the_user_of_a_url_and_the_path_after_capitals_are_hidden(url, part):
+    assert Redaction([url]).text(f"refused {part}!") == "refused ***!"
+
+
+def test_the_applications_data_in_an_event_is_cleaned_under_any_name():
+    data = {"trace": "at swordfish", "swordfish": {"type": "swordfish"}}
+    event = {"extra": data, "breadcrumbs": {"values": [{"data": data}]}}
+    assert "swordfish" not in str(_without_secrets(event, Redaction(["swordfish"]).text))
+
+
+def test_the_refusal_of_a_long_program_name_does_not_cut_a_secret():
+    secret = "swordfish-0123456789"
+    name = f"sync {'x' * 80} {secret}"
+    error = refusal(Program(name=name, file=name, argv=(name,)), "missing", None, None)
+    assert "swordfish" not in Redaction([secret]).text(error.message)
+
+
+def test_a_reference_is_not_taken_for_a_password():
+    line = "sync --token ${secret.shop.api-v2}"
+    assert without_secrets(line) == line

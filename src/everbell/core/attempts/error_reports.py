@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 
 _IDENTIFIERS = {"event_id", "timestamp", "start_timestamp", "level", "type", "trace"}
 """Parts of Sentry's events that must stay valid, even if a short secret happens to be in one."""
+_FREE_FORM = {"extra", "data", "tags", "params"}
+"""Parts in which the application chooses the keys, so that none of them is an identifier."""
 
 
 class Raised(Outcome, frozen=True):
@@ -92,19 +94,29 @@ def sentry_scope(run: Run, job_name: str) -> Iterator[Any]:
         yield sentry
 
 
-def _without_secrets(value: Any, hide: Callable[[str], str], depth: int = 12) -> Any:
+def _without_secrets(
+    value: Any, hide: Callable[[str], str], depth: int = 12, *, is_free_form: bool = False
+) -> Any:
     """Return a part of an event without secrets, and without the local variables of frames.
 
     What is nested deeper than ``depth`` becomes one text.
     """
     if depth and isinstance(value, dict):
-        return {
-            key: inner if key in _IDENTIFIERS else _without_secrets(inner, hide, depth - 1)
-            for key, inner in value.items()
-            if key != "vars"
-        }
+        cleaned = {}
+        for key, inner in value.items():
+            if key == "vars":
+                continue
+            if key in _IDENTIFIERS and not is_free_form:
+                cleaned[key] = inner
+                continue
+            name = hide(str(key)) if is_free_form else key
+            is_inner_free = is_free_form or key in _FREE_FORM
+            cleaned[name] = _without_secrets(inner, hide, depth - 1, is_free_form=is_inner_free)
+        return cleaned
     if depth and isinstance(value, list | tuple):
-        return [_without_secrets(inner, hide, depth - 1) for inner in value]
+        return [
+            _without_secrets(inner, hide, depth - 1, is_free_form=is_free_form) for inner in value
+        ]
     if value is None or isinstance(value, int | float):
         return value
     return hide(value if isinstance(value, str) else repr(value))

@@ -31,11 +31,13 @@ def secret_parts(url: str) -> set[str]:
         return set()
     scheme, authority, path_and_query = match.groups()
     user_and_password, _, _ = authority.rpartition("@")
-    _, _, password = user_and_password.partition(":")
+    user, _, password = user_and_password.partition(":")
     parts = {password}
 
     with_tokens = path_and_query
-    if scheme in {"http", "https"}:
+    if scheme.lower() in {"http", "https"}:
+        if not password and _TOKEN.fullmatch(user):  # as in the URL of a Git repository
+            parts.add(user)
         as_sent = URL(f"http://host{path_and_query}").raw_path_qs
         for text in (path_and_query, unquote(path_and_query), as_sent):
             parts.add(text)

@@ -16,6 +16,7 @@ from everbell.core.attempts.output import has_invisible, readable
 from everbell.core.secrets.escapes import GROWTH_MAX
 from everbell.core.secrets.forms import secret_parts
 from everbell.core.secrets.search import Values
+from everbell.domain.reasons import CODES
 from everbell.domain.run import Outcome
 from everbell.ports.executor import CaptureSink, OutputSink
 
@@ -111,23 +112,32 @@ class Redaction:
         Only a line with such a value loses its codes.
         """
         lines = data.splitlines(keepends=True)
+        shown_by_index = {}
         for index, line in enumerate(lines):
             written = line.rstrip(b"\r\n")
-            if not has_invisible(written):
-                continue
-            shown = readable(written.decode(errors="replace")).encode()
-            is_last = index == len(lines) - 1
-            hidden = self._hide(shown, cut=cut and is_last)
+            if has_invisible(written):
+                shown_by_index[index] = readable(written.decode(errors="replace")).encode()
+        if not shown_by_index:
+            return data
+        # One search for all lines: one for each line and value would block the event loop.
+        all_shown = b"\n".join(shown_by_index.values())
+        has_last_line = len(lines) - 1 in shown_by_index
+        hidden_lines = self._hide(all_shown, cut=cut and has_last_line, per_line=True).split(b"\n")
+        for (index, shown), hidden in zip(shown_by_index.items(), hidden_lines, strict=True):
             if hidden != shown:
-                line_end = line[len(written) :]
+                written = lines[index].rstrip(b"\r\n")
+                line_end = lines[index].removeprefix(written)
                 lines[index] = hidden + line_end
         return b"".join(lines)
 
-    def _hide(self, data: bytes, *, cut: bool) -> bytes:
+    def _hide(self, data: bytes, *, cut: bool, per_line: bool = False) -> bytes:
+        """Return data without the values; ``per_line``: each line of a value gets its own mask."""
         between_values = []
         position = 0
         for span in self._values.spans(data):
             between_values.append(data[position : span.start])
+            if per_line:
+                between_values += [b"\n"] * data.count(b"\n", span.start, span.end)
             position = span.end
         between_values.append(data[position:])
         data = MASK.encode().join(between_values)
@@ -144,7 +154,8 @@ class Redaction:
     def outcome(self, outcome: Outcome) -> Outcome:
         """Return an outcome without the values in its texts."""
         error = self.text(outcome.error)
-        reason = self.text(outcome.reason)
+        # A code must stay readable, even if it happens to look like a part of a secret.
+        reason = outcome.reason if outcome.reason in CODES else self.text(outcome.reason)
         return msgspec.structs.replace(outcome, error=error, reason=reason)
 
     def _hide_whole_line(self, line: bytes) -> bytes:

@@ -8,7 +8,7 @@ SEARCHED = 2000
 """How many characters are searched and returned. Some of the patterns take quadratic time."""
 _VALUE = r"""(?:'[^']*'?|"[^"]*"?|\\.|[^\s'"\\])+"""
 _NAME = r"(?:pass|pwd|secret|token|key|auth|credential|signature)[\w.-]{0,40}"
-_REFERENCE = re.compile(r"""['"]?\$\{secret\.\w+\}['"]?""")
+_REFERENCE = re.compile(r"""['"]?\$\{secret\.[\w.-]+\}['"]?""")
 _SECRETS = [
     re.compile(pattern, re.IGNORECASE)
     for pattern in (

@@ -232,7 +232,8 @@ def _file_refusal(
     is_missing = problem == lookup.MISSING or not is_path
     if is_missing and _SHELL_LINE.search(name):
         hint = f"a pipe, a redirection or several words need a shell: sh -c {shlex.quote(name)}"
-        return RefusedError(f"{name[:100]!r} is a shell command, not a program", hint=hint)
+        # Not shortened: a secret that is cut in the middle of a text can't be hidden.
+        return RefusedError(f"{name!r} is a shell command, not a program", hint=hint)
     if not is_path:
         message = f"no program {name!r} on this node"
         if problem == lookup.DENIED and user is not None:
