@@ -91,3 +91,34 @@ async def test_a_request_is_repeated_only_if_its_idle_connection_may_have_been_c
     repeats = bool(earlier) and not runs_once and method not in {"POST", "PATCH"}
     assert len(received) == earlier + 1 + repeats
     assert outcome.state == ("succeeded" if repeats else "failed")
+
+
+async def test_the_status_of_a_failure_counts_even_if_its_body_hangs(http):
+    async def respond(writer):
+        writer.write(b"HTTP/1.1 400 X\r\nretry-after: 00000000000060\r\ncontent-length: 9\r\n\r\n")
+        return True
+
+    sink = ListSink()
+    async with target(respond) as url:
+        for timeout_s in (0.1, 3, 30):  # a busy machine needs longer for the status
+            outcome = await call(http, HttpAction(url=url), sink, timeout_s=timeout_s)
+            if sink.text():
+                break
+    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", 400, False)
+    assert outcome.retry_after_s == 60
+
+
+@pytest.mark.parametrize("turns", [1, 2])
+async def test_a_run_does_not_join_a_batch_that_is_being_cancelled(http, turns):
+    async def respond(writer):
+        writer.write(OK)
+
+    async with target(respond) as url:
+        action = HttpAction(url=url, batch=True)
+        first = asyncio.create_task(call(http, action))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        first.cancel()
+        second = asyncio.create_task(call(http, action))
+        await asyncio.wait([first, second])
+    assert second.result().state == "succeeded"

@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import hmac
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from msgspec import Struct
 from yarl import URL
@@ -86,6 +87,8 @@ class Chunk:
 
     def fits(self, element: bytes, max_runs: int, max_bytes: int) -> bool:
         """Return whether there is room for one more element."""
+        if self.closed.is_set():
+            return False
         return len(self.members) < max_runs and self.size + len(element) + 1 <= max_bytes
 
     def add(self, member: BatchedRun) -> None:
@@ -100,6 +103,7 @@ class Chunk:
             self.size -= len(member.element) + (1 if self.members else 0)
         if not self.members and self.task is not None:
             self.timed_out = timed_out
+            self.closed.set()  # a run that joins now would be cancelled too
             self.task.cancel()
             await asyncio.wait({self.task})
 
@@ -152,7 +156,8 @@ class Batcher:
             return outcome
         place = where(shared.target)
         if not deadline.timed_out and chunk.sent > 1:
-            error = f"cancelled after it was sent to {place}, with {chunk.sent - 1} other runs"
+            others = "1 other run" if chunk.sent == 2 else f"{chunk.sent - 1} other runs"
+            error = f"cancelled after it was sent to {place}, with {others}"
             return Outcome(state="cancelled", error=error)
         settled = chunk.request.settled if deadline.timed_out else None
         return settled or interrupted(deadline, place, work.timeout_s)
@@ -177,7 +182,7 @@ class Batcher:
             self._open[key] = chunk
             self._chunks.add(chunk)
             chunk.task = asyncio.ensure_future(self._drive(key, chunk))
-            chunk.task.add_done_callback(chunk.end)
+            chunk.task.add_done_callback(partial(self._on_ended, key, chunk))
         chunk.add(member)
         if work.ticket is not None:
             work.ticket.absent.discard(work.run.key)
@@ -198,9 +203,12 @@ class Batcher:
             return await self._exchange.send(chunk.request, chunk)
         except RefusedError as error:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
-        finally:
-            self._close(key, chunk)
-            self._chunks.discard(chunk)
+
+    def _on_ended(self, key: Key, chunk: Chunk, task: asyncio.Task[Outcome]) -> None:
+        # Not in `_drive`, which never begins if its task is cancelled early.
+        self._close(key, chunk)
+        self._chunks.discard(chunk)
+        chunk.end(task)
 
     async def _gather(self, chunk: Chunk) -> None:
         """Wait until the chunk is full, the window has passed, or a quarter of it added no run."""

@@ -65,7 +65,7 @@ class Request(Struct):
 
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
     the response are stored.
-    ``settled`` becomes its outcome once so much of a stream has arrived that the end is irrelevant.
+    ``settled`` becomes its outcome once so much has arrived that the response's end is irrelevant.
     """
 
     method: str
@@ -149,11 +149,11 @@ class Exchange:
         if ticket is not None:
             ticket.on_result(self._clock.monotonic(), has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
+        if outcome.state != "succeeded":
+            request.settled = outcome  # the status decides about a retry; the body only explains it
         try:
             await _read_response(request, sending, response, outcome, sink)
         except Exception as error:  # noqa: BLE001 - the executor boundary
-            if outcome.state != "succeeded":
-                return outcome  # the status decides about a retry; the body only explains it
             return request.settled or _failure(error, request.target)
         finally:
             # A connection can only be reused if its response was read completely.
@@ -190,7 +190,7 @@ class Exchange:
             return None
         text = text.strip()
         if text.isascii() and text.isdigit():
-            return min(float(text[:12]), MAX_RETRY_AFTER_S)
+            return min(float(text), MAX_RETRY_AFTER_S)
         try:
             retry_time = email.utils.parsedate_to_datetime(text)
             if retry_time.tzinfo is None:
