@@ -92,34 +92,34 @@ class ExternalExecutor:
                 if left_s > 0:
                     await Deadline(cancel, left_s).run(inbox.changed.wait())
                     continue
-                end = await self._close(scope)
-                if end is None:
+                try:
+                    await self._close(scope, inbox)
+                except StoreError as error:
+                    log.warning("database unavailable, reading pings again soon: %s", error)
                     await self._clock.sleep(POLL_S)
-                elif end not in inbox.pings:
-                    inbox.pings.append(end)
         finally:
             del self._inboxes[scope]
         return Outcome(state="cancelled")
 
-    async def _close(self, scope: Topic) -> Ping | None:
-        """Return the end of a run that has waited long enough; None = the database is unavailable.
+    async def _close(self, scope: Topic, inbox: _Inbox) -> None:
+        """Add the last pings of a run that has waited long enough, or else its end.
 
-        From then on, a ping belongs to another run.
+        After the end, a ping belongs to another run. Raises StoreError.
         """
         assert self._store is not None
+        known_count = len(inbox.pings)
+        # Another process may have stored a ping since the last poll.
+        since_us = self._clock.now_us() - OVERLAP_US if inbox.has_read else 0
+        await self._read([scope], since_us)
+        if len(inbox.pings) > known_count:
+            return
         now_us = self._clock.now_us()
-        no_ping = Ping(kind="none", at_us=now_us)
-        try:
-            earlier = await self._store.remember(
-                scope, name_of(no_ping), encode_ping(no_ping), now_us
-            )
-        except StoreError as error:
-            log.warning("database unavailable, reading pings again soon: %s", error)
-            return None
-        if earlier is None:
-            return no_ping
-        pings_by_scope = decode_pings([(scope, "", earlier)])
-        return pings_by_scope[scope][0]
+        end = Ping(kind="none", at_us=now_us)
+        earlier = await self._store.remember(scope, name_of(end), encode_ping(end), now_us)
+        if earlier is not None:
+            pings_by_scope = decode_pings([(scope, "", earlier)])
+            end = pings_by_scope[scope][0]
+        inbox.pings.append(end)
 
     async def _poll(self) -> None:
         """Read the pings of all waiting runs, until no run waits."""

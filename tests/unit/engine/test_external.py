@@ -225,3 +225,16 @@ def test_a_job_that_runs_elsewhere_takes_the_time_between_its_pings():
         assert "min_duration was not checked" in await small.output(silent)
 
     story(tell)
+
+
+def test_pings_that_arrive_between_the_last_poll_and_the_deadline_count():
+    async def tell(small):
+        job = await make(small, grace_s=21.5)
+        await passes(SLOT_S + 21)
+        await ping(small, job, "start")
+        await passes(3)
+        await ping(small, job)
+        await passes(3)
+        assert [row.state for row in await small.rows(job)] == ["succeeded"]
+
+    story(tell)

@@ -76,7 +76,7 @@ class Finder:
 
     def __init__(self, api: EngineApi) -> None:
         self._api = api
-        self._images: dict[str, dict[str, str] | None] = {}
+        self._images: dict[str, dict[str, str]] = {}
 
     async def find(self, action: ContainerAction) -> Target:
         """Return the containers of an action.
@@ -168,5 +168,5 @@ class Finder:
             except EngineError as error:
                 if error.http_status != HTTPStatus.NOT_FOUND:
                     raise
-                self._images[key] = None
+                return None  # not remembered, because the same image can be pulled again
         return self._images[key]

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from unittest import mock
 
 import pytest
 
@@ -9,7 +10,9 @@ from everbell.bootstrap.containers import check_container_settings
 from everbell.config.schema import Callbacks, Containers, Settings
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import ContainerAction
+from everbell.domain.machines.containers import EngineError
 from everbell.executors.container.executor import ContainerExecutor
+from everbell.executors.container.finding import Finder
 from support.executor_contract import ListSink, assignment
 
 ACTION = ContainerAction(container="db", argv=("dump",))
@@ -129,3 +132,11 @@ def test_http_jobs_must_not_be_able_to_reach_a_proxy():
         check_container_settings(Settings(containers=containers))
     denied = Callbacks(private_addresses="deny")
     check_container_settings(Settings(containers=containers, callbacks=denied))
+
+
+async def test_an_image_that_was_gone_can_return():
+    rows = [{"Id": "c", "ImageID": "i", "Labels": {"everbell.dump.schedule": "@daily"}}]
+    replies = [rows, EngineError("no such image", http_status=404), rows, {}]
+    finder = Finder(mock.Mock(call=mock.AsyncMock(side_effect=replies)))
+    lists = [await finder.labeled("") for _ in range(2)]
+    assert [listed.containers[0].has_image for listed in lists] == [False, True]
