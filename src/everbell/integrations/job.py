@@ -192,7 +192,10 @@ class RunHandle:
 async def read_result(services: Services, run: Run) -> Any:
     """Return the stored result of a run's function, or None."""
     data = await _read_streams(services, run, {"result"})
-    return msgspec.json.decode(data) if data else None
+    try:
+        return msgspec.json.decode(data) if data else None
+    except msgspec.DecodeError:
+        return None  # the limit on output has dropped a part of it
 
 
 async def read_text(services: Services, run: Run) -> str:

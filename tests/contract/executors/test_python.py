@@ -6,12 +6,15 @@ import logging
 import sys
 import threading
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution, Python, Settings
+from everbell.core.attempts import sequence
 from everbell.core.attempts.functions import Functions, describe
+from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
 from everbell.executors.python.executor import PythonExecutor
@@ -78,6 +81,17 @@ def gated():
     INSIDE += 1
     GATE.wait(10)
 def count(): COUNTED.append(1)
+def nothing(): sys.exit(1)
+def wordy(secret): raise ValueError("x" * (eb.MAX_ERROR - 30) + secret)
+def skip_with_error(): raise Skip(OSError("no files"))
+def hinted(run: "Context", session: "Session" = None): return run.job
+class Unprintable:
+    def __str__(self): return self.missing
+def log_badly():
+    logging.getLogRecordFactory()("shop", 30, "", 1, "%s", (Unprintable(),), None)
+def log_error():
+    error = (ValueError, ValueError("no"), None)
+    return logging.getLogRecordFactory()("shop", 40, "", 1, "failed", (), error).exc_text
 def wild(): raise asyncio.CancelledError
 """
 
@@ -318,3 +332,69 @@ def test_only_registered_or_allowed_functions_may_be_called(executor):
         executor.check(of("nune"))
     assert "everbell_targets:none" in caught.value.suggestions
     executor.check(of("gone", retired="no longer in the code"))
+
+
+async def perform_checked(executor, check, secret="swordfish"):
+    sink = ListSink()
+    cancel = asyncio.Event()
+    redaction = Redaction([secret])
+
+    async def call(work, output):
+        return await executor.run(work, cancel, output)
+
+    worker = sequence.Worker(call, RedactedWriter(sink, redaction), redaction, None, cancel)
+    return await sequence.perform(worker, assignment(of("aadd", args=(5,))), check, None), sink
+
+
+@pytest.mark.parametrize(("check", "state"), [("bad", "succeeded"), ("nothing", "skipped")])
+async def test_a_check_that_raises_in_a_process_does_not_skip_the_run(executor, check, state):
+    outcome, _ = await perform_checked(executor, of(check, mode="subprocess"))
+    assert outcome.state == state
+
+
+async def test_the_result_of_a_check_is_no_part_of_the_runs_result(executor):
+    check = PythonAction(function="everbell_targets:aadd", args=(1,))
+    _, sink = await perform_checked(executor, check)
+    assert sink.text("result") == "7"
+
+
+async def test_the_shortened_error_of_a_check_has_no_part_of_a_secret(executor):
+    secret = "swordfish-0123456789"
+    _, sink = await perform_checked(executor, of("wordy", args=(secret,)), secret)
+    assert "the check failed" in sink.text("err")
+    assert "swordfish" not in sink.text("err")
+
+
+@pytest.mark.parametrize("text", ["raise SystemExit('usage')", "{}['HOME']", "def ("])
+async def test_a_module_that_fails_in_its_import_is_refused(tmp_path, monkeypatch, text):
+    (tmp_path / "everbell_broken.py").write_text(text)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    executor = PythonExecutor(Settings(python=Python(allow=("everbell_broken",))))
+    with pytest.raises(BaseException, match="can't be imported") as caught:
+        executor.check(PythonAction(function="everbell_broken:main"))
+    assert caught.type is ValidationError
+
+
+async def test_the_reason_of_a_skip_may_be_any_object(executor):
+    outcome, _ = await perform(executor, of("skip_with_error"))
+    assert (outcome.state, outcome.reason) == ("skipped", "no files")
+
+
+async def test_the_context_is_passed_beside_a_type_that_only_a_checker_imports(executor):
+    _, sink = await perform(executor, of("hinted"))
+    assert sink.text("result") == '"backup"'
+
+
+@pytest.mark.parametrize("name", ["log_badly", "log_error"])
+async def test_capturing_a_record_affects_neither_the_function_nor_the_record(executor, name):
+    outcome, sink = await perform(executor, of(name))
+    assert (outcome.state, sink.text("result")) == ("succeeded", "")
+
+
+async def test_functions_run_again_after_the_system_has_refused_threads(executor):
+    with mock.patch("threading.Thread.start", side_effect=RuntimeError("can't start new thread")):
+        for _ in range(3):
+            with pytest.raises(RuntimeError):
+                await perform(executor, of("none"), timeout_s=10)
+    outcome, _ = await perform(executor, of("none"))
+    assert outcome.state == "succeeded"

@@ -1,12 +1,16 @@
-"""A run's CPU time and memory include its check. Nodes and agents share these steps."""
+"""What counts in the CPU time, memory and duration of a run. Nodes and agents share these steps."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
 from everbell.core.attempts.sequence import Worker, perform
-from everbell.domain.job import CommandAction
+from everbell.domain.job import CommandAction, Expect
 from everbell.domain.run import Outcome
+from everbell.ports.executor import LeaseInDoubt
+from everbell.testing.virtual import SimClock
+from support.engine_bench import virtually
 from support.executor_contract import assignment
 
 
@@ -35,3 +39,13 @@ async def test_a_check_counts_in_the_figures_of_its_run(outcomes, figures):
     worker = Worker(call, None, None, None, asyncio.Event())
     outcome = await perform(worker, assignment(command), command, None)
     assert (outcome.cpu_ms, outcome.memory_bytes) == figures
+
+
+def test_a_wait_for_the_lease_does_not_count_for_min_duration():
+    async def story():
+        call = mock.AsyncMock(side_effect=[*[LeaseInDoubt] * 20, ended(0)])
+        worker = Worker(call, None, None, SimClock(0), asyncio.Event())
+        work = assignment(CommandAction(argv=("true",)))
+        return await perform(worker, work, None, Expect(min_duration_s=1))
+
+    assert virtually(story()).reason == "expect"

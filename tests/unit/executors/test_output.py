@@ -1,8 +1,11 @@
+from unittest import mock
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.config.schema import Engine, Execution, Settings
 from everbell.executors.output import MAX_CHUNK, MAX_SEGMENTS, BoundedSink, ProjectSinks
+from everbell.integrations.job import read_result
 
 MIB = 1_048_576
 
@@ -126,3 +129,12 @@ def test_short_output_is_kept_whole_and_a_limit_of_nothing_counts_nothing():
     )
     for _ in range(100):
         assert stored(free, 1, 100).endswith(b" 50 bytes dropped ...\n" + b"x" * 25)
+
+
+async def test_a_result_whose_middle_was_dropped_is_read_as_none():
+    sink = BoundedSink(10)
+    sink.write("result", b"[1,2,3,4,5,6,7,8,9]")
+    chunks = [mock.Mock(stream=stream, data=data, offset=0) for stream, data in sink.finish()]
+    services = mock.Mock()
+    services.store.read_output = mock.AsyncMock(side_effect=[chunks, []])
+    assert await read_result(services, mock.Mock()) is None

@@ -153,7 +153,12 @@ def _context_name(call: Callable[..., Any]) -> str:
     try:
         hints = get_type_hints(call)
     except (NameError, TypeError, AttributeError):
-        hints = {}
+        # Another parameter may have a type that is imported only for type checkers.
+        variables = getattr(call, "__globals__", {})
+        hints = {
+            name: variables.get(str(parameter.annotation), parameter.annotation)
+            for name, parameter in parameters.items()
+        }
     for name in parameters:
         if hints.get(name) is Context:
             return name
@@ -300,7 +305,7 @@ class Skip(Exception):
 
     def __init__(self, reason: str = "nothing_to_do") -> None:
         super().__init__(reason)
-        self.reason = reason
+        self.reason = str(reason)  # callers also pass the exception that they have caught
 
 
 class Failure(Exception):

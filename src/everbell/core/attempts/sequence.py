@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
+from everbell.core.attempts.error_reports import Raised
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.attempts.expect import judge
 from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, read_check
@@ -59,10 +60,10 @@ async def perform(
     checked = None
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
-        checked = await with_lease(worker, request, worker.sink)
+        checked = await with_lease(worker, request, _WithoutResult(worker.sink))
         if await _is_stopped(worker):
             return _with_usage_of(checked, Outcome(state="cancelled"))
-        ended = _end_by_check(check, checked, worker.sink)
+        ended = _end_by_check(worker, check, checked)
         if ended is not None:
             return _with_usage_of(checked, ended)
         if worker.after_check and not await worker.after_check():
@@ -159,15 +160,29 @@ class _Both:
         self._second.write(stream, data)
 
 
-def _end_by_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
+class _WithoutResult:
+    """The ``OutputSink`` of a check, whose result would be joined with that of the action."""
+
+    def __init__(self, sink: OutputSink) -> None:
+        self._sink = sink
+
+    def write(self, stream: str, data: bytes) -> None:
+        if stream != "result":
+            self._sink.write(stream, data)
+
+
+def _end_by_check(worker: Worker, check: Action, checked: Outcome) -> Outcome | None:
     """Return the outcome of a run after its check, or None if its action follows."""
-    verdict = read_check(check, checked)
+    # An exception ends a subprocess with exit code 1, which otherwise means "nothing to do".
+    verdict = "unsure" if isinstance(checked, Raised) else read_check(check, checked)
     if verdict == "nothing":
         reason = checked.reason or "nothing_to_do"  # a function may return its own reason
         return Outcome(state="skipped", reason=reason, code=checked.code)
     if verdict == "unsure":
         answer = checked.error or f"it returned {checked.code}"
-        sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
+        if worker.redaction is not None:  # a long error may have been cut inside a secret
+            answer = worker.redaction.text(answer)
+        worker.sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
     return None
 
 
@@ -185,8 +200,15 @@ async def _call_expecting(worker: Worker, work: AttemptRequest, expect: Expect) 
     if texts and redaction is not None:
         hiding = RedactedWriter(search, redaction)
     started_s = worker.clock.monotonic()
+
+    async def timed_call(request: AttemptRequest, sink: OutputSink) -> Outcome:
+        nonlocal started_s
+        started_s = worker.clock.monotonic()  # an earlier call has only waited for the lease
+        return await worker.call(request, sink)
+
     both = _Both(worker.sink, hiding or search)
-    outcome = await with_lease(worker, replace(work, is_searched=bool(texts)), both)
+    timed_worker = replace(worker, call=timed_call)
+    outcome = await with_lease(timed_worker, replace(work, is_searched=bool(texts)), both)
     took_s: float | None = worker.clock.monotonic() - started_s
     if hiding is not None:
         hiding.flush()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import logging
 import sys
 import threading
@@ -273,6 +274,7 @@ def _restore(name: str, tee: _Tee) -> None:
 
 def _line(record: logging.LogRecord) -> str:
     try:
-        return _LINE.format(record) + "\n"
-    except (TypeError, ValueError, KeyError) as error:
+        # A formatter keeps its traceback in the record, and the application's own would use that.
+        return _LINE.format(copy.copy(record)) + "\n"
+    except Exception as error:  # noqa: BLE001  (formatting runs the program's code)
         return f"{record.levelname} {record.name}: {record.msg!r} (bad arguments: {error})\n"

@@ -307,8 +307,8 @@ def find_allowed(name: str, modules: Sequence[str]) -> Function | None:
 def _import(module: str, attribute: str) -> Function:
     try:
         function = getattr(importlib.import_module(module), attribute, None)
-    except ImportError as error:
-        raise _no_function(f"the module {module} can't be imported: {error}") from None
+    except (Exception, SystemExit) as error:  # noqa: BLE001  (an import runs the program's code)
+        raise _no_function(f"the module {module} can't be imported: {error_text(error)}") from None
     is_defined_there = inspect.isroutine(function) and getattr(function, "__module__", "") == module
     is_public = attribute.isidentifier() and not attribute.startswith("_")
     if not callable(function) or not is_public or not is_defined_there:

@@ -78,12 +78,13 @@ class Threads:
         loop = asyncio.get_running_loop()
         self._loop = loop
         call = Call(work, holds, loop)
-        self._busy += 1
         useful = self._alive - len(self.stuck)
-        if useful < min(self._busy, self._limit) and self._alive < 2 * self._limit:
-            self._alive += 1
-            name = f"everbell-python-{self._alive}"
+        if useful < min(self._busy + 1, self._limit) and self._alive < 2 * self._limit:
+            name = f"everbell-python-{self._alive + 1}"
+            # Count only afterwards: the system may refuse another thread.
             threading.Thread(target=self._serve, name=name, daemon=True).start()
+            self._alive += 1
+        self._busy += 1
         self._queue.put(call)
         return call
 
