@@ -104,10 +104,15 @@ async def test_no_node_rests_beside_another(resting):
     await until(lambda: engine.rest.is_resting)
 
 
-async def test_a_step_of_the_clock_ends_the_rest(resting, monkeypatch):
+@pytest.mark.parametrize("by_ntp", [False, True])
+async def test_a_step_of_the_clock_ends_the_rest(resting, monkeypatch, by_ntp):
+    engine = resting.engine
+    await until(lambda: engine.clock_correction.is_paused)
     real = SystemClock.now_us
+    monkeypatch.setattr(SystemClock, "is_synchronized", lambda _: by_ntp)
     monkeypatch.setattr(SystemClock, "now_us", lambda self: real(self) - 3600 * US)
-    await until(lambda: not resting.engine.rest.is_resting)
+    async with asyncio.timeout(40):
+        await engine.rest.ended()
 
 
 @pytest.fixture

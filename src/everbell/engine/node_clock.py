@@ -237,6 +237,7 @@ class NodeClock:
         if store_us is None or not elsewhere:
             self.offset_s = None if store_us is None else 0.0
             self.is_compared = True
+            self.problem = ""  # a failover may have moved the database to this machine
             return
 
         # The database read its clock during the request. Assume that it did so in the middle.

@@ -110,10 +110,15 @@ class Rest(Service):
         self._ended = ended
         for service in self._polling:
             service.pause_polls()
+        times_set_back = self.clock.times_set_back
         try:
             while not self._is_over and self._is_idle() and self.clock.now_us() < until_us:
                 await self._interrupted.wait(TICK_S)
                 self.clock.observe()
+                # The node follows a step by NTP at once, so its clocks agree. But the correction
+                # is one of the paused services.
+                if self.clock.times_set_back != times_set_back:
+                    break
         finally:
             self._ended = None
             ended.set()

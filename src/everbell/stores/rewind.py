@@ -7,8 +7,9 @@ skipped or missed, up to its ``until_us``.
 
 from __future__ import annotations
 
+from everbell.domain.alerts.alerts import REST
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob
-from everbell.domain.reasons import BY_HAND
+from everbell.domain.reasons import BY_HAND, NEEDS
 from everbell.stores import conditions
 from everbell.stores.reasons import has_code
 from everbell.stores.sql import Sql
@@ -68,11 +69,18 @@ async def set_back_waits(sql: Sql, now_us: int) -> None:
         AND runs.parent = rtrim(p.job_id || '-' || p.slot_us || '-' || p.trigger_id, '-')
         AND p.finished_us <= $1
     )"""
+    # An alert's summary waits for more events, and a backfill or retry for the jobs that it needs.
+    waits_for_others = f"""slot_us <= $1 AND (
+        trigger_id = '{REST}' OR state = 'queued' AND attempt = 1 AND {has_code(NEEDS)}
+    )"""
     make_due = f"""
         UPDATE runs SET due_us = $2 WHERE state IN ('queued', 'claimed') AND due_us > $1
         AND (
-            -- A requested run, unless it waits on purpose: after a failure, or as a follower.
+            -- A requested run, unless it waits on purpose, as after a failure or as a follower.
             {conditions.IS_FOR_NOW} AND attempt <= crashes + 1 AND NOT ({follows_correct_end})
+            AND NOT ({waits_for_others})
+            -- A run that was only taken over has been due already.
+            OR attempt > 1 AND attempt = crashes + 1
             -- A retry whose delay was counted from a time that is ahead.
             OR attempt > 1 AND (slot_us > $1 OR EXISTS (
                 SELECT 1 FROM attempts a WHERE a.slot_us = runs.slot_us AND a.job_id = runs.job_id

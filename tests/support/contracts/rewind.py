@@ -10,7 +10,7 @@ from everbell.domain.ledger.decision import SlotDecision
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob, decided_too_early, rewind
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import later_key
-from everbell.ports.store import RunFilter, Store, Verdict
+from everbell.ports.store import Decision, RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,
     SEC,
@@ -321,3 +321,21 @@ class RewindContract:
             expected[manual.key] = expected_us
         await store.rewind([], NOW)
         assert {key: (await store.get_run(key)).due_us for key in expected} == expected
+
+    async def test_a_run_that_was_taken_over_does_not_wait_for_a_time_ahead(self, store) -> None:
+        job = await add_job(store)
+        slot_us = job.next_slot_us
+        waiting = SlotDecision(slot_us=slot_us, state="queued", reason="needs", due_us=LATER)
+        planned = Decision(
+            job_id=job.id,
+            project_id=job.project_id,
+            version=job.version,
+            cursor_us=slot_us,
+            next_slot_us=None,
+            marks=(waiting,),
+        )
+        await store.decide("n1", [planned], NOW)
+        [run] = await store.take_queued("n1", LATER, 1)
+        await store.recover([Verdict(run=run, state="queued", reason="node_died")], NOW)
+        await store.rewind([], NOW)
+        assert (await store.get_run(run.key)).due_us == NOW

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later, is_replacement
 
@@ -33,6 +35,10 @@ def waits_for_wrong_time(
         parent_ended_us is not None and max(key.slot_us, parent_ended_us) <= after_us
     )
     is_delayed = run.attempt > run.crashes + 1 or (run.trigger == "chain" and follows_correct_end)
-    if requested and not is_delayed:
+    waits_for_others = key.slot_us <= after_us and (
+        key.trigger_id == REST or is_waiting(run, now_us)
+    )
+    if requested and not is_delayed and not waits_for_others:
         return True
-    return run.attempt > 1 and max(key.slot_us, ended_us) > after_us
+    was_only_taken_over = run.attempt == run.crashes + 1
+    return run.attempt > 1 and (was_only_taken_over or max(key.slot_us, ended_us) > after_us)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.job import US, Needs, NotifyAction
+from everbell.engine.node_clock import NodeClock
 from everbell.testing.virtual import SimClock
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from support.engine_bench import BASE_US, passes
+from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from support.engine_bench import BASE_US, passes, virtually
+from support.receivers import HEALTHY, SICK, call, play
 from support.small_cluster import DONE, story
 
 
@@ -181,3 +184,31 @@ def test_decisions_that_are_stored_after_the_clock_was_corrected_are_undone_too(
         assert (await small.store.get_job(job.id)).next_slot_us < BASE_US + 60 * US
 
     story(tell, nodes=1)
+
+
+def test_a_step_back_ends_neither_quiet_hours_nor_the_wait_for_needed_jobs():
+    async def tell(world):
+        address = call(HEALTHY, "alert").url
+        await world.job("alert", NotifyAction(to=(address,), quiet="07:00-12:00"))
+        await world.request(await world.job("a", call(SICK, "fails"), schedule="@hourly"))
+        job = await world.job("b", call(HEALTHY, "b"), schedule="@hourly", needs=Needs(jobs=("a",)))
+        last_hour = BackfillRequest(BASE_US - 3600 * US, BASE_US - US)
+        await backfill(world.services, LOCAL, job, last_hour)
+        await passes(5)
+        world.clock.leap(-US)
+        await passes(10)
+        assert [run.state for run in await world.ledger(job)] == ["queued"]
+        assert not world.arrived["alert"]
+
+    play(tell)
+
+
+def test_a_clock_agrees_with_a_database_that_has_moved_to_its_machine():
+    async def tell():
+        clock = NodeClock(SimClock(BASE_US), 0.1)
+        clock.compare(clock.monotonic(), BASE_US + 5 * US, elsewhere=True)
+        assert not clock.agrees_with_database()
+        clock.compare(clock.monotonic(), BASE_US, elsewhere=False)
+        assert clock.agrees_with_database()
+
+    virtually(tell())
