@@ -8,6 +8,7 @@ from everbell.domain.health.health import problems
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.engine import claims
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
 from everbell.usecases.jobs import jobs
@@ -186,3 +187,44 @@ def test_a_run_that_becomes_due_while_the_node_reads_starts_without_a_pause(due_
         assert 0 <= run.started_us - due_us < 100_000
 
     play(story)
+
+
+def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up():
+    async def story(world):
+        await world.job("slow", THREAD, schedule="@every 5s", timeout_s=1)
+        await world.clock.sleep(45)
+        assert len(world.arrived["thread"]) == 1
+
+    play(story, {"execution.kill_grace": 30})
+
+
+@pytest.mark.parametrize("is_returned", [False, True])
+def test_a_run_that_waits_after_its_check_keeps_all_output(is_returned):
+    async def story(world):
+        once = {"schedule": "@every 1s", "repeat": False}
+        job = await world.job("a", call(HEALTHY, "work"), check=call(HEALTHY, "check"), **once)
+        await world.clock.sleep(2)
+        if is_returned:
+            hold = await holds.add(world.services, LOCAL, "all")
+            await world.clock.sleep(1)
+            await holds.release(world.services, LOCAL, hold.id, "once")
+        await world.clock.sleep(12)
+        [run] = await world.ledger(job)
+        chunks = await world.store.read_output(run.key, 1, 0, 1000)
+        output = b"".join(chunk.data for chunk in chunks)
+        assert output == b"HTTP 200 OK\n" * (3 if is_returned else 2)
+        assert run.output_bytes == len(output)
+
+    play(story, {"callbacks.rate": 0.25, "callbacks.burst": 1})
+
+
+def test_a_node_that_is_no_longer_overloaded_does_not_wait_for_its_next_poll():
+    async def story(world):
+        await world.job("a", call(HEALTHY, "work"), schedule="@every 5s")
+        world.load.is_high = True
+        await world.clock.sleep(6)
+        world.recover()
+        await world.clock.sleep(3)
+        assert world.done["work"]
+
+    play(story, {"engine.poll": 60, "node.max_cpu": 50})

@@ -194,7 +194,7 @@ async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
     link = HttpLink(file.url, file.key, file.secret, _USER_AGENT)
     engine = AgentEngine(
         link,
-        Workplace(clock, SystemEntropy(), executors, BoundedSink),
+        Workplace(clock, SystemEntropy(), executors, BoundedSink, settings.execution.kill_grace),
         Installation(machine.describe, machine.next_start, machine.on_synced),
     )
     # Ready before the first sync: the service must start while the server is unavailable, too.

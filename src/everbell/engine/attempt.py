@@ -18,6 +18,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from everbell.config.schema import Settings
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     outcome_of_error,
@@ -26,9 +27,10 @@ from everbell.core.attempts.outcomes import (
 )
 from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
+from everbell.core.defaults import job_defaults
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.core.waiting import must_queue_again
-from everbell.domain.attempts.settle import Defaults, stores_its_start
+from everbell.domain.attempts.settle import stores_its_start, wants_check
 from everbell.domain.errors import Bug
 from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
@@ -41,6 +43,7 @@ from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
+from everbell.engine.lanes import LocalRun
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
@@ -62,7 +65,7 @@ class AttemptRunner:
         clock: Clock,
         *,
         dependencies: NodeDependencies,
-        defaults: Defaults,
+        settings: Settings,
         catalog: Catalog,
         finisher: Finisher,
         inflight: InFlight,
@@ -77,6 +80,8 @@ class AttemptRunner:
         self._inflight = inflight
         self._admission = inflight.ready.admission
         self._turns = asyncio.Semaphore(RESUMED_MAX)
+        self._overrun_s = settings.execution.kill_grace + OVERRUN_GRACE_S
+        defaults = job_defaults(settings)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, defaults)
         self._secret_key = dependencies.secret_key
@@ -99,6 +104,10 @@ class AttemptRunner:
             self._inflight.release(attempt)  # it only waits for a report, so it needs no permit
         # 1. Prepare it: needs, secrets and input.
         run = attempt.run
+        if job.definition.check is not None and _may_repeat_check(attempt.local, job):
+            await self._skip_stored_output(attempt.local)
+            if not await self.may_continue(attempt):
+                return Outcome(state="cancelled")
         has_secrets = self._catalog.has_secrets(job)
         if reads_database(run, job, has_secrets=has_secrets):
             prepare = until_available(self._clock, run, self._preparation.prepare)
@@ -142,6 +151,15 @@ class AttemptRunner:
             after_check=None if check is None else partial(self._after_check, attempt, job),
         )
         return await perform(worker, work, check, job.definition.expect)
+
+    async def _skip_stored_output(self, local: LocalRun) -> None:
+        """Let new output follow what an earlier claim of this attempt has stored."""
+        run = local.run
+        read_output = until_available(self._clock, run, self._store.read_output)
+        for last_byte in await read_output(run.key, run.attempt, -1, 1):
+            local.output_offset = last_byte.offset + len(last_byte.data)
+            local.earlier_bytes = local.output_offset
+        await self._wait_for_turn()
 
     def _begin_request(
         self, attempt: Attempt, job: Job, project: Project, prepared: Prepared, started_us: int
@@ -206,6 +224,7 @@ class AttemptRunner:
             may_follow = await self._store_start(attempt, job)
         if not may_follow:
             self.store_output(attempt, last=True)  # the action gets a new sink
+            attempt.local.earlier_bytes += attempt.sink.total_bytes
         return may_follow
 
     async def _store_start(self, attempt: Attempt, job: Job) -> bool:
@@ -261,7 +280,7 @@ class AttemptRunner:
         permit = attempt.permit
         if permit is not None and permit.ticket is not None:
             work = replace(work, ticket=permit.ticket)
-        attempt.deadline_s = self._clock.monotonic() + timeout_s + OVERRUN_GRACE_S
+        attempt.deadline_s = self._clock.monotonic() + timeout_s + self._overrun_s
         try:
             outcome = await executor.run(work, attempt.cancel, sink)
         except asyncio.CancelledError:
@@ -305,7 +324,7 @@ class AttemptRunner:
             outcome,
             started_us=outcome.started_us or attempt.started_us,
             reason=attempt.stop_reason or outcome.reason,
-            output_bytes=attempt.sink.total_bytes,
+            output_bytes=attempt.local.earlier_bytes + attempt.sink.total_bytes,
             truncated=attempt.sink.truncated,
         )
         return result_of(attempt.run, measured, settlement, then, now_us)
@@ -342,3 +361,10 @@ class AttemptRunner:
             )
             attempt.local.output_offset += len(data)
         self._finisher.output(chunks)
+
+
+def _may_repeat_check(local: LocalRun, job: Job) -> bool:
+    """Return whether a run may have gone back to the queue between its check and its action."""
+    run = local.run
+    was_claimed_ahead = (run.claimed_us or 0) < run.due_us
+    return not (was_claimed_ahead or local.is_checked) and wants_check(job.definition, run)

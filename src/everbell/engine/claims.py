@@ -183,13 +183,18 @@ class Claims:
     def _on_stored(self, local: LocalRun, _: Finished) -> None:
         self._inflight.move(local, "gone")
 
-    async def cancel_older_runs(self, job_id: int, limit: int) -> None:
-        """Cancel all active runs of a job except the newest.
+    async def cancel_older_runs(self, job_id: int, limit: int, until_us: int) -> bool:
+        """Cancel a job's unfinished runs up to the slot ``until_us``, except the newest of them.
 
         Runs that were requested for a specific time aren't cancelled. They take turns instead.
+        Return False if a run is locked, so that the call must be repeated. Raises StoreError.
         """
         without_requested_times = RunFilter(
-            job_id=job_id, states=UNFINISHED, future=False, now_us=_BEFORE_ALL_RUNS_US
+            job_id=job_id,
+            states=UNFINISHED,
+            to_us=until_us,
+            future=False,
+            now_us=_BEFORE_ALL_RUNS_US,
         )
         newest_first = await self._store.list_runs(without_requested_times, limit)
         for run in newest_first[1:]:
@@ -198,12 +203,12 @@ class Claims:
             except NotFoundError:
                 continue  # deleted since the runs were listed
             except StoreUnavailable as error:
-                # Another process has locked the run: the next pass retries.
                 log.info("an older run of job %s can't be cancelled yet: %s", job_id, error)
-                return
+                return False
             except StoreUnknownOutcome:
                 self.lost.expect()
             self.cancel([run.key], "replaced")
+        return True
 
     # Runs that wait again -----------------------------------------------------------------------
 

@@ -50,6 +50,15 @@ class DecidedJobs:
         """
         return self._since_us.get(run_on, 0)
 
+    def has_other_worker(self, label: str) -> bool:
+        """Return whether this node queues slots for another node that has this label."""
+        return any(label in node.labels for node in self._workers)
+
+    def common_labels(self) -> Collection[str]:
+        """Return the labels whose jobs every scheduler decides: their machines don't schedule."""
+        workers = (node for node in self._workers if "scheduler" not in node.roles)
+        return taken_since_us((*workers, *self._agents))
+
     def on_nodes_seen(self, nodes: Sequence[Node], now_us: int) -> None:
         """Note the live workers."""
         workers = [node for node in nodes if is_live_worker(node, now_us)]

@@ -269,6 +269,8 @@ class Heartbeat(Service):
 
     async def step(self) -> float:
         """Renew the lease; return the seconds until the next heartbeat."""
+        took_work = self._takes_work()
+
         # 1. Send the heartbeat.
         now_us, _ = self.lease_times_us()
         await self._store_before_heartbeat(now_us)
@@ -304,7 +306,12 @@ class Heartbeat(Service):
         if self.drained or self.is_finishing:
             await self._return_unstarted()
         self._start_ready()
+        if not took_work and self._takes_work():
+            self._wake_loop()
         return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat + extra_s
+
+    def _takes_work(self) -> bool:
+        return not (self.throttled or self.drained) and self.lease_holds()
 
     async def _store_before_heartbeat(self, now_us: int) -> None:
         """Store what other nodes must know before they see the next heartbeat."""

@@ -49,9 +49,18 @@ class LocalRun:
     """A claimed run on this node, since ``added_us`` (monotonic). It gets ``steps`` when ready.
 
     ``is_checked``: its check has found work. ``output_offset``: how much output is stored.
+    ``earlier_bytes``: how much output its checks wrote before it had to wait.
     """
 
-    __slots__ = ("added_us", "is_checked", "output_offset", "phase", "run", "steps")
+    __slots__ = (
+        "added_us",
+        "earlier_bytes",
+        "is_checked",
+        "output_offset",
+        "phase",
+        "run",
+        "steps",
+    )
 
     def __init__(self, run: Run, added_us: int) -> None:
         self.run = run
@@ -60,6 +69,7 @@ class LocalRun:
         self.steps: Steps
         self.is_checked = False
         self.output_offset = 0
+        self.earlier_bytes = 0
 
     @property
     def lane(self) -> Lane:

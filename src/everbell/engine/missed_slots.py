@@ -66,6 +66,8 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
     to_report: list[_Gap] = []
     for job in await store.get_jobs(job_ids):
         decision = missed[job.id]
+        if job.next_slot_us != decision.cursor_us:
+            continue  # another node or an edit was faster, so the database refuses this decision
         if _catches_up(job, decision, now_us):
             continue
         marks = [mark for mark in decision.marks if mark.state == "missed"]

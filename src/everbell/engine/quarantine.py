@@ -32,6 +32,7 @@ from everbell.domain.records import Node
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
 from everbell.engine.catalog import Catalog, Entry
+from everbell.engine.decided_jobs import DecidedJobs
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
@@ -96,6 +97,7 @@ class Quarantine(Service):
         catalog: Catalog,
         events: RunEvents,
         *,
+        decided: DecidedJobs,
         is_scheduler: bool,
         on_ended: Callable[[], None],
     ) -> None:
@@ -103,6 +105,7 @@ class Quarantine(Service):
         self._store = store
         self._catalog = catalog
         self._events = events
+        self._decided = decided
         self._on_ended = on_ended
         self._is_scheduler = is_scheduler
         self._unplanned: dict[int, _Unplanned] = {}
@@ -176,9 +179,12 @@ class Quarantine(Service):
         ]
         notes = await self._store.recall([_scope(job.due) for job in unplanned])
         refusals = {(scope, node_id) for scope, node_id, _ in notes}
+        common_labels = self._decided.common_labels()
         refused = []
         for job in unplanned:
-            deciders = [node for node in other_schedulers if _may_decide(node, job.entry.job)]
+            deciders = other_schedulers
+            if job.entry.job.definition.run_on not in common_labels:
+                deciders = [node for node in deciders if _may_decide(node, job.entry.job)]
             if all((_scope(job.due), node.id) in refusals for node in deciders):
                 refused.append(job)
         return refused
@@ -219,7 +225,7 @@ class Quarantine(Service):
 
 
 def _may_decide(scheduler: Node, job: Job) -> bool:
-    """Return whether a quarantine must wait for the note of this scheduler.
+    """Return whether a scheduler decides a job whose machines are all schedulers.
 
     A node can have both roles, scheduler and worker. Such a node counts only if its labels match
     the job's ``run_on``. A node that only schedules counts for every job.

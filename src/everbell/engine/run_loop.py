@@ -171,6 +171,8 @@ class RunLoop(Service):
         """Whether due work was left after the last pass. A run that ends may make room for it."""
         self._begun_us = 0
         """When the current pass began."""
+        self._replaced_until_us: dict[int, int] = {}
+        """By job id, up to which slot the policy ``replace`` still has to cancel older runs."""
 
     def poll_now(self) -> None:
         """Look for work at once, including queued runs that no other node offered."""
@@ -204,6 +206,8 @@ class RunLoop(Service):
             return self._poll_s
         if self._claims.lost.is_search_due():
             await self._claims.lost.find()
+        if self._replaced_until_us:
+            await self._cancel_replaced()
         if not may_claim:
             return await self._overloaded_pass(node_id)
         if self._mode is Mode.IDLE and not self._queued.is_requested:
@@ -286,10 +290,12 @@ class RunLoop(Service):
                 job_plan.decision for _, job_plan in plans if job_plan.decision is not None
             ]
             await report_missed(self._store, self.clock, decisions)
-            has_stored = bool(decisions) and await self._store_decisions(node_id, decisions)
-        for job, job_plan in plans:
-            if job_plan.replace:
-                await self._claims.cancel_older_runs(job.id, self._batch_size)
+            replacing_ids = {job.id for job, job_plan in plans if job_plan.replace}
+            has_stored = False
+            if decisions:
+                has_stored = await self._store_decisions(node_id, decisions, replacing_ids)
+        if replacing_ids:
+            await self._cancel_replaced()
         return Progress(has_stored=has_stored, blocked_until_us=min(waits_us, default=None))
 
     # 1. Due ----------------------------------------------------------------------------------
@@ -311,8 +317,13 @@ class RunLoop(Service):
 
     # 3. Claim --------------------------------------------------------------------------------
 
-    async def _store_decisions(self, node_id: str, decisions: list[Decision]) -> bool:
-        """Store decisions and accept the runs that this node won; return whether it progressed."""
+    async def _store_decisions(
+        self, node_id: str, decisions: list[Decision], replacing_ids: set[int]
+    ) -> bool:
+        """Store decisions and accept the runs that this node won; return whether it progressed.
+
+        ``replacing_ids``: the jobs whose decision replaces their older runs, if it is stored.
+        """
         decisions = await with_listed_marks(self._store, self._catalog, decisions, self._begun_us)
         answers = await self._store.decide(node_id, decisions, self.clock.now_us())
         if self._observer is not None:
@@ -327,6 +338,8 @@ class RunLoop(Service):
             elif answer.outcome == "overlaps":
                 self._planner.avoid_ranges(decision.job_id)
                 has_overlaps = True
+        if replacing_ids:
+            self._note_replaced(decision for decision in stored if decision.job_id in replacing_ids)
         self._loads.decided(stored)
         self._needs.on_decided(stored)
         self._accept(node_id, claimed)
@@ -340,6 +353,19 @@ class RunLoop(Service):
             self._announce_queued(queued)
         return has_overlaps or bool(stored)
 
+    def _note_replaced(self, decisions: Iterable[Decision]) -> None:
+        """Note which runs these decisions replace. Later ones stay, as after ``run-instead``."""
+        now_us = self.clock.now_us()
+        for decision in decisions:
+            # The clock may have gone back since the slot was planned.
+            self._replaced_until_us[decision.job_id] = max(now_us, decision.marks[-1].slot_us)
+
+    async def _cancel_replaced(self) -> None:
+        """Cancel the replaced runs. After a lock or an outage, the next pass continues."""
+        for job_id, until_us in list(self._replaced_until_us.items()):
+            if await self._claims.cancel_older_runs(job_id, self._batch_size, until_us):
+                del self._replaced_until_us[job_id]
+
     def _announce_queued(self, queued: list[RunKey]) -> None:
         """Wake the agents and nodes that may take the slots which this node has queued."""
         self._events.on_queued()
@@ -347,8 +373,16 @@ class RunLoop(Service):
             self.poll_now()  # no other node offers what was queued here
         if not self._is_worker or self._inflight.ready.crowded:
             self._notifier.offer(queued)
-        if any(key.job_id in self._catalog.foreign for key in queued):
+        if any(self._needs_certain_node(key.job_id) for key in queued):
             self._notifier.notify()  # an offer could reach a node that can't run it either
+
+    def _needs_certain_node(self, job_id: int) -> bool:
+        """Return whether a job needs a function or a label that only some workers may have."""
+        if job_id in self._catalog.foreign:
+            return True
+        entry = self._catalog.latest(job_id)
+        run_on = "" if entry is None else entry.job.definition.run_on
+        return bool(run_on) and self._decided.has_other_worker(run_on)
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
         """Claim queued runs that another node offered."""
@@ -520,7 +554,13 @@ class RunLoop(Service):
             if self.room() <= 0:
                 self._notifier.notify()
         run = answer.run
-        if answer.outcome == "stored" and run is not None and run.state == "claimed":
+        # After a lost reply, the answer has the current row: another node may have the retry.
+        if (
+            answer.outcome == "stored"
+            and run is not None
+            and run.state == "claimed"
+            and run.node == local.run.node
+        ):
             lingers = self._lingering.is_running(local.run)
             self._claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:

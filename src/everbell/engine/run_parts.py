@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 
 from everbell.config.schema import Settings
-from everbell.core.defaults import job_defaults
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
@@ -54,15 +53,16 @@ class RunParts:
         self.earlier_jobs = EarlierJobs(store)
         self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
         self.preloader = Preloader(clock, store, self.catalog)
+        self.decided = DecidedJobs(settings.node.roles, labels, wake_loop)
         self.quarantine = Quarantine(
             clock,
             store,
             self.catalog,
             events,
+            decided=self.decided,
             is_scheduler=settings.node.is_scheduler,
             on_ended=wake_loop,
         )
-        self.decided = DecidedJobs(settings.node.roles, labels, wake_loop)
 
         # Results, and what follows from them.
         self.loads = Loads(clock)
@@ -89,7 +89,7 @@ class RunParts:
         self.attempts = AttemptRunner(
             clock,
             dependencies=dependencies,
-            defaults=job_defaults(settings),
+            settings=settings,
             catalog=self.catalog,
             finisher=self.finisher,
             inflight=self.inflight,

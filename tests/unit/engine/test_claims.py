@@ -273,7 +273,7 @@ def test_replacing_survives_runs_that_vanish():
     async def story():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())
         bench.store.claims = [make_run(slot_us=BASE_US + 1), make_run()]
-        await bench.claims.cancel_older_runs(1, 10)
+        await bench.claims.cancel_older_runs(1, 10, BASE_US + 1)
         return bench.store.cancelled
 
     assert virtually(story()) == [RunKey(BASE_US, 1)]
@@ -289,7 +289,7 @@ def test_what_is_replaced_does_not_start_though_the_answer_was_lost():
 
         bench.store.request_cancel = no_answer
         bench.start([replace(make_run(), attempt=2, due_us=BASE_US + 9 * US)])
-        await bench.claims.cancel_older_runs(1, 10)
+        await bench.claims.cancel_older_runs(1, 10, BASE_US + 1)
         await passes(20)
         return bench
 

@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 
+from everbell.config.schema import Execution
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Retry
 from everbell.domain.run import Outcome
@@ -203,7 +204,7 @@ def test_an_executor_that_outlives_its_timeout_by_far_is_abandoned():
             node_id=lambda: bench.node_id,
         )
         bench.start([make_run()])
-        await passes(2 + OVERRUN_GRACE_S - 1)
+        await passes(2 + Execution().kill_grace + OVERRUN_GRACE_S - 1)
         await reporter.step()
         assert bench.inflight.running
         await passes(2)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Retry
+from everbell.domain.errors import StoreUnknownOutcome
+from everbell.domain.job import US, Definition, Misfire, NotifyAction, Retry
+from everbell.ports.store import NewJob
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.engine_bench import (
@@ -105,3 +107,53 @@ def test_an_earlier_claim_neither_replaces_nor_moves_a_later_one():
             assert inflight.select("waiting") == [later], act.__name__
 
     virtually(tell())
+
+
+def test_a_repeated_result_does_not_start_the_retry_that_another_node_has_claimed():
+    async def tell(small):
+        small.script["a", "work"] = [(0, FAILED), (0.9, DONE)]
+        job = await small.job("a", retry=Retry(max=1, delay_s=12))
+        store = small.cluster.lives[0].store
+        finish = store.finish
+
+        async def lose_reply(*args):
+            store.finish = finish
+            await finish(*args)
+            await small.store.declare_dead(small.clock.now_us() + 60 * US)
+            await small.store.drain("n0", "so that the other node gets the retry", 1)
+            while len(small.calls) < 2:
+                await passes(0.05)
+            raise StoreUnknownOutcome("lost")
+
+        store.finish = lose_reply
+        await small.start(job)
+        await passes(2)
+        small.boot(1)
+        await small.ended(job)
+        assert small.calls == [("a", "work", 1), ("a", "work", 2)]
+
+    story(tell)
+
+
+def test_a_late_list_of_due_jobs_reports_no_slot_that_another_node_has_run():
+    async def tell(small):
+        job = await small.job("a", schedule="3 0 * * * *", misfire=Misfire(policy="skip"))
+        definition = Definition(name="alert", action=NotifyAction(to=("ops@example.com",)))
+        new = NewJob(uuid="u", project_id=1, definition=definition, next_slot_us=None)
+        [alert] = await small.store.add_jobs([new], small.clock.now_us())
+        store = small.cluster.lives[0].store
+        read_due = store.due
+
+        async def reply_late(*args, **kwargs):
+            due = await read_due(*args, **kwargs)
+            await passes(65 if due else 0)
+            return due
+
+        store.due = reply_late
+        await passes(2.2)
+        small.boot(1)
+        await passes(70)
+        assert [row.state for row in await small.rows(job)] == ["succeeded"]
+        assert await small.rows(alert) == []
+
+    story(tell)

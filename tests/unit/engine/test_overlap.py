@@ -2,7 +2,11 @@
 
 import pytest
 
+from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.engine_bench import passes
 from support.small_cluster import BASE_US, DONE, story
 
@@ -51,5 +55,63 @@ def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(room):
         slots = [row for row in await small.rows(job) if row.trigger == "schedule"]
         assert [row.state for row in slots[:5]] == ["succeeded"] * 5
         assert max(row.started_us - row.key.slot_us for row in slots[:5]) < US / 2
+
+    story(tell)
+
+
+async def job_with_a_run_to_replace(small):
+    """Return a job whose run of second 10 still runs at its next slot, which is 8 s away."""
+    small.script["a", "work"] = [(100, DONE), (0, DONE)]
+    job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US, overlap="replace")
+    await passes(11.5)
+    return job
+
+
+def test_runs_that_were_moved_to_later_neither_replace_nor_are_replaced():
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        for slot_us in (BASE_US + 100 * US, BASE_US + 200 * US):
+            request = SkipRequest(slot_us, instead=True, at_us=slot_us + US)
+            await skip(small.services, LOCAL, job, request)
+        await passes(12)
+        states = [row.state for row in await small.rows(job) if row.state != "skipped"]
+        assert states == ["cancelled", "succeeded", "queued", "queued"]
+
+    story(tell)
+
+
+def test_a_locked_run_is_replaced_when_the_lock_ends():
+    async def locked(*_):
+        raise StoreUnavailable("locked")
+
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        store = small.cluster.lives[0].store
+        request_cancel = store.request_cancel
+        store.request_cancel = locked
+        await passes(10)
+        await small.start(job)
+        store.request_cancel = request_cancel
+        await passes(4)
+        states = [row.state for row in await small.rows(job)]
+        assert states == ["cancelled", "succeeded", "succeeded"]
+
+    story(tell)
+
+
+def test_a_slot_that_a_hold_has_just_stopped_replaces_nothing():
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        await small.start(job)
+        store = small.cluster.lives[0].store
+        decide = store.decide
+
+        async def decide_after_hold(*args):
+            await holds.add(small.services, LOCAL, "all")
+            return await decide(*args)
+
+        store.decide = decide_after_hold
+        await passes(12)
+        assert [row.state for row in await small.rows(job)] == ["running", "queued"]
 
     story(tell)

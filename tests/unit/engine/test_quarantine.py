@@ -9,6 +9,7 @@ from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.database.stored import placeholder
 from everbell.domain.job import US, Definition, NotifyAction, Then
 from everbell.domain.schedule import parse, zones
+from everbell.engine.heartbeat import Identity
 from everbell.executors.notify.message import Report, one_event
 from everbell.ports.store import Decision, NewJob, RunFilter
 from everbell.usecases.context import LOCAL
@@ -168,3 +169,19 @@ def test_a_quarantine_of_an_earlier_release_ends_at_the_start():
         assert run.state == "succeeded"
 
     story(tell, nodes=0)
+
+
+def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, monkeypatch):
+    def with_host_label(**fields):
+        return Identity(**fields, labels=(f"host={fields['name']}",))
+
+    async def tell(small):
+        lacking.add(1)
+        await passes(12)  # until the nodes no longer search for quarantined jobs
+        for name in "abcd":  # in the shards of both schedulers
+            await small.job(name, schedule="@every 5s", timezone=ZONE, run_on="host=n2")
+        await passes(12)
+        assert len(small.calls) == 8
+
+    monkeypatch.setattr("support.sim.cluster.Identity", with_host_label)
+    story(tell, roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",)))

@@ -30,7 +30,7 @@ from everbell.ports.store import Finish
 log = logging.getLogger(__name__)
 
 OVERRUN_GRACE_S = 15.0
-"""An executor that is still running this long after its timeout is abandoned."""
+"""An executor is abandoned if it runs this much longer than its timeout and ``kill_grace``."""
 
 
 def refused(message: str) -> Outcome:

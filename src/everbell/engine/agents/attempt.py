@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from everbell.config.schema import Execution
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     outcome_of_error,
@@ -53,6 +54,7 @@ class Workplace(NamedTuple):
     entropy: Entropy
     executors: Mapping[str, Executor]
     new_sink: Callable[[int], CaptureSink]
+    kill_grace_s: float = Execution().kill_grace
 
 
 class AgentAttempt:
@@ -250,7 +252,8 @@ class AgentAttempt:
         if executor is None:
             return refused(f"this agent can't run {kind} jobs; upgrade Everbell on it")
         try:
-            async with asyncio.timeout(work.timeout_s + OVERRUN_GRACE_S):
+            overrun_s = self._workplace.kill_grace_s + OVERRUN_GRACE_S
+            async with asyncio.timeout(work.timeout_s + overrun_s):
                 return await executor.run(work, self._cancel, sink)
         except LeaseInDoubt:
             raise
