@@ -17,7 +17,7 @@ from everbell.domain.job import NotifyAction
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
-from everbell.usecases.projects import projects
+from everbell.usecases.projects import projects, signing
 from support.receivers import HEALTHY, call, play
 
 
@@ -43,6 +43,19 @@ def heard(world, path):
 
 DOWN = "Everbell node db1 can't write to the database"
 BACK = "Everbell node db1 can write to the database again"
+
+
+def test_a_node_that_only_serves_the_api_signs_with_the_current_secret():
+    async def story(world):
+        await alert(world, "ops", "alert")
+        rotated = await signing.rotate(world.services, LOCAL, "default", 0)
+        async with watched(world):
+            project = await world.store.get_project("default")
+            salts = world.node.catalog.salts.get(project.id)
+        secret, _ = signing.signing_secrets(world.services.secret_key, project.uuid, salts, 0)
+        assert signing.webhook_secret_text(secret) == rotated.webhook_secret
+
+    play(story, {"node.roles": ["api"]})
 
 
 def test_each_address_hears_of_a_long_outage_and_of_its_end_once():

@@ -189,6 +189,8 @@ class OwnAlerts:
 
     async def _read_recipients(self) -> dict[str, _Recipient]:
         """Return the addresses, with secrets filled in, that want to know when jobs stop."""
+        if self._engine.watcher not in self._engine.services():  # which would read the salts
+            await self._engine.catalog.read_salts()
         candidates = []
         for alert in await read_alerts(self._engine.dependencies.store, None):
             project = await self._engine.catalog.project(alert.project_id)

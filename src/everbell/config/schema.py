@@ -282,7 +282,7 @@ class Engine(Record, frozen=True):
     history_days: Amount = 30.0
     """Days after which finished runs are deleted."""
     max_crashes: Positive = 3
-    """Number of node crashes after which a run is marked `lost`."""
+    """How often a run is repeated after a node crash; the next crash marks it `lost`."""
 
 
 class Execution(Record, frozen=True):

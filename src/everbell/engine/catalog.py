@@ -15,6 +15,7 @@ rely on the batch of its last ``load`` until its next one, even if that batch ex
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -160,6 +161,12 @@ class Catalog:
         used_ids = {entry.job.project_id for entry in self._entries.values()}
         for project_id in self._projects.keys() - used_ids:
             del self._projects[project_id]
+
+    async def refresh_projects(self) -> None:
+        """Read the cached projects again, because they may have new names. Raises StoreError."""
+        for project_id in list(self._projects):
+            with contextlib.suppress(NotFoundError):
+                self._projects[project_id] = await self._store.get_project(project_id)
 
     def _keep(self, entry: Entry) -> None:
         job_id = entry.job.id

@@ -2,6 +2,7 @@
 
 Any process may delete a job, and nothing says which one it was. So this service asks the database
 about all cached jobs, one page at a time. It reads no definitions. Every node runs it.
+It also notices the new names of projects.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class CatalogCleanup(Service):
 
     name = "catalog"
     period_s = 300.0
-    """The cache has its own limit, so this only returns memory, which isn't urgent."""
+    """The cache has its own limit, and projects are rarely renamed, so this isn't urgent."""
 
     def __init__(self, clock: Clock, catalog: Catalog) -> None:
         super().__init__(clock)
@@ -38,4 +39,5 @@ class CatalogCleanup(Service):
         if self._unchecked_ids:
             return PAGE_PAUSE_S
         self._catalog.forget_unused_projects()
+        await self._catalog.refresh_projects()
         return self.period_s

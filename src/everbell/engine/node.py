@@ -227,6 +227,7 @@ class NodeEngine:
             on_death=self._on_death,
             on_recovered=self.on_released,
             period_s=max(settings.node.lease / 3, 0.2),
+            observer=dependencies.observer,
         )
         self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
         self.retention = Retention(

@@ -29,6 +29,7 @@ from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.service import Service
 from everbell.engine.successors import Successors
+from everbell.ports.observer import RunObserver
 from everbell.ports.store import NewRun, Store, Verdict
 
 log = logging.getLogger(__name__)
@@ -53,7 +54,7 @@ class Recovery(Service):
 
     name = "recovery"
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: NodeClock,
         *,
@@ -64,6 +65,7 @@ class Recovery(Service):
         on_death: Callable[[], None],
         on_recovered: Callable[[], None],
         period_s: float,
+        observer: RunObserver | None = None,
     ) -> None:
         super().__init__(clock)
         self._store = store
@@ -71,6 +73,7 @@ class Recovery(Service):
         self._heartbeat = heartbeat
         self._agents = agents
         self._defaults = defaults
+        self._observer = observer
         self._on_death = on_death
         self._on_recovered = on_recovered
         self._on_stored_time = clock.on_stored_time
@@ -182,6 +185,10 @@ class Recovery(Service):
             count = await self._store.recover(verdicts, now_us)
             del self._forgotten[: len(forgotten)]
             log.warning("recovered %s from dead nodes", _count(count, "run"))
+            if count and self._observer is not None:  # 0 = another node was faster
+                self._observer.lost(
+                    [verdict.run for verdict in verdicts if verdict.state == "lost"]
+                )
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
             self._on_stored_time(max(_reached_us(verdict.run) for verdict in verdicts))

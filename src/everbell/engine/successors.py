@@ -17,6 +17,8 @@ import asyncio
 import math
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from everbell.core.alerts.alerts import is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
 from everbell.core.health.durations import ShortRuns
@@ -110,6 +112,10 @@ class Successors(Service):
         if await self._may_be_overlooked(run, settlement, now_us):
             await self._health.note(run.key)  # adds the run to its job's health record
         project_alerts = await self._alerts_of(job.project_id, state)
+        if project_alerts and state in FAILED:
+            # After a rename during the run, alerts select the job by its new name.
+            for stored_job in await self._store.get_jobs([job.id]):
+                job = replace(job, definition=replace(job.definition, name=stored_job.name))
         alerts = [alert for alert in project_alerts if reports(alert, job)]
         if not alerts:
             return then

@@ -73,6 +73,10 @@ class RunObserver(Protocol):
         """Count results that were stored or refused."""
         ...
 
+    def lost(self, runs: Sequence[Run]) -> None:
+        """Count runs that recovery has given up."""
+        ...
+
 
 class Trace(Protocol):
     """The trace of one attempt.

@@ -133,6 +133,13 @@ class Metrics:
                     self.runs[mark.state, mark.trigger] += mark.count
                     self._count_job(decision.job_id, mark.state, mark.count)
 
+    def lost(self, runs: Sequence[Run]) -> None:
+        """See RunObserver."""
+        for run in runs:
+            if run.key.trigger_id not in MESSAGES:
+                self.runs["lost", run.trigger] += 1
+                self._count_job(run.key.job_id, "lost", 1)
+
     def called(self, action: Action, outcome: Outcome) -> None:
         """See RunObserver."""
         self.calls[str(action.__struct_config__.tag), outcome.state] += 1

@@ -1,16 +1,20 @@
 """Runs that must not begin twice, when their node dies."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
+from everbell.engine.dependencies import NodeDependencies
 from everbell.ports.store import Verdict
+from everbell.telemetry.metrics import Metrics
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
+from support.receivers import SICK, call, play
 from support.small_cluster import CHECK, DONE, story
 
 
@@ -196,3 +200,17 @@ def test_a_node_that_stops_while_it_stores_a_start_does_not_cancel_the_run(is_do
         assert small.calls == [("a", "work", 1)]
 
     story(tell)
+
+
+def test_the_metrics_count_a_lost_run(monkeypatch):
+    async def tell(world):
+        await world.request(await world.job("a", call(SICK, "hangs"), delivery="at_most_once"))
+        await passes(1)
+        await world.kill()
+        await passes(15)
+
+    metrics = Metrics()
+    with_metrics = partial(NodeDependencies, observer=metrics)
+    monkeypatch.setattr("support.receivers.NodeDependencies", with_metrics)
+    play(tell)
+    assert metrics.runs == {("lost", "manual"): 1}

@@ -9,16 +9,18 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.cluster.placement import SHARDS
+from everbell.domain.cluster.placement import SHARDS, places
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision
-from everbell.domain.records import Node
+from everbell.domain.records import AGENT_ROLES, Node
 from everbell.domain.run import Run, RunKey
 from everbell.engine.assigner import REPORT_S, STEADY_S
 from everbell.engine.loads import Loads
 from everbell.engine.placement import Placement
 from everbell.ports.cluster import ShardAssignment, Share
 from everbell.ports.store import Finish
+from support import small_cluster
+from support.engine_bench import passes
 from support.hand_clock import BASE_US, HandClock
 from support.memory_store import MemoryStore
 
@@ -356,3 +358,24 @@ async def test_each_node_sees_the_others_even_if_it_schedules_nothing(cluster: C
     one._is_scheduler = False
     await cluster.steps(1)
     assert [len(nodes) for nodes in cluster.seen] == [1, 1]
+
+
+def test_an_agent_on_the_machine_of_a_node_does_not_change_its_capacity():
+    async def tell(small):
+        await passes(3)
+        [node] = await small.store.current_nodes()
+        node = replace(node, memory_total_bytes=100, memory_free_bytes=20)
+        agent = replace(node, id="z", name=node.host, roles=AGENT_ROLES, memory_free_bytes=0)
+        now_us = small.clock.now_us()
+        assert places([node, agent], now_us)[0] == places([node], now_us)[0]
+
+    small_cluster.story(tell)
+
+
+def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles():
+    async def tell(small):
+        warning = small.cluster.lives[0].engine.notices()["roles"]
+        assert "role scheduler" in warning
+        assert "role worker" in warning
+
+    small_cluster.story(tell, roles=(("api",),))

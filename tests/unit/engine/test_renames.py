@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Then
+from everbell.domain.job import NotifyAction, Then
+from everbell.engine.catalog_cleanup import CatalogCleanup
 from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
 from support.engine_bench import passes
+from support.receivers import HEALTHY, SICK, call, play
 from support.small_cluster import DONE, story
 
 
@@ -24,3 +27,29 @@ def test_a_follower_that_is_renamed_during_a_run_still_follows_it():
         return [name for name, _ in small.begun]
 
     assert story(tell) == ["extract", "ingest"]
+
+
+def test_an_alert_reports_the_failure_of_a_job_that_was_renamed_during_the_run():
+    async def tell(world):
+        job = await world.job("old", call(SICK, "hangs"), timeout_s=2)
+        await world.job("alert", NotifyAction(to=(call(HEALTHY, "alert").url,), jobs=("old",)))
+        await world.request(job)
+        await passes(1)
+        draft = Draft(definition=replace(job.definition, name="new"))
+        await jobs.change(world.services, LOCAL, job.id, lambda _: draft)
+        await passes(5)
+        assert len(world.arrived["alert"]) == 1
+
+    play(tell)
+
+
+def test_runs_get_the_new_name_of_their_project(monkeypatch):
+    async def tell(small):
+        job = await small.job("a", schedule="@every 5s")
+        await passes(6)
+        await projects.change(small.services, LOCAL, job.project_id, name="new")
+        await passes(5)
+        assert [work.project_name for work in small.given] == ["default", "new"]
+
+    monkeypatch.setattr(CatalogCleanup, "period_s", 2)
+    story(tell)

@@ -31,9 +31,13 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
         roles.update(peer.roles)
         for subject, text in _differences(node, peer).items():
             warnings.setdefault(subject, text)
-    for role, consequence in WITHOUT_ROLE.items():
-        if role not in roles:
-            warnings["roles"] = f"no live node has the role {role}: {consequence}, see node.roles"
+    about_roles = [
+        f"no live node has the role {role}: {consequence}"
+        for role, consequence in WITHOUT_ROLE.items()
+        if role not in roles
+    ]
+    if about_roles:
+        warnings["roles"] = f"{'; '.join(about_roles)}, see node.roles"
     return warnings
 
 

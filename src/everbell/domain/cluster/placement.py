@@ -132,6 +132,8 @@ def _of_one_machine(nodes: list[Node], now_us: int) -> list[Node]:
     """
     readings: dict[str, list[Node]] = {}
     for node in nodes:
+        if node.is_agent:
+            continue  # it doesn't measure its machine
         alive = node.state not in {"dead", "left"} and node.lease_until_us >= now_us
         if alive and node.heartbeat_us - node.started_us >= SETTLED_US:
             readings.setdefault(node.host, []).append(node)
