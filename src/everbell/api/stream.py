@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import codecs
 from collections.abc import AsyncGenerator, AsyncIterator
-from typing import NamedTuple
 
 from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
-from everbell.domain.job import Job
+from everbell.domain.job import Job, Record
 from everbell.domain.run import FINAL, Run
 from everbell.ports.store import OutputChunk
 from everbell.serving.events import event
@@ -110,7 +109,7 @@ async def _events(
         yield event("output", shown, f"{attempt}-{end}"), end
 
 
-class _Piece(NamedTuple):
+class _Piece(Record, frozen=True):
     """A stored chunk of output, or its end. ``offset`` is that of the first byte of ``data``."""
 
     offset: int

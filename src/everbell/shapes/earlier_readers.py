@@ -41,7 +41,8 @@ def _drop_newer(body: dict[str, Any], record: Record, known_format: int) -> None
     for field in fields_of(type(record)):
         value = getattr(record, field.name)
         is_unused = field.format > always_shown and value == field.default
-        has_parts = isinstance(value, (Record, tuple)) and bool(value)
+        # Most fields are empty, and checking that costs far less than checking their type.
+        has_parts = value and isinstance(value, (Record, tuple))
         if not is_unused and not has_parts:
             continue
         key = field.key if field.key in body else public_name(field.name)

@@ -8,7 +8,6 @@ in between, or another user changes a job, applying the file again does the rest
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -63,7 +62,7 @@ class Planned(Record, frozen=True):
     is_part: bool = False
 
 
-class _Rename(NamedTuple):
+class _Rename(Record, frozen=True):
     """A job as it was before a step renamed it."""
 
     job: Job

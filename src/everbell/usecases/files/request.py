@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
 
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import (
@@ -12,9 +11,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.fields import PLAN_DAYS
-from everbell.domain.job import (
-    Record,
-)
+from everbell.domain.job import Record
 from everbell.domain.records import Project
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
@@ -46,7 +43,7 @@ class ApplyRequest(Record, frozen=True):
     format: int = FORMAT
 
 
-class FileJob(NamedTuple):
+class FileJob(Record, frozen=True):
     """One job of a file, its project, and the names of the fields that the file sets."""
 
     draft: Draft

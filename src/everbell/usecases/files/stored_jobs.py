@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from typing import NamedTuple
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.job import (
     Job,
+    Record,
 )
 from everbell.domain.jobs.partial import SeenJob, ShortJob, shortened
 from everbell.domain.records import Project
@@ -21,7 +21,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 
 
-class StoredJobs(NamedTuple):
+class StoredJobs(Record, frozen=True):
     """The stored jobs that a plan needs, and their projects by id.
 
     ``named``: those with a name that the file mentions. Only these can be compared with the file.

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, node_runs
 from everbell.domain.health.server import ServerProblem
+from everbell.domain.job import Record
 from everbell.domain.machines.machines import host_in
 from everbell.domain.records import Node
 from everbell.domain.times import time_text
@@ -18,7 +18,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.late_work import role_problems
 
 
-class _Machine(NamedTuple):
+class _Machine(Record, frozen=True):
     """What stays the same when a node or an agent restarts."""
 
     name: str

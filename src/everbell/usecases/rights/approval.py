@@ -20,7 +20,7 @@ from everbell.core.lookup import all_jobs
 from everbell.core.rights import Chains, Edit
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Definition, Job, Rights
+from everbell.domain.job import Definition, Job, Record, Rights
 from everbell.domain.jobs.job_rules import UUID
 from everbell.domain.records import Scope
 from everbell.domain.rights.rights import (
@@ -48,7 +48,7 @@ class ProjectEdit(NamedTuple):
     edit: Edit
 
 
-class Approval(NamedTuple):
+class Approval(Record, frozen=True):
     """What an approved change has to store.
 
     ``definitions``: one for each edit, in order; None for a deletion. Each has the rights of its
@@ -61,7 +61,7 @@ class Approval(NamedTuple):
     raised_jobs: list[Job]
 
 
-class _Rise(NamedTuple):
+class _Rise(Record, frozen=True):
     """The rights that a stored job takes before and after a change."""
 
     job: Job
