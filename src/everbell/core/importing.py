@@ -15,6 +15,8 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.machines.machines import ALONE
 
+ETC = Path("/etc")
+
 
 def host_of(run_on: str) -> str:
     """Return the machines that ``run_on`` selects as one word, such as ``web1`` for ``host=web1``.
@@ -44,13 +46,27 @@ def binding(nodes: Sequence[Mapping[str, Any]], host: str, *, is_shared: bool) -
 def local_zone() -> str:
     """Return the name of this machine's time zone; UTC if it is unknown."""
     zone = os.environ.get("TZ", "").removeprefix(":")
-    if not zone:
-        try:
-            zone = Path("/etc/timezone").read_text(encoding="utf-8").strip()
-        except OSError:
-            target = os.path.realpath("/etc/localtime")
-            zone = target.partition("/zoneinfo/")[2]
+    if zone in {"", str(ETC / "localtime")}:
+        zone = _system_zone()
+    elif zone.startswith("/"):
+        _, _, zone = os.path.realpath(zone).partition("/zoneinfo/")
     try:
         return ZoneInfo(zone).key if zone else "UTC"
     except (KeyError, OSError, ValueError):
         return "UTC"
+
+
+def _system_zone() -> str:
+    """Return the name of the zone in /etc/localtime, which cron and systemd use; "" = unknown."""
+    target = os.path.realpath(ETC / "localtime")
+    folder, _, linked = target.partition("/zoneinfo/")
+    try:
+        named = (ETC / "timezone").read_text(encoding="utf-8").strip()
+    except OSError:
+        return linked
+    # In a container, the host's zone may be mounted over the link's target.
+    if not linked or os.path.ismount(target):
+        return named or linked
+    # `timedatectl` may change only the link, and leave the name as it was.
+    is_current = os.path.realpath(f"{folder}/zoneinfo/{named}") == target
+    return named if is_current else linked

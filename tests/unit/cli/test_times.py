@@ -106,3 +106,22 @@ def test_a_time_in_an_unknown_zone_gets_a_hint(ready):
 
 def test_a_schedule_can_be_explained_in_the_last_year(cli):
     assert cli("schedule", "explain", "@daily", "--after", "9999-06-01") == 0
+
+
+@pytest.mark.parametrize(
+    ("variable", "link", "zone"),
+    [
+        ("", "zoneinfo/Asia/Tokyo", "Asia/Tokyo"),
+        ("", "copy", "Europe/Oslo"),
+        (":{}/localtime", "zoneinfo/Asia/Tokyo", "Asia/Tokyo"),
+        (":{}/zoneinfo/America/Lima", "copy", "America/Lima"),
+    ],
+)
+def test_the_zone_of_the_machine_is_the_one_that_cron_uses(
+    monkeypatch, tmp_path, variable, link, zone
+):
+    monkeypatch.setattr("everbell.core.importing.ETC", tmp_path)
+    monkeypatch.setenv("TZ", variable.format(tmp_path))
+    (tmp_path / "timezone").write_text("Europe/Oslo\n")
+    (tmp_path / "localtime").symlink_to(tmp_path / link)
+    assert local_zone() == zone
