@@ -81,14 +81,33 @@ def _parse(text: str) -> list[Any]:
     events = [event for calendar in calendars for event in calendar.walk("VEVENT")]
     if len(events) != count or not calendars:
         raise CalendarError("is damaged: its BEGIN and END lines don't match")
-    for number, event in enumerate(events):
+    for event in events:
         if problem := _problem(event):
             raise CalendarError(f"has an event that can't be used: {_name(event)} {problem}")
         _end_on_a_date(event)
-        # Events with the same UID replace each other, and some programs write only one UID.
-        if not any(name in event for name in ("RECURRENCE-ID", "RRULE", "RDATE")):
-            event["UID"] = f"{event.get('UID')} {number}"
+    _separate(events)
     return calendars
+
+
+def _separate(events: list[Any]) -> None:
+    """Give unrelated events their own UIDs.
+
+    Events with the same UID replace each other, and some programs write only one UID.
+    """
+    series: dict[str, list[Any]] = {}
+    unrelated = []
+    for event in events:
+        if any(name in event for name in ("RECURRENCE-ID", "RRULE", "RDATE")):
+            series.setdefault(str(event.get("UID")), []).append(event)
+        else:
+            unrelated.append(event)
+    for same_uid in series.values():
+        has_exceptions = any("RECURRENCE-ID" in event for event in same_uid)
+        revisions = {str(event.get("SEQUENCE", 0)) for event in same_uid}
+        if len(same_uid) > 1 and len(revisions) == 1 and not has_exceptions:
+            unrelated += same_uid
+    for number, event in enumerate(unrelated):
+        event["UID"] = f"{event.get('UID')} {number}"
 
 
 def _end_on_a_date(event: Any) -> None:

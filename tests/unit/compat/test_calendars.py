@@ -143,3 +143,12 @@ def test_observances_and_moments_are_left_out_with_a_note():
 def test_a_calendar_that_would_lose_a_holiday_is_refused(text, said):
     with pytest.raises(CalendarError, match=said):
         read_holidays(text, TODAY)
+
+
+@pytest.mark.parametrize(
+    ("sequence", "entries"), [(0, ["2027-05-01", "2027-12-25"]), (1, ["2027-12-25"])]
+)
+def test_only_a_revision_replaces_a_series_with_the_same_uid(sequence, entries):
+    rule = "RRULE:FREQ=YEARLY;COUNT=1"
+    text = calendar(f"{DAY}\n{rule}", f"DTSTART;VALUE=DATE:20271225\n{rule}\nSEQUENCE:{sequence}")
+    assert read_holidays(text, TODAY).entries == entries
