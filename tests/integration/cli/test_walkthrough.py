@@ -129,3 +129,24 @@ def test_port_taken_and_no_secrets(home):
         assert "can't listen on" in taken.stderr
     finally:
         assert node.stop() == 0
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_an_import_with_a_key_of_one_project_finds_its_jobs(home):
+    everbell(home, "init")
+    everbell(home, "project", "create", "shop")
+    created = everbell(home, "credential", "create", "--project", "shop", "--json")
+    key = json.loads(created.stdout)["data"]
+    with_key = {
+        "EVERBELL_API_KEY": key["api_key"],
+        "EVERBELL_API_SECRET": key["api_secret"],
+    }
+    (home / "tab").write_text("@daily date\n")
+    node = Node(home, "--port", "0")
+    try:
+        words = ["import", "crontab", "tab", "--watch", "--server", node.address]
+        done = program.run(words, home, env() | with_key)
+    finally:
+        node.stop()
+    assert "/ping/" in done.stdout, done.stderr

@@ -86,6 +86,22 @@ def fit_quietly(
     return fit(bodies, jobs, owner, **options)
 
 
+def jobs_of_marked_lines(stored: Sequence[Any], owner: Owner) -> set[str]:
+    """Return the names of a crontab's moved jobs whose line is still a comment."""
+    names = {
+        job["uuid"]: job["name"]
+        for job in stored
+        if job["owner"] == str(owner) and TAG in job["tags"]
+    }
+    if not names:
+        return set()
+    from everbell.cli.importing.moving import originals, record  # --help can do without them
+
+    moves = [move for move in record.load() if any(job.uuid in names for job in move.jobs)]
+    jobs_off = [job for move in moves for job in originals.jobs_off(move)]
+    return {names[job.uuid] for job in jobs_off if job.uuid in names}
+
+
 def moved_jobs(
     api: Api, owner: Owner, project: str | None, lines: Sequence[Mapping[str, Any]]
 ) -> list[dict[str, Any]]:
@@ -140,7 +156,8 @@ def report(
     for crontab in crontabs:
         groups: dict[tuple[str, str, str], list[Finding]] = {}
         for notice in crontab.findings:
-            is_new = notice.line or (general and notice.message not in printed)
+            is_specific = notice.line or notice.level == "error"
+            is_new = is_specific or (general and notice.message not in printed)
             if is_new and (notes or notice.level != "note"):
                 groups.setdefault((notice.level, notice.message, notice.text), []).append(notice)
                 printed.add(notice.message)

@@ -61,6 +61,10 @@ _CRONTAB = Layout(
 )
 
 
+class _NoLines(UsageError):
+    """A crontab has only comments and variables."""
+
+
 @click.group("import", cls=LazyGroup, lazy=LAZY)
 def import_() -> None:
     """Import jobs from other schedulers."""
@@ -151,13 +155,10 @@ def crontab(
     if prune and not watch and any(table.errors for table in tables):
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
-    body: dict[str, Any] = {"plan": dry_run}
-    if project:
-        body["project"] = project
     host, is_elsewhere = importing.machine(run_on, watch=watch)
     owner = files.owner_of(file, host, user)
     if watch:
-        _watch(file, tables, reader, owner, body, prune=prune)
+        _watch(file, tables, reader, owner, project, dry_run=dry_run, prune=prune)
         return None
     choices = Choices(
         user=user,
@@ -172,20 +173,24 @@ def crontab(
     if not any(table.entries for table in tables):
         _check_empty(file, tables, prune=prune)
     api = connect(state(), changes=not dry_run)
+    project = importing.target_project(api, project)
+    body = importing.request_fields(project, dry_run=dry_run)
     nodes = api.call("nodes_list")["data"]
     bodies = crontab_steps.line_jobs(
         tables, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
     )
     entries = [entry for table in tables for entry in table.entries]
     without_zone = [index for index, entry in enumerate(entries) if not (tz or entry.has_cron_tz)]
+    stored = importing.stored_jobs(api, project or "default")
     fitted = crontab_steps.fit_lines(
         bodies,
-        importing.stored_jobs(api, project or "default"),
+        stored,
         owner,
         take_over=take_over,
         is_here=not is_elsewhere,
         prune=prune,
         has_delivery=delivery is not None,
+        reserved=crontab_steps.jobs_of_marked_lines(stored, owner),
         without_zone=without_zone,
     )
     moved_jobs = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
@@ -219,7 +224,14 @@ def _import_spool(directory: str) -> int | None:
     paths = files.spool_files(Path(directory))
     if not paths:
         raise UsageError(f"{directory} has no crontabs")
-    codes = [context.invoke(crontab, **context.params | {"file": str(path)}) for path in paths]
+    codes = []
+    for path in paths:
+        try:
+            codes.append(context.invoke(crontab, **context.params | {"file": str(path)}))
+        except _NoLines as error:
+            note(error.message)
+    if not codes:
+        raise UsageError(f"{directory} has no lines to import")
     return next(filter(None, codes), None)
 
 
@@ -243,8 +255,9 @@ def _watch(
     tables: Sequence[Crontab],
     reader: Callable[[str], str],
     owner: Owner,
-    body: Mapping[str, Any],
+    project: str | None,
     *,
+    dry_run: bool,
     prune: bool,
 ) -> None:
     from everbell.cli.importing.watch_crontab import watch
@@ -255,7 +268,9 @@ def _watch(
         raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
     if not tables[0].entries:
         _check_empty(file, tables, prune=False)
-    watch(connect(state(), changes=not body["plan"]), tables[0], reader(file), owner, body)
+    api = connect(state(), changes=not dry_run)
+    project = importing.target_project(api, project)
+    watch(api, tables[0], reader(file), owner, importing.request_fields(project, dry_run=dry_run))
 
 
 def _show_import(
@@ -300,6 +315,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")
     api = connect(state(), changes=not dry_run)
+    project = importing.target_project(api, project)
     names = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, project or "default")}
     try:
         bodies, uuids = importer.job_bodies(
@@ -430,7 +446,7 @@ def _add_key(api: Api, old_id: int, body: dict[str, Any]) -> bool:
 
 def _rows(source: str, query: str) -> list[dict[str, Any]]:
     """Return the rows of a SQLite or PostgreSQL database. Raises UsageError."""
-    if not source.startswith("postgres"):
+    if not source.startswith("postgres") or ":" not in source:
         import sqlite3
 
         try:
@@ -463,7 +479,7 @@ def _rows(source: str, query: str) -> list[dict[str, Any]]:
 def _check_empty(file: str, tables: Sequence[Crontab], *, prune: bool) -> None:
     """Raise UsageError for a crontab without jobs, unless it is there to remove them all."""
     if not prune:
-        raise UsageError(f"{file} has no lines to import", hint="crontab -l > FILE writes yours")
+        raise _NoLines(f"{file} has no lines to import", hint="crontab -l > FILE writes yours")
     if all(table.is_blank for table in tables):
         message = f"{'stdin' if file == '-' else file} is empty: did the command before it fail?"
         hint = "to remove all jobs of this crontab, import one that contains only a comment"

@@ -93,6 +93,7 @@ def machine(**options: Any) -> int | None:
         return None
     host, _ = importing.machine(None, watch=False)
     api = connect(state(), changes=not options["dry_run"])
+    options["project"] = importing.target_project(api, options["project"])
     is_moving = options["move"] and not options["dry_run"]
     with _moving() if is_moving else contextlib.nullcontext():
         if interrupted := record.unfinished(record.load()):
@@ -132,7 +133,7 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     timers, findings = import_systemd.read_timers(
         list(inventory.links), host, zone, is_local=True, keeps_users=True
     )
-    bad = {sources.label(timer) for timer in inventory.links if timer not in timers}
+    bad = {import_systemd.label(timer) for timer in inventory.links if timer not in timers}
     bad |= {
         f"{crontab.source.name}:{error.line}" for crontab in crontabs for error in crontab.errors
     }

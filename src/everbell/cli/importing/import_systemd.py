@@ -15,6 +15,7 @@ from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect
 from everbell.cli.files.apply import send
 from everbell.cli.importing import importing
+from everbell.cli.importing.moving import record
 from everbell.cli.input_files import UNIT
 from everbell.cli.messages import EXIT_USAGE, UsageError, note, say
 from everbell.cli.output import count, print_json
@@ -70,6 +71,7 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
             say("hint: fix them, or add --skip-bad to import the rest")
         return EXIT_USAGE
     api = connect(state(), changes=not options["dry_run"])
+    project = importing.target_project(api, project)
     owner = owner_of(host)
     nodes = api.call("nodes_list")["data"]
     stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
@@ -92,6 +94,16 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
         for command in disable_commands(list(imports)):
             say(f"next: stop the timers, or they run twice: {command}")
     return None
+
+
+def label(timer: Timer) -> str:
+    """Return what people call a timer."""
+    return record.Original(timer=timer.name, user=user_of(timer)).name
+
+
+def user_of(timer: Timer) -> str:
+    """Return the user whose own timer it is; "" = the system's."""
+    return timer.units.user if timer.units.account else ""
 
 
 def owner_of(host: str) -> str:
@@ -161,8 +173,11 @@ def _name_jobs(
     taken = {name for names in (recorded_names or {}).values() for name in names}
     imported = {name: job for name, job in stored.items() if job["owner"] == owner}
     system_first = sorted(imports, key=lambda timer: timer.units.account is not None)
+    moved_from = _moved_from(imported)
     for timer in system_first:
+        of_other_timers = {name for name, source in moved_from.items() if source != label(timer)}
         timer_jobs = {name for name, job in imported.items() if _is_of(timer, job)}
+        timer_jobs -= of_other_timers
         recorded = iter((recorded_names or {}).get(timer, ()))
         for body in imports[timer].bodies:
             if name := next(recorded, ""):
@@ -178,13 +193,16 @@ def _name_jobs(
             if name not in timer_jobs and f"{name}{_SUFFIX}" in unmatched:
                 name += _SUFFIX
             elif recorded_names is not None and name not in unmatched:
-                if prefixed_name := _prefixed_name(body, unmatched, stored):
+                if prefixed_name := _prefixed_name(timer, body, unmatched, stored):
                     name = prefixed_name
                 elif name in stored or name in taken:
                     name += _SUFFIX
             elif is_foreign and not timer.units.account and _user_of_timer(stored[name]):
                 message = f"the job `{name}` is from a timer of {_user_of_timer(stored[name])}"
                 raise ConflictError(message, hint="add --prefix, or rename that job")
+            if name in of_other_timers:
+                message = f"the job `{name}` was moved from {moved_from[name]}"
+                raise ConflictError(message, hint="rename that job")
             body["name"] = name
             taken.add(name)
             # Only at first: afterwards the timer is disabled because the job has replaced it.
@@ -193,14 +211,24 @@ def _name_jobs(
                 note(f"{timer.name} is not enabled, so `{name}` is disabled")
 
 
+def _moved_from(jobs: Mapping[str, Any]) -> dict[str, str]:
+    """Return the original of each moved job, by the job's name."""
+    originals = {job.uuid: original.name for original in record.load() for job in original.jobs}
+    return {name: originals[job["uuid"]] for name, job in jobs.items() if job["uuid"] in originals}
+
+
 def _joined(*parts: str | None) -> str:
     return "-".join(filter(None, parts))
 
 
-def _prefixed_name(body: Mapping[str, Any], names: set[str], stored: Mapping[str, Any]) -> str:
+def _prefixed_name(
+    timer: Timer, body: Mapping[str, Any], names: set[str], stored: Mapping[str, Any]
+) -> str:
     """Return the name under which an import with a prefix has stored this job; "" if none."""
     for name in sorted(names):
-        if _work(stored[name]) == _work(body) and name.endswith(f"-{body['name']}"):
+        is_alike = _work(stored[name]) == _work(body) and name.endswith(f"-{body['name']}")
+        # If there is a `shop-backup.timer`, `shop-backup` isn't `backup.timer` with a prefix.
+        if is_alike and not timer.units.has(f"{name}.timer"):
             return name
     return ""
 
@@ -239,10 +267,19 @@ def _find(arguments: Sequence[str]) -> list[Timer]:
             raise UsageError(f"{text} has no timers to import", hint=hint)
         for timer in timers:
             is_system = timer.units.account is None
+            namesake = unique_timers.get((timer.units.user, is_system, timer.name), timer)
+            if _real_file(namesake) != _real_file(timer):
+                hint = "import them one at a time, each with its own --prefix"
+                raise UsageError(f"two different timers are named {timer.name}", hint=hint)
             unique_timers[timer.units.user, is_system, timer.name] = timer
     if len(unique_timers) > MAX_TIMERS:
         raise UsageError(f"more than {MAX_TIMERS} timers, the limit for one import")
     return list(unique_timers.values())
+
+
+def _real_file(timer: Timer) -> str:
+    file = timer.units.file(timer.name)
+    return os.path.realpath(file) if file else ""
 
 
 def _timers_of(text: str) -> Iterator[Timer]:
@@ -318,6 +355,11 @@ def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) ->
             f"there is already a job `{body['name']}`, which is not from this machine's timers"
         )
         raise ConflictError(message, hint="add --prefix, or rename that job")
+    codes = (job.get("expect") or {}).get("codes")
+    if codes and "expect" not in body:
+        # They come from a person, or from a `SuccessExitStatus=` that has been removed.
+        shown = ", ".join(map(str, codes))
+        note(f"`{body['name']}` keeps the exit codes {shown} as success; see its `expect.codes`")
     return with_additions(body, without_defaults(job, JobIn))
 
 

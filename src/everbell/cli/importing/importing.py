@@ -15,7 +15,7 @@ from everbell.cli.base import state
 from everbell.cli.files.apply import summary
 from everbell.cli.messages import UsageError, note, plain_json, say, show_notes
 from everbell.cli.output import print_answer
-from everbell.client.errors import NotFound
+from everbell.client.errors import Conflict, Forbidden, Invalid, NotFound
 from everbell.config.addresses import is_shared
 from everbell.config.agent_file import local_agent
 from everbell.config.service import USER, is_sandboxed
@@ -187,6 +187,33 @@ def _note_once(text: str) -> None:
     if text not in printed:
         printed.add(text)
         note(text)
+
+
+def target_project(api: Api, project: str | None) -> str | None:
+    """Return the project that an import stores its jobs in; None = the project `default`."""
+    if project or api.is_local:
+        return project
+    names = [visible["name"] for visible in api.pages("projects_list", {})["data"]]
+    if len(names) != 1 or names == ["default"]:
+        return None
+    # Either the key is limited to that project, or `default` was deleted and will be created again.
+    # Only a plan shows where the server puts a job.
+    sample = {"name": "sample-of-an-import", "action": {"kind": "external"}}
+    try:
+        answer = api.call("jobs_apply", body={"jobs": [sample], "plan": True})
+    except (Conflict, Forbidden, Invalid):  # as when the project is full
+        message = "can't find out which project gets the jobs"
+        raise UsageError(message, hint="name it with --project") from None
+    is_limited = any(step["project"] in names for step in answer["data"]["steps"])
+    return names[0] if is_limited else None
+
+
+def request_fields(project: str | None, *, dry_run: bool) -> dict[str, Any]:
+    """Return the fields that all ``jobs_apply`` requests of an import share."""
+    fields: dict[str, Any] = {"plan": dry_run}
+    if project:
+        fields["project"] = project
+    return fields
 
 
 def stored_jobs(api: Api, project: str | None, query: Mapping[str, str] | None = None) -> list[Any]:

@@ -28,10 +28,11 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
     watch_owner = f"watch:{owner.host[:100]}:{digest(str(owner))}"
     project = request.get("project")
     by_url = {job.get("ping_url"): job["name"] for job in _jobs(api, project)}
-    entries = [entry for entry in crontab.entries if not _has_ping(entry, by_url)]
+    entries = [entry for entry in crontab.entries if not _pinged_jobs(entry, by_url)]
     if not entries:
         raise UsageError("every line reports to Everbell already", hint="see `everbell job list`")
-    names = [f"{entry.name}-in-cron-{digest(str(owner))[:4]}" for entry in entries]
+    pinged = {name for entry in crontab.entries for name in _pinged_jobs(entry, by_url)}
+    names = _free_names(entries, owner, pinged)
     bodies = [_body(entry, name) for entry, name in zip(entries, names, strict=True)]
     places = [f"{crontab.source.name}:{entry.line}" for entry in entries]
     answer = send(api, {**request, "jobs": bodies, "owner": watch_owner, "prune": False}, places)
@@ -52,8 +53,25 @@ def _jobs(api: Api, project: str | None) -> Sequence[Any]:
     return [job for job in jobs if job["project"] == "default" or project]
 
 
-def _has_ping(entry: Entry, urls: Mapping[Any, str]) -> bool:
-    return any(word.strip("'") in urls for word in entry.command.split())
+def _pinged_jobs(entry: Entry, names_by_url: Mapping[Any, str]) -> list[str]:
+    words = (word.strip("'") for word in entry.command.split())
+    return [names_by_url[word] for word in words if word in names_by_url]
+
+
+def _free_names(entries: Sequence[Entry], owner: Owner, pinged: set[str]) -> list[str]:
+    """Return a name for each entry's job. The ``pinged`` jobs belong to other lines."""
+    suffix = f"in-cron-{digest(str(owner))[:4]}"
+    taken = set(pinged)
+    names = []
+    for entry in entries:
+        name = f"{entry.name}-{suffix}"
+        number = 1
+        while name in taken:
+            number += 1
+            name = f"{entry.name}-{number}-{suffix}"
+        taken.add(name)
+        names.append(name)
+    return names
 
 
 def _body(entry: Entry, name: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from everbell.compat.crontab import export, meanings
+from everbell.compat.crontab import daemons, export, meanings
 from everbell.compat.crontab.environment import CronEnvironment
 from everbell.compat.crontab.installed import Cron
 from everbell.domain.fields import MASK
@@ -129,6 +129,9 @@ def _as_line(
 
 def _misread(job: Job, cron: Cron) -> str:
     command, stdin = export.command_of(job["action"])
+    size = len(export.command_line(command, stdin).encode(errors="replace"))
+    if cron == "debian" and size > daemons.MAX_COMMAND:
+        return f"Debian's cron refuses a file with a command of over {daemons.MAX_COMMAND} bytes"
     return meanings.of_command(cron, command, uses_percent="%" in command or stdin is not None)
 
 

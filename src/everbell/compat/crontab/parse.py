@@ -120,6 +120,17 @@ class _Refused(Exception):
         self.hint = hint
 
 
+def _check_characters(line: str) -> None:
+    for column, character in enumerate(line, 1):
+        if ord(character) < 32 and character != "\t":
+            message = "contains a control character"
+            raise _Refused("control_character", message, column, "is this a text file?")
+    if byte := re.search(r"[\ud800-\udfff]", line):
+        # A guessed encoding could make the command name another file.
+        hint = "convert the file, as with `iconv -f latin1 -t utf-8`, and check its paths"
+        raise _Refused("encoding", "is not UTF-8 text", byte.start() + 1, hint)
+
+
 class _Variables:
     """The variables that are set so far, and their size in a job."""
 
@@ -158,6 +169,7 @@ class _Reader:
         self._zone = source.timezone
         self._has_cron_tz = False
         self._bad_zone_line = 0
+        self._unreadable_variables: dict[str, int] = {}  # the line of each, by its name
         self._jitter_s = 0.0
         self._comments: list[str] = []
         self._names = names
@@ -198,14 +210,7 @@ class _Reader:
 
     def _statement(self, number: int, line: str) -> None:
         try:
-            for column, character in enumerate(line, 1):
-                if ord(character) < 32 and character != "\t":
-                    message = "contains a control character"
-                    raise _Refused("control_character", message, column, "is this a text file?")
-            if byte := re.search(r"[\ud800-\udfff]", line):
-                # A guessed encoding could make the command name another file.
-                hint = "convert the file, as with `iconv -f latin1 -t utf-8`, and check its paths"
-                raise _Refused("encoding", "is not UTF-8 text", byte.start() + 1, hint)
+            self._check_text(number, line)
             setting = _SETTING.match(line)
             if setting is not None:
                 self._set(number, setting)
@@ -226,11 +231,22 @@ class _Reader:
                 )
             )
 
+    def _check_text(self, number: int, line: str) -> None:
+        """Refuse a line that isn't text, and remember a variable that it sets."""
+        try:
+            _check_characters(line)
+        except _Refused:
+            if variable := variable_of(line):
+                name, _ = variable
+                self._unreadable_variables[name] = number
+            raise
+
     def _set(self, number: int, setting: re.Match[str]) -> None:
         name, value = _name_and_value(setting)
         if not _NAME.match(name):
             hint = "use letters, digits and underscores"
             raise _Refused("bad_variable", f"{name[:40]!r} is not a valid variable name", 1, hint)
+        self._unreadable_variables.pop(name, None)
         if name == "CRON_TZ":
             self._set_zone(number, value, setting)
         elif name == "RANDOM_DELAY":
@@ -333,6 +349,9 @@ class _Reader:
         command_at = len(line.rstrip()) - len(command)
         if self.source.dialect == "cron":
             command, stdin = split_percent(command)
+        if not command:
+            hint = "cron ends the command at the first %"
+            raise _Refused("no_command", "no command", command_at + 1, hint)
         text = " ".join(TO_SUNDAY.sub(r"\1-7", when[1]).split())
         if text.count(" ") == 5:  # supercronic's sixth field is the year, not the second
             text = f"0 {text}"
@@ -340,6 +359,10 @@ class _Reader:
         if schedule is not None and self._bad_zone_line:
             hint = f"fix CRON_TZ in line {self._bad_zone_line}"
             raise _Refused("bad_zone", "has no valid time zone", 1, hint)
+        if variable_line := next(iter(self._unreadable_variables.values()), 0):
+            # Cron sets that variable. Without it, `rm -r $DIR/*` would do something else.
+            message = "has a variable that can't be read"
+            raise _Refused("bad_variable", message, 1, f"fix line {variable_line}")
         if self.source.limits is not None and len(self.entries) >= self.source.limits.jobs:
             raise TooManyJobsError
         self._add_size(len(line) + self._variables.size)

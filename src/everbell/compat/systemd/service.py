@@ -220,7 +220,8 @@ class Service:
         for setting in map(self._expand, self._unit.all("EnvironmentFile")):
             is_required = not setting.startswith("-")
             path = setting.removeprefix("-")
-            files = sorted(glob.glob(path)) if "*" in path else [path]  # noqa: PTH207
+            # Without a match, reading the path reports a required file as missing.
+            files = sorted(glob.glob(path)) or [path]  # noqa: PTH207
             for file in files:
                 try:
                     text = self._manager.units.read(Path(file))

@@ -27,8 +27,11 @@ class Unit:
         self._values: dict[str, list[str]] = {}
         self._read: set[str] = set()
         for section, key, value in settings:
-            if section != "Install" and not section.startswith("X-") and not key.startswith("X-"):
-                self._add(key, value)
+            if section == "Install" or section.startswith("X-") or key.startswith("X-"):
+                continue
+            # systemd ignores these. Under this name, nothing reads them, and a warning lists them.
+            is_misplaced = section != "Unit" and key.startswith(("Condition", "Assert"))
+            self._add(f"[{section}] {key}" if is_misplaced else key, value)
 
     def _add(self, key: str, value: str) -> None:
         if value:

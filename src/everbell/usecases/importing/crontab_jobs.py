@@ -24,6 +24,7 @@ from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.shapes.job import JobIn
 from everbell.usecases.files.exports import without_defaults
+from everbell.usecases.importing.twins import command_text
 
 Body = dict[str, Any]
 LONG_NAME = 32
@@ -244,7 +245,7 @@ def _other_jobs(
 def _command_key(job: Mapping[str, Any]) -> tuple[object, ...]:
     """Return a key that is equal for jobs with the same command, user and machines."""
     line = _line(job)
-    return line.argv, line.user, job.get("run_on") or ""
+    return command_text(line.argv), line.user, job.get("run_on") or ""
 
 
 def _new_boot_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:

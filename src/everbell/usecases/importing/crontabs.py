@@ -148,7 +148,9 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
 
     def fit() -> Prepared:
         others = [job for job in stored.values() if job["owner"] != str(owner)]
-        existing = _existing(bodies, others, f"host={here}", default_user)
+        existing = _existing(
+            bodies, others, f"host={here}", default_user, sees_variables=actor.has("exec")
+        )
         wanted = {line: body for line, body in bodies.items() if line not in existing}
         fitted = crontab_jobs.fit(
             list(wanted.values()), stored, owner, take_over=paste.take_over, is_here=is_here
@@ -294,23 +296,39 @@ def _shown(job: Job) -> Body:
 
 
 def _existing(
-    bodies: dict[int, Body], stored: Sequence[Body], here: str, default_user: str
+    bodies: dict[int, Body],
+    stored: Sequence[Body],
+    here: str,
+    default_user: str,
+    *,
+    sees_variables: bool,
 ) -> dict[int, str]:
-    """Return the jobs with the command, schedule, machine and user of a line, by that line."""
+    """Return the jobs with the command, schedule, machine and user of a line, by that line.
+
+    Among identical lines, the variables decide, if the author may see those of stored jobs.
+    """
 
     def key(job: Body) -> tuple[Any, ...]:
         action = job["action"]
         user = action.get("user") or default_user
         return tuple(action.get("argv") or ()), job["schedule"], job.get("run_on") or here, user
 
-    names: dict[tuple[Any, ...], list[str]] = {}
-    for job in stored:
-        names.setdefault(key(job), []).append(job["name"])
-    existing = {}
-    for line, body in bodies.items():
-        if equal_jobs := names.get(key(body)):
-            existing[line] = equal_jobs.pop(0)  # a job stands for only one of identical lines
-    return existing
+    def key_with_variables(job: Body) -> tuple[Any, ...]:
+        return *key(job), frozenset(job["action"].get("env", {}).items())
+
+    existing: dict[int, str] = {}
+    keys = [key_with_variables, key] if sees_variables else [key]
+    for key_of in keys:
+        taken = set(existing.values())
+        names: dict[tuple[Any, ...], list[str]] = {}
+        for job in stored:
+            if job["name"] not in taken:
+                names.setdefault(key_of(job), []).append(job["name"])
+        for line, body in bodies.items():
+            equal_jobs = names.get(key_of(body))
+            if equal_jobs and line not in existing:
+                existing[line] = equal_jobs.pop(0)  # a job stands for only one of identical lines
+    return dict(sorted(existing.items()))
 
 
 async def _parsed(services: Services, text: str, timezone: str, *, system: bool) -> Crontab:

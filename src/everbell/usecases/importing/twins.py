@@ -14,14 +14,19 @@ _IMPORTED = "crontab:"
 
 
 def _command(definition: Definition) -> str:
-    """Return a command's text, the same with and without a shell; "" for other actions."""
+    """Return the text of a command or script; "" for other actions."""
     action = definition.action
     if isinstance(action, ScriptAction):
         return action.text.strip()
     if not isinstance(action, CommandAction):
         return ""
-    has_shell = len(action.argv) == 3 and action.argv[1] == "-c"
-    return action.argv[2].strip() if has_shell else " ".join(action.argv)
+    return command_text(action.argv)
+
+
+def command_text(argv: Sequence[str]) -> str:
+    """Return a command's text, the same with and without a shell."""
+    has_shell = len(argv) == 3 and argv[1] == "-c"
+    return argv[2].strip() if has_shell else " ".join(argv)
 
 
 def _on_other_hosts(first: Definition, second: Definition) -> bool:

@@ -275,3 +275,17 @@ def test_a_move_leaves_an_active_line_whose_job_is_unclear(machine, line):
     file.write_text(f"DB=new\n{line}")
     machine(*MOVE)
     assert file.read_text() == f"DB=new\n{MARK}{line}"
+
+
+def test_a_single_import_leaves_the_job_of_a_marked_line_alone(machine):
+    file = moved(machine, f"DB=old\n{PURGE}")
+    file.write_text(f"DB=old\n{OFF}DB=new\n{PURGE}")
+    machine("import", "crontab", str(file))
+    assert in_everbell(machine) == in_cron(PAIR)
+
+
+def test_a_line_below_an_unreadable_variable_stays(machine):
+    file = machine.write(f"{SPOOL}/root", f"DB=old\nDB=caf\xe9\n{PURGE}DB=new\n{PURGE}")
+    machine(*MOVE, "--skip-bad")
+    assert in_everbell(machine) == {("echo purge", "new"): 1}
+    assert in_cron(file.read_text("latin-1")) == {("echo purge", "caf\xe9"): 1}

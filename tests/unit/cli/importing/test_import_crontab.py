@@ -185,3 +185,29 @@ def test_a_file_of_another_scheduler_gets_one_message(text, section):
     assert ("import systemd" in found.hint) == (section == "systemd timers")
     guide = Path(__file__).parents[4] / "docs/how-to/from-another-scheduler.md"
     assert f"## {section}\n" in guide.read_text()
+
+
+def test_a_line_that_is_added_to_a_watched_crontab_gets_its_own_job(ready):
+    Path("tab").write_text("0 1 * * * date\n")
+    assert ready("import", "crontab", "tab", "--watch") == 0
+    jobs, _ = imported(ready, f"{ready.out}0 13 * * * date\n", "--watch")
+    assert {job["schedule"] for job in jobs.values()} == {"0 1 * * *", "0 13 * * *"}
+
+
+def test_a_line_with_only_input_has_no_command(ready):
+    jobs, printed = imported(ready, "@daily %text\n@daily date\n", "--skip-bad")
+    assert list(jobs) == ["date"]
+    assert "tab:1: no command" in printed
+
+
+def test_a_foreign_file_in_a_directory_is_named(ready):
+    Path("tabs").mkdir()
+    Path("tabs/good").write_text("@daily root date\n")
+    Path("tabs/unit").write_text("[Timer]\n")
+    assert ready("import", "crontab", "tabs") == 2
+    assert "tabs/unit looks like a systemd unit" in ready.err
+
+
+def test_a_job_that_runs_the_command_without_a_shell_is_named(ready):
+    assert ready("job", "create", "old", "--cron", "@daily", "--", "date", "-u") == 0
+    assert "same command as the job `old`" in imported(ready, "@daily date -u\n")[1]

@@ -101,3 +101,9 @@ def test_an_unknown_schedule_is_an_error():
     task = dict.fromkeys(("name", "description", "executable", "is_error", "is_disabled"), "")
     with pytest.raises(ValueError, match="unknown schedule 'every now and then'"):
         job_body({**task, "schedule": "every now and then"}, "UTC")
+
+
+def test_a_file_whose_name_begins_like_a_url_is_read_as_a_file(ready, tmp_path):
+    (tmp_path / "postgres.db").touch()
+    assert ready("import", "keiji", "postgres.db") == 2
+    assert "no such table" in ready.err

@@ -11,6 +11,7 @@ import pytest
 from everbell.cli.api import Api
 from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import originals, record
+from everbell.compat.crontab import daemons
 from everbell.compat.crontab.moved import MARK
 from everbell.telemetry.clock import SystemClock
 from support.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
@@ -284,3 +285,18 @@ def test_a_timer_whose_condition_cannot_be_tested_stays(running):
     link = running.timer("sync", "OnCalendar=daily\n[Unit]\nConditionEnvironment=A")
     assert "stays: sync.timer (can't test ConditionEnvironment=A" in running(*MOVE)
     assert (running.jobs(), link.exists()) == ({}, True)
+
+
+def test_a_user_without_lines_does_not_stop_the_import_of_the_spool(machine):
+    machine.write(f"{SPOOL}/daemon", "# nothing\n", "daemon")
+    machine.write(f"{SPOOL}/root", "@daily date\n")
+    machine("import", "crontab", str(machine.root / SPOOL))
+    assert list(machine.jobs()) == ["date"]
+
+
+def test_an_export_omits_a_command_for_which_cron_would_ignore_the_file(machine):
+    machine.install("debian")
+    for name, length in (("fits", 993), ("long", 994)):
+        machine("job", "create", name, "--cron", "@daily", "--", "echo", "a" * length)
+    assert "exported 1 job" in machine("export", "--crontab", "--system")
+    assert daemons.ignored_text("debian", machine.cli.out, system=True) == ""

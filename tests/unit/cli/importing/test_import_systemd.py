@@ -267,7 +267,8 @@ def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
         argv = action.get("argv") or ["/bin/sh", "-c", action["text"]]
         return subprocess.run(argv, capture_output=True, text=True, check=False)
 
-    units(service=f"ExecStart=/bin/echo ran\n{setting}")
+    section = "Service" if setting.startswith("Exec") else "Unit"
+    units(service=f"ExecStart=/bin/echo ran\n[{section}]\n{setting}")
     job = imported(ready)[0]["dump"]
     assert (job["check"] and run(job["check"]).returncode) == check
     assert (run(job["action"]).returncode, run(job["action"]).stdout) == (code, output)
@@ -283,7 +284,7 @@ def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
     ],
 )
 def test_the_check_names_the_conditions_that_are_not_met(ready, paths, unmet):
-    units(service="\nConditionPathExists=".join([TRUE, *paths.split()]))
+    units(service="\nConditionPathExists=".join([f"{TRUE}\n[Unit]", *paths.split()]))
     argv = imported(ready)[0]["dump"]["check"]["argv"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (1, f"ConditionPathExists={unmet} not met\n")
@@ -361,7 +362,7 @@ def test_a_users_timer_never_replaces_that_of_another_account(ready, home):
 def test_a_systemd_without_the_verb_fails_the_check(ready, tmp_path, monkeypatch):
     (tmp_path / "systemd-analyze").symlink_to("/bin/false")  # as version 239 answers
     monkeypatch.setattr("everbell.compat.systemd.jobs.PATH", f"{tmp_path}:/usr/bin:/bin")
-    units(service=f"{TRUE}\nConditionPathExists=/etc")
+    units(service=f"{TRUE}\n[Unit]\nConditionPathExists=/etc")
     jobs, said = imported(ready)
     check = jobs["dump"]["check"]
     assert subprocess.run(check["argv"], env=check["env"], check=False).returncode == 2
@@ -370,5 +371,32 @@ def test_a_systemd_without_the_verb_fails_the_check(ready, tmp_path, monkeypatch
 
 def test_a_path_that_the_sandbox_hides_is_reported(ready, monkeypatch):
     monkeypatch.setattr("everbell.cli.importing.import_systemd.is_sandboxed", lambda _: True)
-    units(service=f"{TRUE}\nConditionPathExists=/tmp/flag")
+    units(service=f"{TRUE}\n[Unit]\nConditionPathExists=/tmp/flag")
     assert "the service's sandbox hides that path" in imported(ready)[1]
+
+
+def test_a_condition_in_the_wrong_section_is_ignored_as_in_systemd(ready):
+    units(service=f"{TRUE}\nConditionPathExists=/none\nAssertPathExists=/none")
+    jobs, said = imported(ready)
+    assert (jobs["dump"]["check"], jobs["dump"]["action"].get("argv")) == (None, ["/bin/true"])
+    assert "[Service] ConditionPathExists=/none" in said
+
+
+def test_two_timers_with_one_name_are_refused(ready):
+    units()
+    units(name="other/dump")
+    assert ready("import", "systemd", "units", "units/other") == 2
+    assert list(imported(ready, "units", "units/dump.timer")[0]) == ["dump"]
+
+
+def test_files_of_variables_can_have_any_wildcard(ready):
+    folder = write("env1", "DB=shop\n").parent
+    units(service=f"{TRUE}\nEnvironmentFile=-{folder}/env[0-9]")
+    assert imported(ready)[0]["dump"]["action"]["env"]["DB"] == "shop"
+
+
+def test_exit_codes_that_the_service_no_longer_accepts_are_reported(ready):
+    units(service=f"{TRUE}\nSuccessExitStatus=1")
+    imported(ready)
+    units()
+    assert "`dump` keeps the exit codes 0, 1 as success" in imported(ready)[1]

@@ -13,7 +13,7 @@ from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import record
 from everbell.cli.server import service_uninstall
 from support.effort import EFFORT
-from support.fake_machine import MOVE, SPOOL, Killed, fake_machine
+from support.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
 FILES = {"alpha": f"{SPOOL}/daemon", "beta": f"{SPOOL}/daemon", "gamma": "etc/cron.d/shop"}
@@ -172,3 +172,52 @@ def test_the_advice_for_one_original_leaves_another_that_a_person_has_kept(life,
     assert ready("doctor", "--moved") == 1
     life.machine(*shlex.split(re.search(r"`everbell ([^`]+)` switches", ready.err)[1]), "--yes")
     assert life.outside() == {"gamma": 1}
+
+
+def timer_with_database(machine, name, database):
+    link = machine.timer(name)
+    service = f"[Service]\nEnvironment=DB={database}\nExecStart=/bin/true\n"
+    machine.write(f"{UNITS}/{name}.service", service)
+    return link
+
+
+def databases(machine):
+    variables = {name: job["action"]["env"] for name, job in machine.jobs().items()}
+    return {name: env["DB"] for name, env in variables.items() if "DB" in env}
+
+
+def test_a_new_timer_does_not_take_the_job_of_a_similar_one(life):
+    link = timer_with_database(life.machine, "shop-backup", "shop")
+    life.machine("import", "systemd", "shop-backup")
+    link.unlink()
+    timer_with_database(life.machine, "backup", "main")
+    life.machine(*MOVE)
+    assert databases(life.machine) == {"shop-backup": "shop", "backup": "main"}
+
+
+def test_a_new_timer_does_not_take_a_moved_job_with_its_name(life, ready):
+    life.machine("job", "edit", "delta", "--name", "backup", "--env", "DB=delta")
+    timer_with_database(life.machine, "backup", "main")
+    assert ready("import", "systemd", "backup") != 0
+    life.machine(*MOVE)
+    assert databases(life.machine) == {"backup": "delta", "backup-timer": "main"}
+
+
+def test_edited_variables_and_zones_survive_the_return_of_an_original(life):
+    life.machine("job", "edit", "alpha-v1", "--env", "DB=edited")
+    life.machine("job", "edit", "delta", "--tz", "Asia/Kathmandu")
+    for task in ("alpha", "delta"):
+        life.change("returns", task)
+    life.move()
+    assert databases(life.machine) == {"alpha-v1": "edited"}
+    assert life.machine.jobs()["delta"]["timezone"] == "Asia/Kathmandu"
+
+
+def test_new_variables_of_an_edited_job_are_taken_or_reported(life):
+    for what in ("edit", "returns"):
+        for task in ("gamma", "delta"):
+            life.change(what, task)
+    life.machine.write(f"{UNITS}/delta.service.d/db.conf", "[Service]\nEnvironment=DB=new\n")
+    life.machine.write(FILES["gamma"], f"DB=new\n{life.lines['gamma']}\n")
+    assert "`shop-gamma-v1` doesn't get the changed variables" in life.machine(*MOVE)
+    assert databases(life.machine) == {"delta": "new"}

@@ -232,3 +232,10 @@ def test_an_import_warns_about_programs_and_a_repeated_one_about_new_boot_lines(
     boot, program = re.findall(r"warning: (.*)", ways.cli.err)
     assert boot == "`false` is a new job for an @reboot line, so its command may start twice"
     assert program.endswith("won't find `dbdump` on its PATH, which is /usr/bin:/bin")
+
+
+def test_of_identical_lines_the_one_with_the_variables_of_a_job_exists(ways, imported):
+    old = "DB=old\n@daily date\n"
+    assert imported(old, project="api") == 0
+    [job] = previewed(ways, f"DB=new\n@daily date\n{old}")["jobs"]
+    assert job["action"]["env"]["DB"] == "new"

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from everbell.cli.importing.moving import places, record
-from everbell.cli.importing.moving.move import work_of
+from everbell.cli.importing.moving.move import context_of, work_of
 from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
@@ -111,9 +111,30 @@ class Earlier:
         if not stored["enabled"]:
             say(f"warning: `{plain(name)}` stays disabled, so after a move it runs nowhere")
             say("  hint: enable the job, or keep its original running with --exclude")
-        is_same = before.line == line if line else before.work == work_of(body)
-        if not is_same or before.work == work_of(stored):
+        has_new_context = before.context not in {"", context_of(body)}
+        if line:
+            is_same = before.line == line
+        else:
+            is_same = before.work == work_of(body) and not has_new_context
+        if not is_same or not _is_edited(stored, before, body):
             return MovedJob(name=name, line=line, keeps_state=True)
-        note(f"`{name}` keeps its edits, because its original is as it was")
+        if has_new_context and context_of(stored) != context_of(body):
+            say(
+                f"warning: `{plain(name)}` doesn't get the changed variables or time zone of its"
+                " crontab, because it keeps its edits"
+            )
+            say("  hint: set them with `everbell job edit`")
+        else:
+            note(f"`{name}` keeps its edits, because its original is as it was")
         body |= {key: stored[key] for key in (*_WHEN, "action")}
-        return MovedJob(name=name, line=line, work=before.work, keeps_state=True)
+        return MovedJob(
+            name=name, line=line, work=before.work, context=before.context, keeps_state=True
+        )
+
+
+def _is_edited(stored: Mapping[str, Any], before: MovedJob, body: Mapping[str, Any]) -> bool:
+    """Return whether a person has edited a moved job. ``body`` is what its original says today."""
+    if before.work != work_of(stored):
+        return True
+    # An import without a move may have stored the context of today.
+    return bool(before.context) and context_of(stored) not in {before.context, context_of(body)}

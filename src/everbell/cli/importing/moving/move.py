@@ -76,7 +76,9 @@ def note_stored(api: Api, project: str | None) -> None:
 
     def with_id(job: MovedJob) -> MovedJob:
         body = stored[job.name]
-        return replace(job, uuid=body["uuid"], work=job.work or work_of(body))
+        if job.work:  # the job keeps its edits, and the record keeps the digests of its original
+            return replace(job, uuid=body["uuid"])
+        return replace(job, uuid=body["uuid"], work=work_of(body), context=context_of(body))
 
     record.save(
         [
@@ -92,6 +94,13 @@ def work_of(job: Mapping[str, Any]) -> str:
     """Return a digest of what a job runs and when."""
     work = [job["schedule"], *map(job["action"].get, ("argv", "text", "user"))]
     return record.digest(repr(work).encode())[:16]
+
+
+def context_of(job: Mapping[str, Any]) -> str:
+    """Return a digest of a job's time zone, variables and directory."""
+    variables = sorted(job["action"].get("env", {}).items())
+    context = [job["timezone"], variables, job["action"].get("cwd")]
+    return record.digest(repr(context).encode())[:16]
 
 
 def finish(api: Api) -> bool:

@@ -79,7 +79,7 @@ class Plan:
 
     def send(self, *, dry_run: bool, moving: bool = False) -> dict[str, Any]:
         """Apply or check all batches, and return one answer. ``moving``: store them disabled."""
-        common = self._common_fields(dry_run=dry_run)
+        common = importing.request_fields(self._project, dry_run=dry_run)
         total: Body = {"applied": not dry_run, "steps": []}
         total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
         notes: list[str] = []
@@ -98,14 +98,8 @@ class Plan:
 
     def add_alerts(self, *, dry_run: bool) -> None:
         """Create the alerts that MAILTO asks for."""
-        common = self._common_fields(dry_run=dry_run)
+        common = importing.request_fields(self._project, dry_run=dry_run)
         crontab_steps.add_alerts(self._api, list(self.alerts.values()), common)
-
-    def _common_fields(self, *, dry_run: bool) -> Body:
-        fields: Body = {"plan": dry_run}
-        if self._project:
-            fields["project"] = self._project
-        return fields
 
     def _add(self, batch: Batch) -> None:
         is_renamed = any(body["name"] in self._renamed for body in batch.bodies)
@@ -125,11 +119,11 @@ class Plan:
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
         owner = import_systemd.owner_of(self._host)
-        earlier = {timer: self._earlier.of(sources.label(timer)) for timer in timers}
+        earlier = {timer: self._earlier.of(import_systemd.label(timer)) for timer in timers}
         usable = {}
         for timer, imported in timers.items():
             if why := imported.untestable or self._earlier.taken_over(earlier[timer], owner):
-                self._inventory.stays[sources.label(timer)] = why
+                self._inventory.stays[import_systemd.label(timer)] = why
             else:
                 usable[timer] = imported
         recorded_names = {
@@ -145,14 +139,14 @@ class Plan:
             why = "" if name in self._jobs else elsewhere.get(name, "")
             why = why or sources.takes_secret(timer.units.user, timers[timer].bodies)
             if why:
-                self._inventory.stays[sources.label(timer)] = why
+                self._inventory.stays[import_systemd.label(timer)] = why
                 continue
             self._earlier.warn_about(earlier[timer][len(bodies) :], "has no time in its timer")
             original = Original(
                 jobs=tuple(self._earlier.moving(body) for body in bodies),
                 timer=timer.name,
                 service=timers[timer].service,
-                user=sources.user_of(timer),
+                user=import_systemd.user_of(timer),
                 links={str(link): str(link.readlink()) for link in self._inventory.links[timer]},
             )
             self.timers.append(timer)

@@ -31,6 +31,7 @@ class MovedJob(Record, frozen=True):
 
     ``keeps_state``: it was moved before, so this move neither disables nor enables it.
     ``accepted``: the changes of its original that are no longer reported.
+    ``context``: a digest of its time zone, variables and directory; "" before release 1.5.
     ``occurrence``: the index of its line among the ``copies`` of its original.
     """
 
@@ -41,6 +42,7 @@ class MovedJob(Record, frozen=True):
     keeps_state: bool = False
     accepted: tuple[Change, ...] = ()
     occurrence: int = 0
+    context: str = ""
 
 
 class Original(Record, frozen=True):

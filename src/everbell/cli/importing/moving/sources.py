@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.cli.importing import import_systemd
-from everbell.cli.importing.import_systemd import Timer, read_unit
+from everbell.cli.importing.import_systemd import Timer, label, read_unit, user_of
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.packages import packages_of
 from everbell.cli.input_files import CRONTAB, CrontabReader, reading
@@ -221,16 +221,6 @@ class Sources:
 
 
 PACKAGED = "installed by packages; --include NAME imports one"
-
-
-def label(timer: Timer) -> str:
-    """Return what people call a timer."""
-    return record.Original(timer=timer.name, user=user_of(timer)).name
-
-
-def user_of(timer: Timer) -> str:
-    """Return the user whose own timer it is; "" = the system's."""
-    return timer.units.user if timer.units.account else ""
 
 
 def is_crons(path: str) -> bool:
