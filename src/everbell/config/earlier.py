@@ -6,6 +6,7 @@ Later releases ignored those sources, so they never replace a database that is i
 from __future__ import annotations
 
 import contextlib
+import os
 from pathlib import Path
 from typing import Any
 
@@ -42,13 +43,17 @@ def is_in_use(url: str, directory: Path) -> bool:
     scheme, _, name = url.partition(":///")
     if scheme != "sqlite":
         return url != "memory:"
+    path = Path(os.path.realpath(directory / name))  # SQLite follows links too
     try:
-        with (directory / name).open("rb") as file:
+        # A newer version may still be in the write-ahead log. And this process may have the file
+        # open: closing it here would release SQLite's lock, and a reader could then delete the log.
+        if path.exists() and Path(f"{path}-wal").exists():
+            return True
+        with path.open("rb") as file:
             version = int.from_bytes(file.read(_VERSION.stop)[_VERSION])
     except OSError as error:
         return not isinstance(error, FileNotFoundError)
-    # A newer version may still be in the write-ahead log.
-    return version > FIRST_SCHEMA or (directory / f"{name}-wal").exists()
+    return version > FIRST_SCHEMA
 
 
 def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:

@@ -2,6 +2,8 @@
 
 import contextlib
 import sqlite3
+import subprocess
+import sys
 
 import pytest
 
@@ -103,3 +105,19 @@ def test_replicas_do_not_replace_an_existing_file(load, tmp_path):
     assert "`Replicas` is ignored" in loaded.notes[-1]
     (tmp_path / "cluster").mkdir()
     assert load({}).settings.database.url.startswith("rqlite://")
+
+
+def test_reading_the_settings_loses_no_write_to_an_open_database(load, tmp_path):
+    def count_in_another_process():
+        code = (
+            "import sqlite3; db = sqlite3.connect('everbell.db');"
+            " print(db.execute('SELECT count(*) FROM runs').fetchone()[0]); db.close()"
+        )
+        return int(subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path))
+
+    with contextlib.closing(sqlite3.connect(tmp_path / "everbell.db")) as db:
+        db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE runs (id)")
+        load({}, SERVERS)
+        assert count_in_another_process() == 0
+        db.executescript("INSERT INTO runs VALUES (1)")
+        assert count_in_another_process() == 1
