@@ -33,3 +33,8 @@ def test_a_plain_or_unused_proxy_is_accepted_in_silence(link_with, caplog):
     link_with("https://ann:swordfish@proxy.example.com", no_proxy="cron.example.com")
     link_with("https://ann:swordfish@proxy.example.com", server="http://localhost:9091")
     assert caplog.text == ""
+
+
+def test_an_invalid_port_is_refused_at_once(link_with):
+    with pytest.raises(ConfigError, match="HTTPS_PROXY is not a valid URL"):
+        link_with("http://ann:sword/fish@proxy.example.com")

@@ -19,6 +19,7 @@ from urllib.request import getproxies, proxy_bypass
 
 import msgspec
 
+from everbell.config.passwords import without_password
 from everbell.domain.agents.agents import PROTOCOL, is_loopback
 from everbell.domain.errors import AuthenticationError, ConfigError, ConflictError, StoreUnavailable
 from everbell.domain.machines.containers import ContainerList
@@ -65,7 +66,8 @@ def check_url(url: str, *, allow_http: bool) -> None:
         host = ""
     if parts.scheme not in {"http", "https"} or not host or parts.username or parts.query:
         hint = "write it like https://cron.example.com"
-        raise ConfigError(f"{url[:200]!r} is not a valid address of a server", hint=hint)
+        shown = without_password(url)[:200]
+        raise ConfigError(f"{shown!r} is not a valid address of a server", hint=hint)
     if parts.scheme == "http" and not allow_http and not is_loopback(host):
         raise ConfigError(
             f"{url} is not encrypted: anyone on the network could run commands on this machine",
@@ -84,6 +86,7 @@ def _proxy_for(host: str) -> SplitResult | None:
         return None
     try:
         proxy = urlsplit(address if "//" in address else f"//{address}")
+        _ = proxy.port  # raises ValueError for an invalid port
     except ValueError:
         raise ConfigError("HTTPS_PROXY is not a valid URL", hint=_PROXY_HINT) from None
     if proxy.scheme not in {"", "http"}:
@@ -176,7 +179,10 @@ class HttpLink:
 
         # Not a thread of a pool: a name lookup that hangs must not delay the agent's exit.
         future.set_running_or_notify_cancel()
-        threading.Thread(target=exchange, daemon=True).start()
+        try:
+            threading.Thread(target=exchange, daemon=True).start()
+        except RuntimeError as error:  # commands have used up the limit on processes and threads
+            future.set_exception(OSError(str(error)))
         try:
             async with asyncio.timeout(limit_s):
                 answer = await asyncio.wrap_future(future)
@@ -205,14 +211,14 @@ class HttpLink:
             raise self._refusal(status, body)
         try:
             return msgspec.json.decode(body, type=_Envelope[kind]).data  # type: ignore[valid-type]
-        except (msgspec.MsgspecError, RecursionError) as error:
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise StoreUnavailable(f"{self._url} didn't answer like Everbell: {error}") from None
 
     def _refusal(self, status: int, body: bytes) -> Exception:
         """Return the error for a response. Only Everbell itself can end the agent, not a proxy."""
         try:
             problem = msgspec.json.decode(body, type=_Problem)
-        except (msgspec.MsgspecError, RecursionError):
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             problem = _Problem()
         for fatal_error in (AuthenticationError, ConflictError):
             if (status, problem.code) == (fatal_error.status, fatal_error.code):
