@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.domain.run import Outcome
+from everbell.engine.agents.results import AgentResults
 from everbell.ports.store import RunFilter
 from support.contracts.making import NOW, add_job, hold, new_run
 from support.effort import EFFORT
@@ -163,3 +164,25 @@ async def test_if_a_firewall_refuses_the_output_the_result_arrives_without_it(it
     run = await it.after(20)
     assert (run.state, run.truncated) == ("succeeded", True)
     assert (b"a proxy" in await it.output()) == bool(word)
+
+
+@pytest.mark.parametrize(("kill_grace_s", "kills"), [(5, [1]), (60, [])])
+@story
+async def test_a_command_that_timed_out_gets_the_whole_kill_grace(it, kill_grace_s, kills):
+    it.start_other(kill_grace_s=kill_grace_s)
+    it.duration_s = 10 + 59  # the timeout, and then the command cleans up
+    it.outcome = Outcome(state="timed_out")
+    await it.run_once("host=a1", timeout_s=10)
+    run = await it.after(80)
+    assert (run.state, it.starts, it.kills) == ("timed_out", [1], kills)
+
+
+@story
+async def test_output_beyond_the_budget_of_a_project_marks_the_run_as_truncated(it, monkeypatch):
+    it.line = b"x" * 100
+    it.duration_s = 10
+    await it.run_once()
+    monkeypatch.setattr(AgentResults, "output_limit", lambda *_: 0)
+    run = await it.after(15)
+    assert len(await it.output()) < run.output_bytes
+    assert run.truncated

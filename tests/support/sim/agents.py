@@ -107,7 +107,9 @@ class SimLink:
 class AgentLife:
     """One process of an agent. Its wall clock is never read. ``fields``: of its syncs."""
 
-    def __init__(self, fleet: Fleet, agent: Agent, **fields: Any) -> None:
+    def __init__(
+        self, fleet: Fleet, agent: Agent, kill_grace_s: float = 5.0, **fields: Any
+    ) -> None:
         cluster = fleet.cluster
         self.name = f"{agent.name}.{fleet.next_start()}"
         self.crashed = self.paused = False
@@ -117,7 +119,11 @@ class AgentLife:
         clock.jump, clock.peak = cluster.jump, cluster.peak
         self.executor = SimExecutor(self.name, clock, cluster.history, cluster.seed)
         workplace = Workplace(
-            clock, SimEntropy(f"{cluster.seed}/{self.name}"), {"command": self.executor}, SimSink
+            clock,
+            SimEntropy(f"{cluster.seed}/{self.name}"),
+            {"command": self.executor},
+            SimSink,
+            kill_grace_s,
         )
         own = Sync(protocol=PROTOCOL, instance="0" * 8, start=0, version="0", workers=fleet.workers)
         own = msgspec.structs.replace(own, **fields)

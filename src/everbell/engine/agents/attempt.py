@@ -15,7 +15,6 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from everbell.config.schema import Execution
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     outcome_of_error,
@@ -54,7 +53,7 @@ class Workplace(NamedTuple):
     entropy: Entropy
     executors: Mapping[str, Executor]
     new_sink: Callable[[int], CaptureSink]
-    kill_grace_s: float = Execution().kill_grace
+    kill_grace_s: float
 
 
 class AgentAttempt:

@@ -196,6 +196,14 @@ class AgentResults:
             return 0
         return last_chunks[-1].offset + len(last_chunks[-1].data)
 
+    async def _is_truncated(self, run: Run, result: Result) -> bool:
+        """Return whether the agent or a node has dropped output of an attempt."""
+        if result.truncated or result.output_bytes > self._max_bytes:
+            return True
+        # The project may have used up its budget after the agent was given its limit.
+        is_over_budget = result.output_bytes > self.output_limit(run.project_id)
+        return is_over_budget and await self._stored_output_bytes(run) < result.output_bytes
+
     async def _finish(self, run: Run, result: Result, sent_us: int) -> Finish:
         """Return what is stored about a result, with its times by this node's clock."""
         now_us = self._clock.now_us()
@@ -214,7 +222,7 @@ class AgentResults:
             output_bytes=result.output_bytes,
             cpu_ms=result.cpu_ms,
             memory_bytes=result.memory_bytes,
-            truncated=result.truncated or result.output_bytes > self._max_bytes,
+            truncated=await self._is_truncated(run, result),
             started_us=started_us,
         )
         stopped = result.reason if result.reason in {"cancelled", "node_stopped"} else ""
