@@ -45,7 +45,8 @@ def split_host_port(text: str, port: int) -> tuple[str, int]:
     return match["host"].strip("[]"), number
 
 
-def _bracketed(host: str, port: int) -> str:
+def join_host_port(host: str, port: int) -> str:
+    """Return ``HOST:PORT``, or ``[IPV6]:PORT``."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -63,10 +64,12 @@ def postgres_url(addr: str = "", name: str = "", username: str = "", password: s
     database = quote(name, safe="")
     if addr.startswith("/"):
         directory, port = _SOCKET_PORT.fullmatch(addr).groups()  # type: ignore[union-attr]
+        if port and not 0 < int(port) <= MAX_PORT:
+            raise ValueError(f"has the invalid port {port}")
         url = f"{prefix}/{database}?host={quote(directory, safe='/')}"
         return f"{url}&port={port}" if port else url
     places = (addr or "127.0.0.1").split(",")
-    hosts = [_bracketed(*split_host_port(place, POSTGRES_PORT)) for place in places]
+    hosts = [join_host_port(*split_host_port(place, POSTGRES_PORT)) for place in places]
     url = prefix + ",".join(hosts)
     return f"{url}/{database}" if database else url
 
@@ -191,7 +194,7 @@ def rqlite_address(url: str) -> RqliteAddress:
     _refuse_password_in_query(url)
     login, _, places = rest.rstrip("/").rpartition("@")
     username, _, password = login.partition(":")
-    nodes = [_bracketed(*split_host_port(place, RQLITE_PORT)) for place in places.split(",")]
+    nodes = [join_host_port(*split_host_port(place, RQLITE_PORT)) for place in places.split(",")]
     protocol = "https" if scheme == "rqlites" else "http"
     return RqliteAddress(
         nodes=tuple(f"{protocol}://{node}" for node in nodes),

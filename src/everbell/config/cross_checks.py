@@ -159,7 +159,7 @@ def _check_networks(into: Collector, key: str, networks: tuple[str, ...]) -> Non
 def _check_database(into: Collector, database: Database) -> None:
     url = database.url
     where = into.origins.get("database.url", "default")
-    if not re.match(r"^(sqlite:///.|postgres(ql)?://|rqlites?://|memory:)", url):
+    if not re.match(r"^(sqlite:///.|postgres(ql)?://|rqlites?://|memory:\Z)", url):
         message = f"{where}: `database.url` is not a valid URL: `{without_password(url)}`"
         hint = "write sqlite:///FILE, postgresql://USER:PASSWORD@HOST:PORT/DATABASE,"
         into.problem("database.url", message, f"{hint} rqlite://HOST:PORT or memory:")

@@ -190,7 +190,7 @@ def read_value(field: Field, value: Any, *, text: bool) -> Any:
         raw = [_any_case(choices, entry) if isinstance(entry, str) else entry for entry in raw]
     try:
         converted = msgspec.convert(raw, field.type, strict=not text)
-    except (msgspec.ValidationError, OverflowError):
+    except (msgspec.ValidationError, OverflowError, UnicodeEncodeError):
         raise _invalid(field, value, text=text) from None
     if isinstance(converted, float) and not math.isfinite(converted):
         raise _invalid(field, value, text=text)
@@ -240,7 +240,8 @@ def _from_text(field: Field, text: str) -> Any:
     if get_origin(field.base) is dict:
         if not all("=" in part for part in parts):
             return text
-        return dict(part.split("=", 1) for part in parts)
+        pairs = (part.split("=", 1) for part in parts)
+        return {key.strip(): value.strip() for key, value in pairs}
     return text if field.base is str else text.strip()
 
 

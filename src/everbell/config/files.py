@@ -160,7 +160,7 @@ def _parse_yaml(path: Path, text: str) -> Document:
             message = f"{path}: expected settings (`key: value`), found a {shape}"
             raise ConfigError(message, hint="`everbell config init` writes an example")
         _yaml_lines(path, root, (), lines)
-        tree = loader.construct_document(root)
+        tree = {str(key): value for key, value in loader.construct_document(root).items()}
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f", line {mark.line + 1}" if mark else ""
@@ -171,7 +171,10 @@ def _parse_yaml(path: Path, text: str) -> Document:
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         message = f"{path}: not valid YAML: {str(error).splitlines()[0]}"
         raise ConfigError(message) from error
-    return Document(path, {str(key): value for key, value in tree.items()}, lines)
+    except (LookupError, AttributeError) as error:  # PyYAML doesn't check values such as `!!bool x`
+        message = f"{path}: not valid YAML: a tag doesn't fit its value"
+        raise ConfigError(message, hint="remove the word that begins with !!") from error
+    return Document(path, tree, lines)
 
 
 def _yaml_lines(path: Path, node: Any, prefix: tuple[str, ...], lines: Lines) -> None:

@@ -34,6 +34,7 @@ RESERVED_ENV = frozenset(
         "EVERBELL_JOB",
         "EVERBELL_JOB_UUID",
         "EVERBELL_JOIN",
+        "EVERBELL_MARK",
         "EVERBELL_PARENT_CODE",
         "EVERBELL_PARENT_ERROR",
         "EVERBELL_PARENT_JOB",
@@ -262,9 +263,11 @@ def _take_env(into: Collector, env: Mapping[str, str]) -> None:
     for variable in sorted(env):
         if not variable.startswith("EVERBELL_") or variable in RESERVED_ENV:
             continue
+        if _is_service_link(variable, env[variable]):
+            continue
         if variable in by_env:
             into.put(by_env[variable], env[variable], f"env {variable}", text=True)
-        elif not _is_service_link(variable, env[variable]):
+        else:
             hint = _closest(variable, [*by_env, *RESERVED_ENV])
             into.problem(variable, f"environment: `{variable}` is not a setting", hint)
 

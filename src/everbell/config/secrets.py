@@ -280,7 +280,7 @@ def read_secrets_file(path: Path) -> Secrets | None:
         raise ConfigError(message, hint="check the owner and permissions of the file") from error
     KEYS.check(raw.decode(errors="replace"), "json", path)
     try:
-        secrets = msgspec.json.decode(raw, type=Secrets)
+        secrets = msgspec.json.decode(raw.decode("utf-8-sig"), type=Secrets)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         message = f"{path} is not a valid secrets file: {error}"
         hint = "restore it from a backup; with new secrets, no existing API credential works"

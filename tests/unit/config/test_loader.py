@@ -289,3 +289,31 @@ def test_durations_are_written_as_everywhere(tmp_path, text, seconds):
     env = {"EVERBELL_EXECUTION_KILL_GRACE": "2s", "EVERBELL_EXECUTION_HTTP_TIMEOUT": "1m"}
     found = load_settings(None, env, cwd=tmp_path).settings.execution
     assert (found.process_timeout, found.kill_grace, found.http_timeout) == (seconds, 2, 60)
+
+
+@pytest.mark.parametrize(
+    "env",
+    [{"EVERBELL_MARK": "1"}, {"EVERBELL_SERVER_PORT": "tcp://127.0.0.1:80"}],
+    ids=["in a container's job", "beside a service named everbell-server"],
+)
+def test_variables_that_no_person_has_set_change_nothing(tmp_path, env):
+    assert load(tmp_path, env).settings == load(tmp_path).settings
+
+
+def test_a_table_in_a_flag_may_have_spaces(tmp_path):
+    settings = load(tmp_path, execution__interpreters="sh = dash, rb = ruby").settings
+    assert settings.execution.interpreters == {"sh": "dash", "rb": "ruby"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("server.port", "\udcff"), ("database.url", "memory:x"), ("database.addr", "/run/x:99999")],
+)
+def test_a_value_that_no_node_can_use_is_refused(tmp_path, name, value):
+    with pytest.raises(ConfigError, match=name):
+        load(tmp_path, **{name: value})
+
+
+@pytest.mark.parametrize("text", ["a: !!bool x", "a: !!timestamp x", "!!set {a}"])
+def test_a_yaml_tag_that_does_not_fit_is_refused(tmp_path, text):
+    assert "not valid YAML" in refused(tmp_path, text).message

@@ -94,3 +94,8 @@ def test_keyed_hash_and_derived_secret():
     assert len(one) == 32
     assert webhook_secret_text(one).startswith("whsec_")
     assert new_secret_key(b"\0" * 32).endswith("=")
+
+
+def test_the_file_may_have_a_byte_order_mark(tmp_path):
+    (tmp_path / ".everbell").write_text('{"secret_key": "sixteen characters"}', "utf-8-sig")
+    assert load_secrets(tmp_path).secret_key == "sixteen characters"
