@@ -21,7 +21,7 @@ from everbell.telemetry.signals import catch_signals
 POLL_S = 0.1
 ANSWER_S = 2.0
 LEAVE_S = 5.0
-"""How much longer than ``execution.shutdown_grace`` to wait for nodes that are shutting down."""
+"""How much longer than ``execution.shutdown_grace`` and ``kill_grace`` to wait for other nodes."""
 
 
 @contextlib.asynccontextmanager
@@ -83,7 +83,8 @@ async def _wait_for_stopping_nodes(
     A node shows that it is shutting down with its next heartbeat.
     """
     shown_s = stopped_s + settings.node.heartbeat * 1.5
-    until_s = stopped_s + settings.execution.shutdown_grace + LEAVE_S
+    execution = settings.execution
+    until_s = stopped_s + execution.shutdown_grace + execution.kill_grace + LEAVE_S
     with contextlib.suppress(StoreError, TimeoutError):
         while clock.monotonic() < until_s:
             async with asyncio.timeout(ANSWER_S):

@@ -26,6 +26,7 @@ from everbell.bootstrap.node_start import refuse_shared_user, start_watches
 from everbell.bootstrap.processes import Member, supervise
 from everbell.bootstrap.storage import never_had_database, open_connections
 from everbell.bus import bus_listener, serve_bus
+from everbell.config.addresses import join_host_port
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -142,7 +143,7 @@ async def _serve_on(
     is_first = member is None or member.number == 1
     reserve = _reserve_of(loaded) if is_first else None
     host, port = listener.getsockname()[:2]
-    address = f"{settings.server.scheme}://{host}:{port}"
+    address = f"{settings.server.scheme}://{join_host_port(host, port)}"
     if warning := unencrypted(settings.server):
         log.warning("%s; %s", warning, UNENCRYPTED_HINT)
     async with (

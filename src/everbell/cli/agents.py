@@ -110,6 +110,7 @@ def start(*, allow_http: bool, join_only: bool) -> None:
     credential in this directory. With --server, it uses another address than the token has.
     """
     from everbell.bootstrap.agent import credential, only_agent, run_agent
+    from everbell.config.agent_file import FILE_NAME, write_agent_file
     from everbell.telemetry.logs import set_up
 
     token = os.environ.pop(JOIN, "")
@@ -118,6 +119,7 @@ def start(*, allow_http: bool, join_only: bool) -> None:
     with only_agent(directory):
         file = credential(directory, token, state().server, allow_http=allow_http)
         if join_only:
+            write_agent_file(directory / FILE_NAME, file)  # --server may have changed its address
             say(f"agent {file.name} has joined {file.url}")
             return
         set_up(loaded.settings.log, loaded.directory)

@@ -40,6 +40,7 @@ def browser_address(server: Server, listening: str) -> str:
         return server.url
     scheme, _, rest = listening.partition("://")
     host, _, port = rest.rpartition(":")
+    host = host.strip("[]")  # nodes before 1.5 report an IPv6 address without brackets
     if loopback := {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host):  # noqa: S104 - not bound
         # A certificate is valid for the machine's name, not for its loopback address.
         host = socket.gethostname() if scheme == "https" else loopback

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -14,6 +15,7 @@ from everbell.cli.output import print_answer, print_json
 from everbell.config import toml
 from everbell.config.cross_checks import PARTS
 from everbell.config.fields import all_fields, json_schema, shown_value
+from everbell.config.files import find_file
 from everbell.config.loader import Loaded, load_settings, without_password
 from everbell.config.secrets import (
     CliKey,
@@ -175,9 +177,23 @@ def init(directory: str | None, *, new: bool) -> None:
     home = target_directory(directory)
     if state().set_up_program(home, new=new):
         return
-    set_up(state(), home, new=new)
-    prefix = "" if home.absolute() == Path.cwd() else f"cd {home} && "
-    say(f"next: {prefix}everbell start")
+    loaded = set_up(state(), home, new=new)
+    prefix = "" if home.absolute() == Path.cwd() else f"cd {shlex.quote(str(home))} && "
+    option = ""
+    if loaded.path and Path(loaded.path) != find_file(home.absolute()):
+        option = f" --config {shlex.quote(os.path.relpath(loaded.path, home))}"
+    say(f"next: {prefix}everbell start{option}")
+
+
+def _write_missing_config(home: Path, wanted: Path) -> tuple[Path, bool]:
+    """Return a directory's configuration, and whether it is new. A new node gets ``wanted``."""
+    suffix = wanted.suffix.lower()
+    # Beside an existing node, the name is probably mistyped, and defaults must not take its place.
+    has_node = find_file(home) is not None or (home / ".everbell").exists()
+    if has_node or wanted.parent != home or suffix not in {".toml", ".yml", ".yaml"}:
+        return write_config(home, "short", force=False)
+    form: Literal["short", "yaml"] = "short" if suffix == ".toml" else "yaml"
+    return write_config(home, form, force=False, name=wanted.name)
 
 
 def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
@@ -191,7 +207,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     path = Path(cli_state.config).expanduser() if cli_state.config else home
     is_written = False
     if not path.is_file():
-        path, is_written = write_config(home, "short", force=False)
+        path, is_written = _write_missing_config(home, path)
     say(f"{'wrote' if is_written else 'kept'} {path}")
     loaded = load_settings(path.absolute(), os.environ, cli_state.overrides)
     secrets = load_secrets(loaded.directory, os.environ)
@@ -206,8 +222,9 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
         secrets_file = create_secrets(loaded.directory, secrets)
         say(f"wrote {secrets_file} (mode 0600)")
     else:
-        in_file = (home / ".everbell").exists()
-        say(f"kept {home / '.everbell'}" if in_file else "using the secrets in the environment")
+        secrets_file = path.with_name(".everbell")
+        in_file = secrets_file.exists()
+        say(f"kept {secrets_file}" if in_file else "using the secrets in the environment")
         if warning := permission_note(loaded.directory):
             note(warning)
     if loaded.settings.database.url != "memory:":

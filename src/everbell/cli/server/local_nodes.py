@@ -119,8 +119,12 @@ def _names_other_config(process: psutil.Process, directory: str) -> bool:
     config = process.environ().get("EVERBELL_CONFIG", "")
     words = process.cmdline()
     for previous, word in zip(["", *words], words, strict=False):
-        if previous == "--config" or word.startswith("--config="):
-            config = word.removeprefix("--config=")
+        if previous in {"--config", "-config", "-c"}:
+            config = word
+        elif word.startswith(("--config=", "-config=")):
+            config = word.partition("=")[2]
+        elif word.startswith("-c"):
+            config = word.removeprefix("-c")
     return bool(config) and os.path.realpath(Path(directory, config).parent) != directory
 
 

@@ -260,7 +260,8 @@ def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | N
         text = f"write {kind.unit}, {'with' if unit.has_sandbox else 'without'} a sandbox for jobs"
         steps.append(Step(text, partial(_write_unit, kind.unit, unit.text)))
     gets_credential = kind is AGENT and bool(set_up)
-    if is_running and (unit.is_switched or gets_credential or _restart_reminder(kind).exists()):
+    gets_unit = unit.is_switched or (unit.is_new and not must_stop)
+    if is_running and (gets_unit or gets_credential or _restart_reminder(kind).exists()):
         steps.append(Step(_RESTART, partial(_systemctl, kind, "restart")))
     is_enabled = (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
     if is_booted and not is_enabled:
@@ -331,13 +332,16 @@ def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
     """Return the steps that give an agent its credential. Raises UserError without a token."""
     token = os.environ.get(JOIN, "")
     saved = read_agent_file(AGENT_HOME / FILE_NAME)
-    if not token and saved is None:
+    join_token = Token.parse(token) if token else None
+    if saved is not None and (join_token is None or saved.key == join_token.key):
+        url = state().server or saved.url
+        must_join = url != saved.url
+    elif join_token is not None:
+        url = state().server or join_token.url
+        must_join = True
+    else:
         hint = "`everbell agent add NAME` on the server prints one; put it after sudo"
         raise UsageError(f"{JOIN} has no token", hint=hint)
-    join_token = Token.parse(token) if token else None
-    if join_token is None or (saved is not None and saved.key == join_token.key):
-        return []
-    url = state().server or join_token.url
     network = {name: os.environ[name] for name in _NETWORK if os.environ.get(name)}
     if "SSL_CERT_FILE" in network:
         network["SSL_CERT_FILE"] = str(Path(network["SSL_CERT_FILE"]).absolute())
@@ -345,8 +349,9 @@ def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
     if allow_http:
         words.append("--allow-http")
     join = partial(_as_service, AGENT, program, *words, env={**network, JOIN: token})
-    steps = [Step(f"join {url}", join)]
-    if network:
+    steps = [Step(f"join {url}", join)] if must_join else []
+    # An install that was interrupted after the join is repeated with the same token.
+    if network and token and (must_join or not AGENT_ENVIRONMENT.exists()):
         lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in network.items())
         write_environment = partial(write_private, AGENT_ENVIRONMENT, lines.encode(), replace=True)
         steps.append(Step(f"write {', '.join(network)} to {AGENT_ENVIRONMENT}", write_environment))

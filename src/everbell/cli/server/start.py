@@ -202,7 +202,8 @@ def _program(target: str) -> Any:
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
-        if error.name != module_name.partition(".")[0]:
+        is_module_or_its_package = f"{module_name}.".startswith(f"{error.name}.")
+        if not is_module_or_its_package:
             raise _import_error(module_name, error) from None
         hint = "run this in the module's directory, or install it; the format is module:name"
         raise UsageError(f"no module {module_name!r}", hint=hint) from None

@@ -21,7 +21,7 @@ from everbell.config.loader import Loaded
 from everbell.domain.errors import ConflictError, NotFoundError
 
 STOP_EXTRA_S = 15.0
-"""How much longer than ``execution.shutdown_grace`` a node may take to stop."""
+"""How much longer than ``execution.shutdown_grace`` and ``kill_grace`` a node may take to stop."""
 ASIDE_S = 30.0
 """How long a node may take to free its port."""
 POLL_S = 0.1
@@ -65,7 +65,12 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
         return _shut_down("the node from before a restart", finishing, loaded)
     node = current[0].node
     process = current[0].process
-    if "NOTIFY_SOCKET" in process.environ():
+    try:
+        is_service = "NOTIFY_SOCKET" in process.environ()
+    except psutil.AccessDenied:
+        message = f"this user has no access to the process of node {node['name']}"
+        raise UsageError(message, hint="run this with sudo") from None
+    if is_service:
         message = f"node {node['name']} is a service, which systemd would start again"
         verb = "restart" if let_finish else "stop"
         raise UsageError(message, hint=f"`systemctl {verb} everbell`")
@@ -86,7 +91,8 @@ def _shut_down(subject: str, processes: list[psutil.Process], loaded: Loaded) ->
             process.terminate()
     grace_s = loaded.settings.execution.shutdown_grace
     say(f"stopping {subject}; running jobs have {grace_s:g} s to finish")
-    _wait(lambda: all(map(has_ended, processes)), grace_s + STOP_EXTRA_S)
+    timeout_s = grace_s + loaded.settings.execution.kill_grace + STOP_EXTRA_S
+    _wait(lambda: all(map(has_ended, processes)), timeout_s)
     if living_pids := [str(process.pid) for process in processes if not has_ended(process)]:
         say(f"{subject} is still running (pid {', '.join(living_pids)})")
         return EXIT_PENDING

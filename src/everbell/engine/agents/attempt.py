@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from everbell.config.schema import Execution
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     outcome_of_error,
@@ -53,7 +54,7 @@ class Workplace(NamedTuple):
     entropy: Entropy
     executors: Mapping[str, Executor]
     new_sink: Callable[[int], CaptureSink]
-    kill_grace_s: float
+    kill_grace_s: float = Execution().kill_grace
 
 
 class AgentAttempt:

@@ -7,10 +7,13 @@ import shutil
 import pytest
 
 from everbell.cli.server import service
+from everbell.config.agent_file import FILE_NAME, AgentFile, read_agent_file, write_agent_file
+from everbell.domain.agents.agents import Token
 from support.fake_machine import Killed
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root installs a service")
 INSTALL = ("service", "install", "--yes")
+SERVER = "https://cron.example.com"
 
 
 @pytest.fixture
@@ -58,3 +61,40 @@ def test_the_directory_gets_its_owner(cli, monkeypatch):
             cli(*INSTALL)
     assert cli(*INSTALL) == 0
     assert service.NODE.home.stat().st_uid == pwd.getpwnam("daemon").pw_uid
+
+
+@pytest.fixture
+def agent(verbs, tmp_path, monkeypatch):
+    """The service of an agent that has joined and is running, but has no unit."""
+    kind = service.AGENT._replace(user="daemon", home=tmp_path, unit=tmp_path / "agent.service")
+    monkeypatch.setattr(service, "AGENT", kind)
+    monkeypatch.setattr(service, "AGENT_HOME", kind.home)
+    monkeypatch.setattr(service, "AGENT_ENVIRONMENT", tmp_path / "agent.env")
+    write_agent_file(kind.home / FILE_NAME, AgentFile(url=SERVER, key="key", secret="secret"))
+    verbs.append("start")
+
+
+@pytest.mark.usefixtures("agent")
+def test_a_running_agent_gets_its_new_unit(cli, verbs):
+    for _ in range(2):
+        assert cli(*INSTALL, "--agent") == 0, cli.err
+        assert verbs.count("restart") == 1
+
+
+@pytest.mark.usefixtures("agent")
+def test_an_agent_that_has_joined_still_gets_its_proxy(cli, monkeypatch):
+    monkeypatch.setenv("EVERBELL_JOIN", Token(SERVER, "key", "used").text)
+    monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example.com")
+    assert cli(*INSTALL, "--agent") == 0, cli.err
+    assert "HTTPS_PROXY=http://proxy.example.com\n" in service.AGENT_ENVIRONMENT.read_text()
+
+
+@pytest.mark.usefixtures("agent")
+def test_an_agent_that_has_joined_gets_another_address(cli, monkeypatch):
+    commands = []
+    monkeypatch.setattr(service, "_as_service", lambda *words, **_: commands.append(words[2:]))
+    assert cli(*INSTALL, "--agent", "--server", "https://new.example.com") == 0, cli.err
+    monkeypatch.chdir(service.AGENT_HOME)
+    for words in commands:
+        assert cli(*words) == 0, cli.err
+    assert read_agent_file(service.AGENT_HOME / FILE_NAME).url == "https://new.example.com"
