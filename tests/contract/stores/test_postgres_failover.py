@@ -22,7 +22,7 @@ async def port_reached(url):
         con.terminate()
 
 
-async def test_the_promoted_standby_is_used_from_then_on():
+async def test_the_promoted_standby_is_used_from_then_on(monkeypatch):
     with contextlib.ExitStack() as stack:
         primary = PostgresServer()
         stack.callback(primary.close)
@@ -37,6 +37,10 @@ async def test_the_promoted_standby_is_used_from_then_on():
         pooled = f"postgresql://postgres@{','.join(addresses)}/postgres"
         direct = f"postgresql://cron@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
         assert await port_reached(direct) == await port_reached(pooled) == primary.port
+        with monkeypatch.context() as patched:
+            patched.setenv("PGHOST", "127.0.0.1,127.0.0.1")
+            patched.setenv("PGPORT", f"{standby.port},{primary.port}")
+            assert await port_reached("postgresql://cron@/postgres") == primary.port
 
         primary.stop()
         standby.promote()

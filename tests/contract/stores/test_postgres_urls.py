@@ -113,3 +113,15 @@ async def test_a_pooler_without_free_connections_is_explained(postgres_server, m
 )
 def test_a_parameter_that_the_driver_ignores_is_named(url, ignored):
     assert for_driver(f"postgresql:{url}").ignored_parameters() == ignored
+
+
+async def test_brackets_can_be_in_a_password_and_in_a_list_of_hosts(postgres_server):
+    postgres_server.sql('CREATE ROLE "a[b]" LOGIN')
+    port = postgres_server.port
+    hosts = f"127.0.0.1:{port},[::ffff:127.0.0.1]:{port}"
+    target = Target(f"postgresql://a[b]:[secret@{hosts}/postgres?sslmode=disable")
+    assert target.where == f"postgresql://{hosts}/postgres"
+    con = await connect(target)
+    role = await con.fetchval("SELECT current_user")
+    await con.close()
+    assert role == "a[b]"

@@ -242,3 +242,7 @@ class FiltersContract:
     async def test_a_one_time_schedule_may_have_a_tab(self, store):
         await add_job(store, "a", cursor=None, schedule="@at\t2020-01-01T00:00:00Z")
         assert await names(store, finished=True) == "a"
+
+    async def test_an_owner_that_looks_like_an_escape_is_found(self, store):
+        await add_job(store, "a", owner="corp\\u00001", data="\\\0")
+        assert await names(store, owner="corp\\u00001") == "a"

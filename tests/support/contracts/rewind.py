@@ -146,6 +146,13 @@ class RewindContract:
         [answer] = await store.decide("n", [again], slot + 60 * SEC)
         assert [run.key.slot_us for run in answer.runs] == [slot]
 
+    async def test_a_run_that_is_still_running_gets_no_end(self, store: Store) -> None:
+        run = await claimed(store, await add_job(store, cursor=LATER), now_us=LATER)
+        await store.mark_running([(run, LATER)], LATER)
+        await store.rewind([], NOW)
+        running = await store.get_run(run.key)
+        assert (running.started_us, running.finished_us) == (NOW, None)
+
     async def test_what_a_person_skipped_stays_skipped(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
         marks = (mark(NOW + 60 * SEC, "skipped", "by_hand: holiday"),)

@@ -9,7 +9,6 @@ import socket
 import ssl
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 import asyncpg
 
@@ -84,8 +83,10 @@ class Target(NamedTuple):
     @property
     def where(self) -> str:
         """The address without its secrets, for messages."""
-        parts = urlsplit(self.url)
-        return f"postgresql://{parts.netloc.rpartition('@')[2]}{parts.path}"
+        # Not with `urlsplit`, which refuses a list of hosts that mixes IPv6 addresses and others.
+        base = self.url.partition("?")[0].partition("#")[0]
+        after_scheme = base.partition("://")[2]
+        return f"postgresql://{after_scheme.rpartition('@')[2]}"
 
 
 def context(tls: Tls) -> ssl.SSLContext:
@@ -203,13 +204,16 @@ async def _trust(target: Target, url: DriverUrl, *, is_first: bool) -> ssl.SSLCo
 async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str, hosts: Hosts) -> Login:
     """Connect to one host. Raises the driver's errors, also if the host only reads."""
     more: dict[str, Any] = {} if trust is None else {"ssl": trust}
+    attributes = asyncpg.connect_utils.SessionAttribute
+    # `require_writable` is more reliable, but only the driver can choose in a list that it reads.
+    wanted = attributes.read_write if url.has_several_hosts else attributes.any
     con = await asyncpg.connect(
         url.text,
         connection_class=_Connection,
         timeout=url.timeout_s,
         command_timeout=CALL_S + 5,
         server_settings={"application_name": name},
-        target_session_attrs=asyncpg.connect_utils.SessionAttribute.any,  # see `require_writable`
+        target_session_attrs=wanted,
         max_cached_statement_lifetime=0,
         statement_cache_size=200,
         **more,

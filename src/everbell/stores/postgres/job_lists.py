@@ -19,8 +19,8 @@ SORTED = 20_000
 
 # A join costs one lookup for each row. PostgreSQL drops an outer join that isn't used.
 _JOBS = "jobs LEFT JOIN definitions ON job_id = id"
-# jsonb can't contain the character NUL.
-_PARSED = "replace(definition, '\\u0000', '\\u0020')::jsonb"
+# jsonb can't contain the character NUL. An escaped backslash in front of `u0000` isn't one.
+_PARSED = r"replace(replace(definition, '\\', '\u005c'), '\u0000', '\u0020')::jsonb"
 _NEEDS_ATTENTION = "(parked <> '' OR quarantined <> '' OR failures > 0)"
 
 

@@ -79,7 +79,8 @@ _SET_BACK_STARTED_RUNS = """
     UPDATE {table} SET
         claimed_us = least(claimed_us, :now),
         started_us = least(started_us, :now),
-        finished_us = least(finished_us, :now)
+        -- `least` ignores NULL, so it would give an end to a run that is still running.
+        finished_us = CASE WHEN finished_us > :now THEN :now ELSE finished_us END
     WHERE slot_us > :ahead AND started_us > :ahead
 """
 # If a node that used a wrong clock died, its lease ends in the future.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 import os
 from typing import NamedTuple
-from urllib.parse import unquote_plus, urlencode
+from urllib.parse import quote, unquote_plus, urlencode
 
 from everbell.domain.errors import ConfigError
 
@@ -62,6 +62,13 @@ class DriverUrl(NamedTuple):
         authority = self.base.partition("://")[2].partition("/")[0]
         in_parameters = filter(None, map(self.parameters.get, ("host", "port")))
         return authority.rpartition("@")[2] or ":".join(in_parameters)
+
+    @property
+    def has_several_hosts(self) -> bool:
+        """Whether the driver gets a list of hosts, from this URL or from PGHOST."""
+        authority = self.base.partition("://")[2].partition("/")[0]
+        hosts = authority.rpartition("@")[2] or self.parameters.get("host")
+        return "," in (hosts or os.environ.get("PGHOST", ""))
 
     def ignored_parameters(self) -> list[str]:
         """Return the parameters that the driver ignores, because the URL has that part too.
@@ -139,7 +146,13 @@ def for_driver(url: str) -> DriverUrl:
     if not (seconds.isascii() and seconds.isdigit() and len(seconds) < 10):
         raise unusable(f"connect_timeout is {seconds[:40]!r}", "write a number of seconds")
     timeout_s = min(int(seconds) or CONNECT_S, CONNECT_MAX_S)
-    return DriverUrl(base, parameters, timeout_s, trusts_system)
+    return DriverUrl(_with_escaped_login(base), parameters, timeout_s, trusts_system)
+
+
+def _with_escaped_login(base: str) -> str:
+    """Escape user and password. The driver takes a bracket in them for part of an IPv6 address."""
+    up_to_login, at, rest = base.rpartition("@")
+    return quote(up_to_login, safe=":/%") + at + rest
 
 
 def unusable(problem: str, hint: str) -> ConfigError:
