@@ -26,14 +26,19 @@ LEFT JOIN pg_class jobs ON jobs.relnamespace = schema.oid AND jobs.relname = 'jo
 JOIN pg_roles owner ON owner.oid = coalesce(jobs.relowner, schema.nspowner)
 WHERE schema.nspname = 'everbell'
 """
+IS_OWN_RELATION = """(
+    SELECT root.relname = ANY ($1) FROM pg_class root
+    WHERE root.oid = coalesce(pg_partition_root(pg_class.oid), pg_class.oid)
+)"""
+"""Whether a row of ``pg_class`` has one of the names in ``$1``, or is a partition of such a row."""
 # Indexes, and the sequences of identity columns, always have the owner of their table.
-_STRAYS = """
+_STRAYS = f"""
 WITH objects AS (
     SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END AS kind,
         quote_ident(relname) AS name, '' AS arguments, relowner AS owner
     FROM pg_class
     WHERE relnamespace = to_regnamespace('everbell') AND relkind IN ('r', 'p', 'v', 'S')
-        AND (relname = ANY ($1) OR relispartition)
+        AND {IS_OWN_RELATION}
     UNION ALL
     SELECT 'FUNCTION', quote_ident(proname),
         -- The long list of arguments is only needed if two functions have the same name.
@@ -88,7 +93,7 @@ async def read_owner(con: Any) -> Owner | None:
 async def find_strays(con: Any, own_names: Collection[str]) -> list[Stray]:
     """Return the objects with the wrong owner.
 
-    Only partitions and ``own_names`` count: a view that an operator has added keeps its owner.
+    Only ``own_names`` and their partitions count: what an operator has added keeps its owner.
     """
     return [Stray(**row) for row in await con.fetch(_STRAYS, list(own_names))]
 

@@ -41,26 +41,32 @@ _CREATED = re.compile(
 )
 # Roles that may use the jobs table may also use new tables. That includes its owner, in case the
 # migrating role couldn't switch to it.
-_SAME_RIGHTS = """
-DO $$
-DECLARE who text;
-BEGIN
-    FOR who IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_class, aclexplode(relacl) WHERE oid = 'everbell.jobs'::regclass
-        AND grantee <> relowner AND privilege_type = 'UPDATE'
-        UNION SELECT relowner::regrole::text FROM pg_class WHERE oid = 'everbell.jobs'::regclass
-        AND pg_get_userbyid(relowner) <> current_user LOOP
-        EXECUTE 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA everbell TO ' || who;
-        EXECUTE 'GRANT USAGE ON ALL SEQUENCES IN SCHEMA everbell TO ' || who;
-        EXECUTE 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA everbell TO ' || who;
-    END LOOP;
-END
-$$;
+_GRANTS_OF_SAME_RIGHTS = f"""
+WITH roles (who) AS (
+    SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+    FROM pg_class, aclexplode(relacl) WHERE oid = 'everbell.jobs'::regclass
+    AND grantee <> relowner AND privilege_type = 'UPDATE'
+    UNION
+    SELECT relowner::regrole::text FROM pg_class WHERE oid = 'everbell.jobs'::regclass
+    AND pg_get_userbyid(relowner) <> current_user
+), rights (what) AS (
+    SELECT CASE relkind WHEN 'S' THEN 'USAGE ON SEQUENCE '
+        ELSE 'SELECT, INSERT, UPDATE, DELETE ON ' END || oid::regclass
+    FROM pg_class
+    WHERE relnamespace = to_regnamespace('everbell') AND relkind IN ('r', 'p', 'v', 'S')
+    -- No migration names the sequence of this identity column.
+    AND ({ownership.IS_OWN_RELATION} OR relname = 'audit_id_seq')
+    UNION ALL
+    SELECT 'EXECUTE ON FUNCTION ' || oid::regprocedure FROM pg_proc
+    WHERE pronamespace = to_regnamespace('everbell') AND proname = ANY ($1)
+)
+SELECT string_agg('GRANT ' || what || ' TO ' || who, '; ') FROM roles, rights
 """
 # CASE fixes the order of the checks: asking for a right of another kind of object is an error.
 _OBJECTS_WITHOUT_RIGHTS = """
 SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname FROM pg_class
-    WHERE relnamespace = to_regnamespace('everbell') AND NOT relispartition AND CASE
+    WHERE relnamespace = to_regnamespace('everbell') AND NOT relispartition
+    AND relname = ANY ($1) AND CASE
         WHEN relkind = 'S' THEN NOT has_sequence_privilege(oid, 'USAGE')
         WHEN relkind = 'v' OR relname IN ('partitions', 'schema_version')
             THEN NOT has_table_privilege(oid, 'SELECT')
@@ -69,7 +75,8 @@ SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname FROM 
             AND has_table_privilege(oid, 'DELETE'))
         ELSE false END
 UNION ALL SELECT 'function ' || proname FROM pg_proc
-    WHERE pronamespace = to_regnamespace('everbell') AND NOT has_function_privilege(oid, 'EXECUTE')
+    WHERE pronamespace = to_regnamespace('everbell') AND proname = ANY ($1)
+    AND NOT has_function_privilege(oid, 'EXECUTE')
 ORDER BY 1
 """
 _LACKS_SCHEMA_RIGHT = """
@@ -142,8 +149,8 @@ async def prepare(
 
 
 async def require_rights(con: Any, where: str) -> None:
-    """Raise StoreUnavailable if the role can't use all tables, sequences and functions."""
-    missing = [name for (name,) in await con.fetch(_OBJECTS_WITHOUT_RIGHTS)]
+    """Raise StoreUnavailable if the role can't use Everbell's tables, sequences and functions."""
+    missing = [name for (name,) in await con.fetch(_OBJECTS_WITHOUT_RIGHTS, list(own_names()))]
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
         raise await _not_allowed(con, f"{missing[0]}{more}", where)
@@ -276,4 +283,6 @@ async def _try_migration(con: Any, where: str, number: int, sql: str) -> None:
             await con.execute("CREATE TABLE schema_version (number bigint PRIMARY KEY)")
         await con.execute(sql, timeout=MIGRATION_S)
         await con.execute("INSERT INTO schema_version VALUES ($1)", number)
-        await con.execute(_SAME_RIGHTS)
+        grants = await con.fetchval(_GRANTS_OF_SAME_RIGHTS, list(own_names()))
+        if grants:
+            await con.execute(grants)
