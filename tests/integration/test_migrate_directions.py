@@ -16,6 +16,7 @@ from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.database.migration import move
+from support.cli import everbell
 from support.contracts import making
 from support.contracts.making import NOW
 from support.moving import DAY, PAGE, fill, nothing, store_contents
@@ -233,3 +234,22 @@ async def test_a_cluster_receives_a_large_history_in_small_requests(databases, m
         monkeypatch.setattr(Client, name, measured)
     await databases.filled("rqlite")
     assert max(sizes) < 500_000
+
+
+async def test_statistics_are_left_behind_and_the_advised_url_is_whole(databases, tmp_path):
+    with contextlib.closing(apsw.Connection(str(tmp_path / "everbell.db"))) as db:
+        db.execute("ANALYZE; UPDATE projects SET description = char(0) WHERE id = 1")
+    url = databases.new("postgres") + "?sslmode=disable"
+    done = everbell(tmp_path, {}, "migrate", "--to", f"{url}&password=hidden")
+    assert done.returncode == 0, done.stderr
+    assert f'database.url = "{url}&password=***"' in done.stderr
+    assert "in 1 text\n" in done.stderr
+
+
+async def test_an_edit_in_a_moved_cluster_says_that_it_was_moved(databases):
+    old = await databases.filled("rqlite")
+    async with databases.store(old) as store:
+        job = await making.add_job(store, "edited")
+        await databases.move(old, databases.new("file"))
+        with pytest.raises(StoreError, match="was moved"):
+            await store.change_job(job, job.version, NOW)

@@ -16,7 +16,7 @@ from aiohttp.test_utils import RawTestServer
 
 from everbell.config.addresses import rqlite_address
 from everbell.config.schema import Cluster
-from everbell.domain.errors import NoQuorum, StoreUnknownOutcome
+from everbell.domain.errors import NoQuorum, StoreError, StoreUnknownOutcome
 from everbell.stores.rqlite import Client, RqliteStore, client, disk, schema
 from everbell.stores.rqlite.server import Server
 from everbell.stores.rqlite.statements import Result
@@ -252,3 +252,18 @@ async def test_a_slow_node_is_waited_for_if_no_other_one_answers(
         finally:
             await opened.close()
     assert len(sent) == 1
+
+
+@pytest.mark.parametrize("body", ["<html>", '{"results": [{"error": "no such table: changes"}]}'])
+async def test_an_unexpected_reply_is_an_error_of_the_store(body: str) -> None:
+    async def answer(_request: web.BaseRequest) -> web.Response:
+        return web.Response(text=body)
+
+    async with RawTestServer(answer) as other:
+        address = rqlite_address(f"rqlite://127.0.0.1:{other.port}")
+        connections = Client(address, SystemClock(), SystemEntropy(), patience_s=0)
+        try:
+            with pytest.raises(StoreError):
+                await RqliteStore(connections, has_members=False).change_counter()
+        finally:
+            await connections.close()

@@ -123,7 +123,7 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
         ],
     }
     print_record({"data": shown}, COLUMNS)
-    _show_next(loaded, source_state, moved)
+    _show_next(loaded, source_state, moved, target_url)
     return EXIT_OK
 
 
@@ -182,11 +182,12 @@ def _secrets(loaded: Loaded, check: str) -> str:
     return "ok" if not check or key_check(secrets.key) == check else "of another database"
 
 
-def _show_next(loaded: Loaded, source_state: Source, moved: Moved) -> None:
+def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: str) -> None:
     if moved.already:
         say(f"{moved.move.source} was moved before; nothing was copied again")
     if moved.copied.replaced:
-        note(f"replaced characters that PostgreSQL can't store in {moved.copied.replaced} texts")
+        texts = count(moved.copied.replaced, "text")
+        note(f"replaced characters that PostgreSQL can't store in {texts}")
     if source_state.active and not moved.already:
         active_runs = count(source_state.active, "run")
         say(f"the first node that starts recovers {active_runs} of a killed node")
@@ -195,10 +196,13 @@ def _show_next(loaded: Loaded, source_state: Source, moved: Moved) -> None:
         path = secrets_path(loaded.directory)
         note(f"{path}: {secrets}; nodes need the file that belongs to {moved.move.source}")
     target = moved.move.target
+    setting = setting_for(target)
+    if "?" in target_url:  # the mark of the move lacks parameters, such as `host` and `sslmode`
+        setting = f'database.url = "{without_password(target_url)}"'
     if "://" not in target:
         say("next: on each machine, everbell stop")
     elif loaded.settings.cluster.members:
-        say(f"next: on each machine, everbell stop; replace [cluster] with {setting_for(target)}")
+        say(f"next: on each machine, everbell stop; replace [cluster] with {setting}")
     else:
-        say(f"next: {setting_for(target)}")
+        say(f"next: {setting}")
     say("      everbell start; then everbell verify. Every machine needs the same .everbell file")

@@ -178,6 +178,8 @@ RECREATED = frozenset(
     }
 )
 """Tables that nodes fill again after a migration."""
+STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
+"""What SQLite's ANALYZE stores for its query planner."""
 UNSET = frozenset(
     {
         ("nodes", "presence"),
@@ -233,7 +235,7 @@ def shapes(
         copied = [name for name in columns if (part.name, name) not in UNSET]
         part_shapes.append(Shape(part, tuple(copied), tuple(columns[name] for name in copied)))
     for table, names in source.items():
-        if table not in CARRIED_FROM | RECREATED:
+        if table not in {*CARRIED_FROM, *RECREATED, *STATISTICS_TABLES}:
             problems += [
                 f"{table}.{name} would be lost" for name in names if (table, name) not in taken
             ]
@@ -248,7 +250,8 @@ def require_shapes(
     """Like ``shapes``, but raises Bug if anything would be lost."""
     part_shapes, problems = shapes(source, target)
     if problems:
-        raise Bug("the tables of the two databases differ: " + "; ".join(problems))
+        hint = "if you or another program have added these, move them elsewhere first"
+        raise Bug("the tables of the two databases differ: " + "; ".join(problems), hint=hint)
     return part_shapes
 
 

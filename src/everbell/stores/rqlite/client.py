@@ -387,7 +387,10 @@ class Client:
             raise _NotExecuted("leader not found")  # as rqlite 8.43 answers; others use 503
         if status != 200:
             raise _UnknownOutcome(f"HTTP {status} {text.decode(errors='replace')[:200]}")
-        answer = msgspec.json.decode(text, type=_Answer)
+        try:
+            answer = msgspec.json.decode(text, type=_Answer)
+        except msgspec.DecodeError as error:
+            raise _UnknownOutcome("the reply is not from rqlite") from error
         if answer.error:
             raise _UnknownOutcome(answer.error)
         last_error = answer.results[-1].error if answer.results else ""

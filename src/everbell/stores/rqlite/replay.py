@@ -328,6 +328,8 @@ class Replay:
         if not error or SENT_BEFORE in error:
             return True
         # The results end with the statement that failed, and begin with that of NEW_BATCH.
+        if len(results) == 1:
+            raise apsw.SQLError(error)
         _, failed_step = parts[len(results) - 2]
         recording.fail(failed_step, error)
         return False

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.database.migration import decode_move, refuse_marked
+from everbell.domain.database.migration import STATISTICS_TABLES, decode_move, refuse_marked
 from everbell.domain.database.upgrade import (
     Announce,
     LiveNode,
@@ -36,7 +36,6 @@ CREATE TABLE IF NOT EXISTS batches
 CREATE TRIGGER IF NOT EXISTS forget_batches AFTER INSERT ON batches
     BEGIN DELETE FROM batches WHERE number <= new.number - {BATCHES_KEPT}; END;
 """
-_STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
 _STATE = f"""
     SELECT
         (SELECT user_version FROM pragma_user_version),
@@ -94,7 +93,7 @@ async def remove_statistics(client: Client) -> None:
     always sent, because a follower may have statistics although the leader has none. Their results
     are ignored, because statistics only cost time. Raises StoreUnavailable.
     """
-    await client.execute([[f"DROP TABLE IF EXISTS {table}"] for table in _STATISTICS_TABLES])
+    await client.execute([[f"DROP TABLE IF EXISTS {table}"] for table in STATISTICS_TABLES])
     # SQLite keeps statistics in memory until it reads the schema again. It does that after it has
     # rolled back a change of the schema.
     await client.transact([["CREATE TABLE never_stored (value)"], UNDO], stores=False)

@@ -34,7 +34,7 @@ from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare, remove_statistics
 from everbell.stores.selection import Key
 from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
-from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.errors import translate, translated
 from everbell.stores.sqlite.shared import run_shared
 from everbell.stores.sqlite.sql_store import SqlStore
 
@@ -242,5 +242,7 @@ class RqliteStore(SqlStore):
     async def change_counter(self) -> int:
         """See ClusterStore."""
         [result] = await self._client.query([CHANGES])
+        if result.error:
+            raise translate(apsw.SQLError(result.error), self._client.where)
         [(counter,)] = result.rows()
         return int(counter)
