@@ -11,6 +11,7 @@ from everbell.bootstrap.standalone import open_services
 from everbell.bootstrap.storage import open_checked, open_read_only
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
+from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import ConfigError, ConflictError, StoreError
 from everbell.ports.store import Store
 from everbell.stores.restoring import Restarts as Restarts  # noqa: PLC0414
@@ -25,8 +26,10 @@ _POLL_S = 0.2
 
 
 @contextlib.asynccontextmanager
-async def _opened(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
-    store = await open_checked(loaded, secrets)
+async def _opened(
+    loaded: Loaded, secrets: Secrets, upgrade: Announce | None = None
+) -> AsyncIterator[Store]:
+    store = await open_checked(loaded, secrets, upgrade=upgrade)
     try:
         yield store
     finally:
@@ -55,6 +58,14 @@ async def commands_on_agents(loaded: Loaded) -> list[restoring.AgentCommand]:
         return []  # a damaged database is the usual reason for a restore
 
 
+async def ids_by_key(loaded: Loaded, keys: Collection[str]) -> dict[str, list[int]]:
+    """Return the jobs that each name, id or uuid can mean. Raises StoreError."""
+    if not keys:
+        return {}  # opening the backup of an older version would copy it
+    async with open_read_only(loaded) as store:
+        return {key: await restoring.ids_with_key(store, key) for key in keys}
+
+
 async def examine_postgres(loaded: Loaded, secrets: Secrets) -> Restarts:
     """Return what would start. Raises ConfigError (the key), ConflictError if a node is running."""
     async with _opened(loaded, secrets) as store:
@@ -62,9 +73,12 @@ async def examine_postgres(loaded: Loaded, secrets: Secrets) -> Restarts:
         return await cast("PostgresStore", store).restarts(SystemClock().now_us())
 
 
-async def settle_postgres(loaded: Loaded, secrets: Secrets) -> None:
-    """Raise tokens and ids, and end the nodes of the backup. Raises as ``examine_postgres``."""
-    async with _opened(loaded, secrets) as store:
+async def settle_postgres(loaded: Loaded, secrets: Secrets, upgrade: Announce) -> None:
+    """Upgrade the tables, raise tokens and ids, and end the nodes of the backup.
+
+    Raises as ``examine_postgres``.
+    """
+    async with _opened(loaded, secrets, upgrade) as store:
         await _refuse_nodes(store)
         await cast("PostgresStore", store).settle_restored()
 

@@ -58,11 +58,8 @@ ALERTS = (
     f" WHERE enabled AND {conditions.NOTIFIES} ORDER BY id"
 )
 """The names of the enabled alerts."""
-COPIES = (
-    "SELECT copy_id, id, name FROM jobs JOIN definitions ON job_id = id"
-    " JOIN (SELECT id AS copy_id, copy_of AS original FROM jobs) c ON c.original = id"
-)
-"""The id of each machine's copy of a job, with the id and the name of that job."""
+COPIES = "SELECT id, copy_of FROM jobs WHERE copy_of <> 0"
+"""The id of each machine's copy of a job, with the id of that job."""
 
 
 class Restarts(Record, frozen=True):
@@ -76,7 +73,7 @@ class Restarts(Record, frozen=True):
     - ``late``: the first ``NAMED`` jobs that have missed a run since the backup.
     - ``late_count``: how many jobs have missed a run in total.
     - ``alerts``: the names of the alerts, which send messages even under a hold.
-    - ``originals``: for each copy of a job, the id and the name of that job, both as texts.
+    - ``originals``: for each copy of a job, the id of that job.
     """
 
     makers: dict[int, str]
@@ -84,7 +81,7 @@ class Restarts(Record, frozen=True):
     late: dict[int, str]
     late_count: int
     alerts: tuple[str, ...] = ()
-    originals: dict[int, set[str]] = msgspec.field(default_factory=dict)
+    originals: dict[int, int] = msgspec.field(default_factory=dict)
 
 
 def restarts(
@@ -116,5 +113,5 @@ def restarts(
         late={row[0]: row[1] for row in late},
         late_count=late[0][2] if late else 0,
         alerts=tuple(row[0] for row in alerts),
-        originals={copy_id: {str(job_id), name} for copy_id, job_id, name in copies},
+        originals=dict(copies),
     )

@@ -9,10 +9,12 @@ import asyncpg
 import pytest
 
 from everbell.domain.errors import StoreUnavailable
+from everbell.domain.secrets.secrets import key_check
 from everbell.stores.postgres import PostgresStore, schema
 from everbell.stores.postgres.checkup import check_up
 from everbell.telemetry.clock import SystemClock
 from support import moving
+from support.cli import everbell
 from support.contracts.making import add_job, claimed
 from support.postgres_server import PostgresServer, programs
 
@@ -195,3 +197,38 @@ async def test_the_repair_covers_every_kind_of_object(server: PostgresServer) ->
     assert await database.values(OWNERS) == {"keeper"}
     checkup = await check_up(server.url(database.name, "keeper"), None, SystemClock())
     assert not checkup.wrong_owner.count
+
+
+@pytest.mark.parametrize("role", ["keeper", "postgres"])
+async def test_added_objects_need_and_get_no_rights(database: Database, role: str) -> None:
+    database.sql(GRANTS.format("guest"))
+    database.sql("CREATE TABLE notes (day int)", "keeper")
+    database.sql(
+        "CREATE VIEW report AS SELECT 1;"
+        " CREATE TABLE sums (day int) PARTITION BY RANGE (day);"
+        " CREATE TABLE other_sums PARTITION OF sums DEFAULT"
+    )
+    await database.use(role)
+    await database.use("guest")
+    may_read = "SELECT has_table_privilege('guest', 'everbell.notes', 'SELECT')"
+    assert await database.values(may_read) == {False}
+    owner = "SELECT tableowner FROM pg_tables WHERE tablename = 'other_sums'"
+    assert await database.values(owner) == {"postgres"}
+
+
+async def test_an_older_dump_is_upgraded_and_held(database: Database, tmp_path: Path) -> None:
+    key = "k" * 32
+    database.migrate_as_released("keeper", 25, RELEASED)
+    database.sql(
+        f"INSERT INTO meta VALUES ('secret_check', '{key_check(key.encode())}'),"
+        " ('default_project', '1');"
+        " INSERT INTO projects VALUES (1, 'uuid', 'default', '', 0, 0)"
+    )
+    url = database.server.url(database.name, "keeper")
+    env = {"EVERBELL_DATABASE_URL": url, "EVERBELL_SECRET_KEY": key}
+    restore = ("restore", "--after-pg-restore", "--hold", "--yes")
+    assert "has no job" in everbell(tmp_path, env, *restore, "--skip", "typo").stderr
+    assert await database.version() == RELEASED
+    done = everbell(tmp_path, env, *restore)
+    assert done.returncode == 0, done.stderr
+    assert await database.values("SELECT scope FROM everbell.holds") == {"all"}

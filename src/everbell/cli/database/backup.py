@@ -14,7 +14,6 @@ import click
 import msgspec
 
 from everbell.cli.base import Command, state, yes_option
-from everbell.cli.connection import get_job
 from everbell.cli.messages import UsageError, confirm, note, plain, say
 from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import interruptible, progress
@@ -30,8 +29,8 @@ from everbell.config.secrets import (
     write_private,
 )
 from everbell.config.service import installed_config
-from everbell.domain.errors import ConfigError, ConflictError
-from everbell.domain.secrets.secrets import key_check
+from everbell.domain.errors import ConfigError, ConflictError, NotFoundError
+from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 
@@ -81,9 +80,6 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if not target.parent.is_dir():
         raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
     secrets_file = secrets_path(loaded.directory)
-    needed = (loaded.path, secrets_file)
-    if target.resolve() in {Path(path).resolve() for path in needed if path}:
-        raise ConflictError(f"the node needs {target}", hint="name another file")
     config_copy = None
     secrets_copy = None
     copies: dict[Path, Path] = {}
@@ -93,6 +89,10 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if with_secrets and secrets_file.exists():
         secrets_copy = target.with_name(target.name + secrets_file.name)
         copies[secrets_copy] = secrets_file
+    needed = {Path(path).resolve() for path in (loaded.path, secrets_file) if path}
+    for path in (target, *copies):
+        if path.resolve() in needed:
+            raise ConflictError(f"the node needs {path}", hint="name another file")
     existing = [copy for copy in copies if copy.exists()]
     if existing and not force:
         raise ConflictError(f"{existing[0]} exists", hint="--force replaces it")
@@ -127,11 +127,17 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if content.has_plain_answers:
         note("the backup has responses that an earlier version stored without encryption,")
         say("      and they may contain secret URLs; backups after the upgrade won't")
+    _show_missing_secrets(secrets_copy, with_secrets=with_secrets)
+
+
+def _show_missing_secrets(secrets_copy: Path | None, *, with_secrets: bool) -> None:
     if not with_secrets:
         note("the backup is useless without .everbell: copy it to a safe place, or add")
         say("      --with-secrets")
     elif secrets_copy is None:
         note("there is no .everbell here: keep the secrets of the environment in a safe place")
+    elif os.environ.get("EVERBELL_SECRET_KEY"):
+        note("EVERBELL_SECRET_KEY overrides the key in .everbell: keep it in a safe place too")
 
 
 # --- restore -------------------------------------------------------------------------------------
@@ -188,14 +194,15 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     secrets = require_secrets(loaded.directory, os.environ)
     with progress("checking that no node is running"):
         restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
-    _show_restarts(restarts, skip, held=held)
+    skipped_ids = _skipped_ids(loaded, restarts, skip)
+    _show_restarts(restarts, skipped_ids, held=held)
     _show_effects_elsewhere(loaded, restarts, on_agents=())
     if dry_run:
         return
     confirm("Raise the fencing token and the next ids, and prepare the database?", yes=yes)
     # Raise the ids first, because the hold and its audit entry need new ones.
-    asyncio.run(restoring.settle_postgres(loaded, secrets))
-    _open_once(loaded, secrets, restarts, skip, held=held)
+    asyncio.run(restoring.settle_postgres(loaded, secrets, upgrade=note))
+    _open_once(loaded, secrets, skipped_ids, held=held)
     if state().form != "table":
         print_record({"data": {"held": held}}, RESTORED[-1:])
     _show_next_step(needs_start=True, held=held)
@@ -212,17 +219,23 @@ def _restore_file(
     backup = Path(file).expanduser().absolute()
     database = restore_target(loaded)
     target = database.path
+    if not target.parent.is_dir():
+        raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
     now_us = SystemClock().now_us()
     with progress("checking the backup"):
         content = database_copies.examine(backup, now_us)
         database_copies.refuse_in_use(backup)
     secrets = _secrets_for(loaded, backup, content.secret_check, with_secrets=with_secrets)
+    skipped_ids = _skipped_ids(_with_file(loaded, backup), content.restarts, skip)
     on_agents = asyncio.run(restoring.commands_on_agents(loaded)) if database.exists() else []
     released = database.release()
     old = _free_name(target, now_us)
-    _show_plan(content, held=held)
-    _show_restarts(content.restarts, skip, held=held)
+    _show_plan(content, skipped_ids, held=held)
+    _show_restarts(content.restarts, skipped_ids, held=held)
     _show_effects_elsewhere(loaded, content.restarts, on_agents)
+    if not content.key_ids.issubset(map(key_id, secrets.keys_of_values)):
+        note("this .everbell can't decrypt all secrets in the backup, so their jobs will fail")
+        say("hint: use the .everbell from after the last `everbell secret rekey`")
     has_old_database = database.exists()
     if has_old_database:
         say(f"{database.name} will be kept as {old.name}")
@@ -233,7 +246,7 @@ def _restore_file(
         try:
             with progress("copying the backup"):
                 staged = database_copies.stage(backup, target, released)
-            _open_once(_with_file(loaded, staged), secrets, content.restarts, skip, held=held)
+            _open_once(_with_file(loaded, staged), secrets, skipped_ids, held=held)
         except KeyboardInterrupt:
             say(f"{database.name} was not replaced")
             raise
@@ -245,7 +258,8 @@ def _restore_file(
         path = secrets_path(loaded.directory)
         data = _secrets_of(backup).read_bytes()
         if path.exists() and path.read_bytes() != data:
-            path.rename(_free_name(path, now_us))
+            # Not a rename: the new file gets the owner of the one that it replaces.
+            database_copies.link_file(path, _free_name(path, now_us))
         write_private(path, data, replace=True)
     shown: dict[str, Any] = {
         "file": str(backup),
@@ -258,6 +272,26 @@ def _restore_file(
     }
     print_record({"data": shown}, RESTORED)
     _show_next_step(needs_start=database.needs_start or not has_old_database, held=held)
+
+
+def _skipped_ids(of_backup: Loaded, restarts: Restarts, skip: Sequence[str]) -> set[int]:
+    """Return the jobs that made the backup, and those of ``--skip``, with their copies.
+
+    Raises NotFoundError, and UsageError if several projects have a name.
+    """
+    from everbell.bootstrap import restoring
+
+    skipped_ids = set(restarts.makers)
+    for key, job_ids in asyncio.run(restoring.ids_by_key(of_backup, skip)).items():
+        if not job_ids:
+            hint = "without --skip, --dry-run names the jobs that would start"
+            raise NotFoundError(f"the backup has no job `{plain(key)}`", hint=hint)
+        if len(job_ids) > 1:
+            hint = f"give an id instead: {', '.join(map(str, job_ids))}"
+            raise UsageError(f"several projects have a job named `{plain(key)}`", hint=hint)
+        skipped_ids.update(job_ids)
+    copy_ids = {copy_id for copy_id, job_id in restarts.originals.items() if job_id in skipped_ids}
+    return skipped_ids | copy_ids
 
 
 def _show_next_step(*, needs_start: bool, held: bool) -> None:
@@ -279,6 +313,9 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
         if secrets is None:
             hint = "`everbell backup --with-secrets` creates it"
             raise ConfigError(f"{secrets_copy} is missing", hint=hint)
+        overriding_key = os.environ.get("EVERBELL_SECRET_KEY")
+        if overriding_key and check == key_check(overriding_key.encode()):
+            secrets = msgspec.structs.replace(secrets, secret_key=overriding_key)
     else:
         if load_secrets(loaded.directory, os.environ) is None and secrets_copy.exists():
             hint = "add --with-secrets: they are next to the backup"
@@ -308,7 +345,7 @@ def _free_name(target: Path, now_us: int) -> Path:
     raise ConfigError(f"too many old databases next to {target}", hint="remove some")
 
 
-def _show_plan(content: database_copies.Content, *, held: bool) -> None:
+def _show_plan(content: database_copies.Content, skipped_ids: set[int], *, held: bool) -> None:
     say(f"the backup contains {count(content.jobs, 'job')} and {count(content.runs, 'run')}")
     last = local_time(iso(content.last_slot_us) or "", None)
     say(f"its last run is from {last}" if last else "its ledger is empty")
@@ -321,23 +358,21 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
     if choice := content.ended_hold_choice:
         say(f"  its hold of everything has ended: `{choice}` applies to the runs that this held,")
         say("    whatever you choose later")
-    if content.restarts.active.keys() - content.restarts.makers.keys():
-        say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
+    active_ids = content.restarts.active.keys()
+    if active_ids - skipped_ids:
+        fate = "restarted, or lost if `at_most_once`"
+        if active_ids & skipped_ids:
+            fate += ", except those of skipped jobs"
+        say(f"  {count(content.active, 'active run')}: {fate}")
     if content.requested:
         waiting = f"{count(content.requested, 'requested run')} that hadn't started"
         say(f"  {waiting}: each starts, even if it has run or was cancelled since")
         say("hint: with --hold, you can cancel them first: `everbell run list --state queued`")
 
 
-def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> None:
+def _show_restarts(restarts: Restarts, skipped_ids: set[int], *, held: bool) -> None:
     def unskipped_names(jobs: dict[int, str]) -> list[str]:
-        skipped = {*skip, *map(str, restarts.makers)}
-        names = []
-        for job_id, name in jobs.items():
-            job_keys = {name, str(job_id), *restarts.originals.get(job_id, ())}
-            if skipped.isdisjoint(job_keys):
-                names.append(f"`{plain(name)}`")
-        return names
+        return [f"`{plain(name)}`" for job_id, name in jobs.items() if job_id not in skipped_ids]
 
     for name in restarts.makers.values():
         say(f"job `{plain(name)}` was making a backup: it won't be repeated or caught up")
@@ -378,14 +413,10 @@ def _with_file(loaded: Loaded, path: Path) -> Loaded:
     return msgspec.structs.replace(loaded, settings=settings)
 
 
-def _open_once(
-    loaded: Loaded, secrets: Secrets, restarts: Restarts, skip: Sequence[str], *, held: bool
-) -> None:
+def _open_once(loaded: Loaded, secrets: Secrets, skipped_ids: set[int], *, held: bool) -> None:
     """Open the database as a node would, which upgrades its schema; skip jobs, and hold all."""
     from everbell.bootstrap import restoring
 
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")
-        skipped_ids = {get_job(api, key, None)["id"] for key in skip}
-    skipped_ids.update(restarts.makers)
     asyncio.run(restoring.prepare(loaded, secrets, skipped_ids, held=held, warn=note))

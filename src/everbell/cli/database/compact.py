@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import closing
+
 import click
 
 from everbell.cli.base import Command, state
-from everbell.cli.connection import connect
 from everbell.cli.output import print_record
 from everbell.cli.progress import progress
+from everbell.cli.server.config import open_api
+from everbell.config.secrets import require_secrets
 
 
 @click.command(cls=Command)
@@ -18,10 +22,11 @@ def compact() -> None:
     """
     from everbell.bootstrap.storage import compact_database, database_file
 
-    path = database_file(state().load_here("compact"))
-    api = connect(state(), changes=True)  # refuses a missing or foreign file
-    api.call("holds_list")
-    api.close()
+    loaded = state().load_here("compact")
+    path = database_file(loaded)
+    secrets = require_secrets(loaded.directory, os.environ, path)
+    with closing(open_api(loaded, secrets)) as api:
+        api.call("holds_list")  # refuses a missing or foreign file
     before = path.stat().st_size
     with progress("compacting") as report:
         compact_database(path, lambda jobs: report(f"{jobs:,} jobs"))

@@ -11,13 +11,13 @@ from typing import NamedTuple
 
 import apsw
 
-from everbell.domain.errors import DatabaseMissing
+from everbell.domain.errors import DatabaseMissing, StoreCorrupt
 from everbell.domain.job import US
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
 from everbell.stores.rqlite.statements import Result
-from everbell.stores.sqlite.backup import LAST_IDS, Marks, continue_ids
+from everbell.stores.sqlite.backup import DATABASE_ID, LAST_IDS, Marks, continue_after
 from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
 
@@ -104,18 +104,19 @@ async def last_marks(client: Client) -> Marks | None:
     if await is_empty(client):
         return None
     counters = await _counters(client)
-    return Marks(token=counters.token + TOKENS, last_ids=await _last_ids(client))
-
-
-async def _last_ids(client: Client) -> dict[str, int]:
-    [sequences] = await client.query([[LAST_IDS]], level="strong")
-    return {str(table): int(last_id) for table, last_id in sequences.rows()}
+    sequences, identity = await client.query([[LAST_IDS], [DATABASE_ID]], level="strong")
+    last_ids = {str(table): int(last_id) for table, last_id in sequences.rows()}
+    [(database_id,)] = identity.rows()
+    return Marks(token=counters.token + TOKENS, last_ids=last_ids, database_id=database_id)
 
 
 async def _counters(client: Client) -> _Counters:
     if await is_empty(client):
         return _Counters()
     [result] = await client.query([[_COUNTERS]], level="strong")
+    if result.error:
+        message = f"the database in rqlite is damaged, or another program's ({client.where})"
+        raise StoreCorrupt(f"{message}: {result.error}", hint="restore into a new cluster")
     return _Counters(*map(int, result.rows()[0]))
 
 
@@ -127,12 +128,12 @@ async def upload(client: Client, source: Path) -> None:
     Raises StoreUnavailable, StoreUnknownOutcome.
     """
     nodes = Result()
-    if not await is_empty(client):
+    # The nodes may have used more ids and tokens while the command waited for its confirmation.
+    used = await last_marks(client)
+    if used is not None:
         [nodes] = await client.query([["SELECT * FROM nodes"]], level="strong")
-        # The nodes may have used more ids while the command waited for its confirmation.
-        last_ids = await _last_ids(client)
         with editing(source) as db:
-            continue_ids(db, last_ids)
+            continue_after(db, used)
     await client.upload(_prepare_upload(source, await _counters(client), nodes))
 
 

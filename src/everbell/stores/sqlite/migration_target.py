@@ -7,6 +7,7 @@ from pathlib import Path
 
 import apsw
 
+from everbell.config.service import keep_owner
 from everbell.domain.database.migration import Move, compare
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.ports.migration import Copied, Progress, Snapshot, TargetState
@@ -66,6 +67,7 @@ class SqliteMigrationTarget:
     async def commit(self, move: Move) -> None:
         """See MigrationTarget."""
         _mark(self._staged, move)
+        keep_owner(self._staged, self._path)
         link_file(self._staged, self._path)
         remove_database(self._staged)
         sync_file(self._path.parent)

@@ -9,17 +9,18 @@ from msgspec.structs import replace
 
 from everbell.core.runs import may_list_slots
 from everbell.domain.agents.agents import is_session_id
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import skip_marks
 from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE
+from everbell.domain.runs.keys import is_replacement
 from everbell.domain.times import time_text
-from everbell.ports.store import RunFilter, Store, Verdict
+from everbell.ports.store import JobFilter, Page, RunFilter, Store, Verdict
 from everbell.usecases import holds
-from everbell.usecases.context import LOCAL, Services
-from everbell.usecases.jobs import jobs
+from everbell.usecases.context import LOCAL, Services, as_key
 
 _REASON = Reason(BY_HAND, "the database was restored").stored
 _BATCH = 10_000
@@ -53,16 +54,27 @@ async def commands_on_agents(store: Store) -> list[AgentCommand]:
     return sorted(commands)
 
 
+async def ids_with_key(store: Store, key: str) -> list[int]:
+    """Return the jobs with this name, or else the one with this id or uuid. Raises StoreError."""
+    named, _ = await store.list_jobs(JobFilter(name=key), Page())
+    if named:
+        return [job.id for job in named]
+    try:
+        job = await store.get_job(as_key(key))
+    except NotFoundError:
+        return []
+    return [job.id]
+
+
 async def prepare(services: Services, skipped_ids: Collection[int], *, held: bool) -> None:
-    """Skip some jobs of a restored database with their copies; if ``held``, hold everything.
+    """Skip some jobs of a restored database; if ``held``, hold everything.
 
     No node may be using the database. Raises StoreError.
     """
     if held:
         await _hold_everything(services)
     for job in await services.store.get_jobs(sorted(skipped_ids)):
-        for job_or_copy in (job, *await jobs.copies(services, job)):
-            await skip_until(services.store, job_or_copy, services.clock.now_us())
+        await skip_until(services.store, job, services.clock.now_us())
 
 
 async def _hold_everything(services: Services) -> None:
@@ -105,7 +117,11 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
     No node may be using the database. Raises StoreError.
     """
     unfinished = RunFilter(job_id=job.id, states=(*ACTIVE, "queued"), future=False, now_us=now_us)
-    while runs := await store.list_runs(unfinished, _BATCH):
+    last_key = None
+    while page := await store.list_runs(unfinished, _BATCH, last_key):
+        last_key = page[-1].key
+        # A slot that a person has moved to a later time is neither repeated nor caught up.
+        runs = [run for run in page if not is_replacement(run.key) or run.key.slot_us <= now_us]
         # Only its node can end an active run, but a queued run ends at once.
         active = [run for run in runs if run.state in ACTIVE]
         await store.recover([Verdict(run, "queued", "node_stopped") for run in active], now_us)

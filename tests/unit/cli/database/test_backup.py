@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from everbell.telemetry.clock import SystemClock
+from support.free_ports import free_port
 
 pytestmark = pytest.mark.slow
 
@@ -165,7 +166,7 @@ def test_a_damaged_database_is_replaced_too(ready):
 
 
 @pytest.mark.parametrize(
-    "name", [".everbell", "everbell.toml", "everbell.db-wal", "link/everbell.db-shm"]
+    "name", [".everbell", "everbell.toml", "everbell", "everbell.db-wal", "link/everbell.db-shm"]
 )
 def test_a_backup_never_replaces_a_file_of_the_node(ready, name):
     Path("link").symlink_to(Path.cwd())
@@ -190,3 +191,8 @@ def test_an_interrupted_restore_says_that_nothing_was_replaced(ready, monkeypatc
     assert ready("restore", "copy.db", "--yes") == 130
     assert "was not replaced" in ready.err
     assert not list(Path().glob(".*restoring*"))
+
+
+def test_compact_ignores_the_server_of_the_environment(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_SERVER", f"http://127.0.0.1:{free_port()}")
+    assert ready("compact") == 0, ready.err

@@ -113,3 +113,84 @@ def test_the_files_of_a_backup_belong_to_whoever_made_it(ready, tmp_path):
     os.chown(shared / ".everbell", 54321, 54321)
     assert ready("backup", str(shared / "copy.db"), "--with-secrets") == 0
     assert [path.stat().st_uid for path in shared.glob("copy.db*")] == [0, 0, 0]
+
+
+@pytest.mark.parametrize(("seconds", "state"), [(600, "queued"), (6 * 3600, "cancelled")])
+def test_skip_keeps_a_moved_run_until_its_time(ready, monkeypatch, seconds, state):
+    assert ready("job", "create", "dump", "--every", "1h", "--", "true") == 0
+    assert ready("job", "run-instead", "dump", "--at", "in 5h") == 0
+    assert ready("backup", "copy.db") == 0
+    let_pass(monkeypatch, seconds)
+    assert ready("restore", "copy.db", "--skip", "dump", "--yes") == 0, ready.err
+    assert sql("SELECT state FROM runs WHERE cause = 'manual'") == [(state,)]
+
+
+def test_skipped_jobs_are_looked_up_before_the_plan(ready):
+    assert ready("project", "create", "shop") == 0
+    for project in ("default", "shop"):
+        assert ready("job", "create", "dump", "--project", project, "--", "true") == 0
+        assert ready("job", "run", "dump", "--project", project) == 0
+    sql("UPDATE runs SET state = 'running'")
+    [(uuid,)] = sql("SELECT uuid FROM jobs WHERE id = 1")
+    assert ready("backup", "copy.db") == 0
+    assert ready("restore", "copy.db", "--dry-run", "--skip", "typo") == 5
+    assert ready("restore", "copy.db", "--dry-run", "--skip", "dump") == 2
+    assert "1, 2" in ready.err
+    assert ready("restore", "copy.db", "--dry-run", "--skip", uuid) == 0
+    assert "`at_most_once`: `dump`\n" in ready.err
+    assert "except those of skipped jobs" in ready.err
+
+
+def test_a_new_database_says_nothing_about_the_numbers_of_a_lost_one(ready):
+    assert ready("backup", "copy.db") == 0
+    assert ready("job", "create", "lost", "--", "true") == 0
+    sql("UPDATE fence SET token = 500")
+    Path("everbell.db").unlink()
+    assert ready("init", "--new") == 0
+    assert ready("restore", "copy.db", "--yes") == 0, ready.err
+    assert ready("job", "create", "new", "--", "true") == 0
+    assert sql("SELECT jobs.id > 1, token > 500 FROM jobs, fence") == [(1, 1)]
+
+
+def test_secrets_that_cannot_be_decrypted_are_announced(ready):
+    assert ready("backup", "copy.db", "--with-secrets") == 0
+    Path("value").write_text("a long value")
+    assert ready("secret", "set", "TOKEN", "--file", "value") == 0
+    assert ready("secret", "rekey", "--yes") == 0
+    assert ready("backup", "copy.db", "--force") == 0
+    assert ready("restore", "copy.db", "--dry-run") == 0
+    assert "can't decrypt" not in ready.err
+    assert ready("restore", "copy.db", "--dry-run", "--with-secrets") == 0
+    assert "can't decrypt" in ready.err
+
+
+def test_a_key_in_the_environment_is_not_in_the_copy_of_the_secrets(cli, monkeypatch):
+    assert cli("credential", "init", "--generate") == 0
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", "k" * 32)
+    assert cli("init") == 0
+    assert cli("backup", "copy.db", "--with-secrets") == 0
+    assert "EVERBELL_SECRET_KEY" in cli.err
+    assert cli("restore", "copy.db", "--with-secrets", "--yes") == 0, cli.err
+
+
+def test_a_missing_directory_is_named_before_the_plan(ready, monkeypatch):
+    assert ready("backup", "copy.db") == 0
+    monkeypatch.setenv("EVERBELL_DATABASE_URL", "sqlite:///data/everbell.db")
+    assert ready("restore", "copy.db", "--dry-run") == 2
+    assert "data doesn't exist" in ready.err
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("restore copy.db --with-secrets --yes", ".everbell"),
+        ("migrate --to sqlite:///new.db", "new.db"),
+    ],
+)
+def test_what_root_writes_for_the_node_belongs_to_the_node(ready, command, name):
+    assert ready("backup", "copy.db", "--with-secrets") == 0
+    assert ready("secret", "rekey", "--yes") == 0
+    os.chown(".everbell", 54321, 54321)
+    assert ready(*command.split()) == 0, ready.err
+    assert Path(name).stat().st_uid == 54321
