@@ -78,8 +78,8 @@ async def verify_ledger(call: Call) -> Response:
     request = verify.VerifyRequest(
         project_id=None if project is None else project.id,
         job_id=None if job is None else job.id,
-        from_us=call.instant("from"),
-        to_us=call.instant("to"),
+        from_us=call.instant("from", past=True),
+        to_us=call.instant("to", past=True),
         cursor=position,
     )
     verified = await verify.verify(call.services, call.actor, request)
@@ -187,7 +187,7 @@ async def fill_slots(call: Call) -> Response:
         reason=body.reason,
     )
     filled = await backfill.backfill(call.services, call.actor, job, request)
-    return answer(views.filled(filled, job), 201 if filled.started else 200)
+    return answer(views.filled(filled, job), 201 if filled.started else 200, **call.notes)
 
 
 @Endpoint(

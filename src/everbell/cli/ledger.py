@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +19,7 @@ from everbell.cli.base import (
 )
 from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say, show_notes
 from everbell.cli.output import (
     Column,
     count,
@@ -31,7 +32,7 @@ from everbell.cli.output import (
 )
 from everbell.cli.progress import progress
 from everbell.cli.runs.outbox import backlog_of, stored_job
-from everbell.cli.values import DURATION, TIME, count_option, time_in
+from everbell.cli.values import DURATION, PAST, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import NEEDS
@@ -143,8 +144,8 @@ FINDINGS_MAX = 10_000
 @click.command("verify", cls=Command)
 @click.option("--job", "job_key", metavar="JOB", help="Only this job.")
 @project_option
-@click.option("--from", "from_", type=TIME, help="First scheduled time (default: all).")
-@click.option("--to", type=TIME, help="Last scheduled time (default: now).")
+@click.option("--from", "from_", type=PAST, help="First scheduled time (default: all).")
+@click.option("--to", type=PAST, help="Last scheduled time (default: now).")
 @click.option(
     "--database",
     metavar="FILE",
@@ -165,6 +166,8 @@ def verify(
 
     Exit code 1: one is missing or doesn't match the schedule, and nothing explains it.
     """
+    if from_ and to and datetime.fromisoformat(to) < datetime.fromisoformat(from_):
+        raise UsageError("--to is before --from", hint="give the earlier time as --from")
     api = connect(state()) if database is None else _open_file(database)
     query = {"project": project, "from": from_, "to": to}
     if job_key:
@@ -181,7 +184,7 @@ def verify(
             total.update(
                 {name: part[name] for name in ("jobs", "slots", "unexplained", "explained")}
             )
-            findings += part["findings"][: FINDINGS_MAX - len(findings)]
+            findings = _limited([*findings, *part["findings"]])
             period_start = period_start or part["from"]
             cursor = part["next"]
             report(f"{total['slots']:,} slots of {total['jobs']:,} jobs")
@@ -220,6 +223,13 @@ def verify(
     if state().form == "table":
         click.echo("every slot is accounted for")
     return EXIT_OK
+
+
+def _limited(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return at most ``FINDINGS_MAX`` findings; the explained ones are dropped first."""
+    if len(findings) <= FINDINGS_MAX:
+        return findings
+    return sorted(findings, key=lambda finding: bool(finding["why"]))[:FINDINGS_MAX]
 
 
 def _open_file(file: Path) -> Api:
@@ -374,11 +384,12 @@ def backfill(
 
 
 def _show_backfill(answer: dict[str, Any], zone: str) -> None:
-    if state().form != "table":
+    show_notes(answer)
+    if state().form == "json":
         print_answer(answer, BACKFILL)
         return
     data = answer["data"]
-    if data["slots"]:
+    if data["slots"] or state().form != "table":
         print_answer({"data": [{**slot, "timezone": zone} for slot in data["slots"]]}, BACKFILL)
     verb = "queued" if data["started"] else "to run"
     say(f"{len(data['slots'])} {verb}, {data['done']} done before, {data['waiting']} active")

@@ -68,13 +68,14 @@ def _layout(verb: str) -> Layout:
 
 def _parse(text: str, options: dict[str, Any], anchor_us: int | None = None) -> Schedule:
     from everbell.domain.schedule import parse_schedule
-    from everbell.domain.schedule.parse import check_new_text
+    from everbell.domain.schedule.parse import check_new_text, zone_of_weeks
     from everbell.domain.schedule.zones import get_zone
 
     zone = options["tz"]
     get_zone(zone, zone, 0)  # its error points into the zone, not into the text
-    start_us = _parse_time_us(options["start_at"], zone, "--start-at")
-    end_us = _parse_time_us(options["end_at"], zone, "--end-at")
+    bounds_zone = zone_of_weeks(text) or zone
+    start_us = _parse_time_us(options["start_at"], bounds_zone, "--start-at")
+    end_us = _parse_time_us(options["end_at"], bounds_zone, "--end-at")
     check_new_text(text)
     return parse_schedule(
         text,
@@ -177,7 +178,7 @@ def explain(text: str, count: int, after: str | None, **options: Any) -> None:
     change_dates = [change["at"][: len("YYYY-MM-DD")] for change in changes]
     for warning in explanation.warnings:
         # What happens at the next clock changes is shown below.
-        if not any(date in warning for date in change_dates):
+        if not any(f"on {date} in {parsed.tz}" in warning for date in change_dates):
             note(warning)
     for row in sorted(next_rows + excluded, key=lambda row: str(row["utc"])):
         tail = f"  ({row['note']})" if row["note"] else ""
@@ -216,8 +217,10 @@ def next_(text: str, count: int, after: str | None, **options: Any) -> None:
 @_options
 def check(text: str, **options: Any) -> None:
     """Check a schedule; exit code 2 if it is invalid."""
+    from everbell.domain.schedule.explain import explain as explained
+
     parsed = _parse(text, options)
-    warnings = parsed.lint(SystemClock().now_us())
+    warnings = list(explained(parsed, SystemClock().now_us(), 0).warnings)
     for warning in warnings:
         note(warning)
     if state().form == "json":

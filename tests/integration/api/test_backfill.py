@@ -106,3 +106,12 @@ async def test_backfilled_slots_leave_the_account_as_it_is(world):
     await finish(world, "succeeded")
     after = (await world.local.get("/verify")).data
     assert before == after
+
+
+async def test_a_note_says_that_a_node_catches_up_the_latest_slot(world):
+    job = await world.job(schedule="@every 1m")
+    world.clock.us += 6 * MINUTE + 30 * SEC
+    got = await world.local.post(f"/jobs/{job['id']}/backfill", RANGE)
+    assert (len(got.data["slots"]), got.data["waiting"]) == (5, 1)
+    assert "left out 1 slot" in got.json()["notes"][0]
+    assert (await world.local.get("/verify?from=3m")).data["slots"] == 3

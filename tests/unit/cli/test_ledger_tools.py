@@ -166,3 +166,42 @@ def test_backfill(cli):
     runs = data(cli)
     assert {one["trigger"] for one in runs} == {"backfill"}
     assert len(runs) == 5
+
+
+def test_backfill_as_csv_has_a_row_for_each_slot(cli_with_job):
+    cli = cli_with_job
+    assert cli("backfill", "nightly", "--from", "5d", "--max", "2", "--dry-run", "-o", "csv") == 0
+    assert cli.out.count("no run") == 2
+
+
+@pytest.mark.parametrize("start", ["2d", "yesterday"])
+def test_verify_reads_its_times_as_past_ones(cli_with_job, start):
+    cli = cli_with_job
+    assert cli("verify", "--from", start, "--to", "1h", "--json") == 0
+    assert data(cli)["from"] < data(cli)["to"]
+    assert cli("verify", "--from", "1h ago", "--to", "2h ago") == 2
+
+
+def test_an_outage_keeps_its_minutes_after_midnight(cli_with_job):
+    assert cli_with_job("simulate", "--down", "22:00-24:30", "--json") == 0
+    assert "T00:30:00" in data(cli_with_job)["outages"][0]["to"]
+
+
+def test_a_schedule_has_the_same_weeks_as_its_job(cli):
+    text = "CRON_TZ=America/New_York every 2 weeks on Sunday at 09:00"
+    times = ("--start-at", "2027-03-15", "--after", "2027-03-01")
+    assert cli("schedule", "next", text, *times, "--json") == 0
+    assert data(cli)[0]["at"].startswith("2027-03-21")
+
+
+def test_a_clock_change_hides_no_warning_about_an_exclusion(cli):
+    options = ("--tz", "Europe/Berlin", "--exclude", "2027-03-26T18:00..2027-03-28")
+    assert cli("schedule", "explain", "0 9 L-1 * *", *options, "--after", "2027-01-01") == 0
+    assert "ends when 2027-03-28 begins" in cli.err
+    assert cli.out.startswith("the day before the last day of the month")
+
+
+def test_checking_a_schedule_warns_about_a_dropped_run(cli):
+    options = ("--exclude=--03-01..--05-01", "--on-day-off", "next")
+    assert cli("schedule", "check", "0 9 1 * *", *options) == 0
+    assert "is dropped" in cli.err

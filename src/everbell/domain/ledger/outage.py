@@ -85,6 +85,9 @@ class OutageSimulation:
         for _ in range(STEPS_MAX):
             step_us = self._next_step(now_us)
             if step_us is None or (step_us > now_us and self._is_over(step_us, slot_after_us)):
+                # After a schedule's last slot, no step reaches the outages that follow.
+                for outage in outages:
+                    self._interrupt(outage)
                 return self._in_order()
             now_us = self._next_uptime(max(step_us, now_us), outages)
             self._finish(now_us)

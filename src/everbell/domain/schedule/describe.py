@@ -194,7 +194,8 @@ def _dates(field: Field) -> str:
         parts.append(ordinal(low) if low == high else f"{ordinal(low)} to {ordinal(high)}")
     for distance in field.from_end:
         last = "last day"
-        parts.append(last if distance == 0 else f"{distance} days before the {last}")
+        days = "day" if distance == 1 else f"{distance} days"
+        parts.append(last if distance == 0 else f"{days} before the {last}")
     for day in field.nearest:
         words = f"weekday nearest the {ordinal(day)}" if day else "last weekday"
         parts.append(words)

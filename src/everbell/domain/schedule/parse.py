@@ -155,8 +155,14 @@ def zone_of_weeks(text: str) -> str:
 
     The date of the job's start chooses the weeks, so it must be read in that zone.
     """
+    zone = zone_in_prefix(text)
+    return zone if zone and counts_weeks(text) else ""
+
+
+def zone_in_prefix(text: str) -> str:
+    """Return the zone of a ``CRON_TZ=`` prefix; "" = there is none."""
     match = _PREFIX.match(text.lstrip())
-    return match[1].strip("\"'") if match and counts_weeks(text) else ""
+    return match[1].strip("\"'") if match else ""
 
 
 def _body(options: Options, body: str, at: int) -> Schedule:

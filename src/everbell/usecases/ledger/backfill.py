@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
+from itertools import pairwise
+
+from msgspec.structs import replace
+
 from everbell.core.runs import with_replacements
+from everbell.domain.amounts import count
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -12,15 +18,20 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
+from everbell.domain.jobs.edits import reschedules
+from everbell.domain.ledger.decision import DueJob, Release
+from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.reasons import Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot
 from everbell.domain.runs.work import deciding_run, replacement_in_note
 from everbell.domain.schedule import Schedule
+from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.holds import held_by
 from everbell.usecases.runs.runs import with_wait
 
 NAME = "backfill"
@@ -28,6 +39,7 @@ NAME = "backfill"
 SLOTS_MAX = 100_000
 PAGE_ROWS = 1_000
 TRIES_MAX = 100
+_NO_RUN = "no run"
 
 
 class Slot(Record, frozen=True):
@@ -41,7 +53,8 @@ class Slot(Record, frozen=True):
 class Filled(Record, frozen=True):
     """The slots without a successful run, oldest first; ``more`` further ones are left out.
 
-    ``done`` slots have a successful run, and ``waiting`` ones a run that has not ended.
+    ``done`` slots have a successful run, and ``waiting`` ones a run that has not ended, or that a
+    node is going to catch up.
     """
 
     slots: tuple[Slot, ...]
@@ -62,24 +75,32 @@ class BackfillRequest(Record, frozen=True):
 
 
 class _OpenSlot(Record, frozen=True):
-    """A slot to run, and the number in the trigger id of its new run."""
+    """A slot to run, and the number in the trigger id of its new run.
+
+    ``is_decided``: it has a row in the ledger, so no node catches it up.
+    """
 
     slot: Slot
     number: int
+    is_decided: bool
 
 
 async def backfill(services: Services, actor: Actor, job: Job, request: BackfillRequest) -> Filled:
     """Queue a run for each slot of the job's current schedule that has no successful run.
 
     The runs start oldest first, as the overlap policy allows, and get their slot as their planned
-    time. Raises ValidationError for an invalid range, LimitError, ConflictError (job can't run).
+    time. Raises ValidationError for an invalid range, LimitError, and ConflictError if the job
+    can't run or the work was done under an earlier schedule. ``services.warn`` receives warnings.
     """
     actor.require("run")
     _check_range(services, request)
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)
     open_slots, done, waiting = await services.offload.run(_classify, slots, rows)
-    chosen = open_slots[: request.most]
+    await _check_earlier_schedules(services, job, request, open_slots, _other_runs(slots, rows))
+    unplanned = await _without_catch_ups(services, job, open_slots)
+    waiting += len(open_slots) - len(unplanned)
+    chosen = unplanned[: request.most]
     if request.dry_run:
         filled = [open_slot.slot for open_slot in chosen]
     else:
@@ -91,7 +112,7 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
         slots=tuple(filled),
         done=done,
         waiting=waiting,
-        more=len(open_slots) - len(chosen),
+        more=len(unplanned) - len(chosen),
         started=not request.dry_run,
     )
 
@@ -114,6 +135,7 @@ def _classify(
     done = 0
     waiting = 0
     open_slots: list[_OpenSlot] = []
+    ranges = _ranges_by_slot(slots, rows)
     for slot_us in slots:
         runs = rows.get(slot_us, {})
         deciding = deciding_run(list(runs.values())) if runs else None
@@ -123,9 +145,106 @@ def _classify(
         elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
-            slot = Slot(slot_us=slot_us, before=_before(runs))
-            open_slots.append(_OpenSlot(slot=slot, number=_next_try(runs)))
+            slot = Slot(slot_us=slot_us, before=_before(runs, ranges.get(slot_us)))
+            is_decided = "" in runs or slot_us in ranges
+            open_slots.append(_OpenSlot(slot=slot, number=_next_try(runs), is_decided=is_decided))
     return open_slots, done, waiting
+
+
+def _ranges_by_slot(slots: list[int], rows: dict[int, dict[str, Run]]) -> dict[int, Run]:
+    """Return the row of each slot that is in a range of missed or skipped slots."""
+    ranges: dict[int, Run] = {}
+    for first_us, runs in rows.items():
+        row = runs.get("")
+        if row is not None and row.until_us is not None:
+            inside = slots[bisect_left(slots, first_us) : bisect_right(slots, row.until_us)]
+            ranges.update(dict.fromkeys(inside, row))
+    return ranges
+
+
+def _other_runs(slots: list[int], rows: dict[int, dict[str, Run]]) -> list[Run]:
+    """Return the runs at times that aren't slots of the current schedule."""
+    return [run for slot_us in rows.keys() - slots for run in rows[slot_us].values()]
+
+
+async def _check_earlier_schedules(
+    services: Services,
+    job: Job,
+    request: BackfillRequest,
+    open_slots: list[_OpenSlot],
+    other_runs: list[Run],
+) -> None:
+    """Warn about slots that may lack a run only because the job had other times then.
+
+    Raises ConflictError instead if runs of the period have succeeded at such other times.
+    """
+    changed_us = 0
+    for old, new in pairwise(await services.store.job_versions(job.id)):
+        if reschedules(old.definition, new.definition):
+            changed_us = new.since_us
+    earlier = [open_slot.slot for open_slot in open_slots if open_slot.slot.slot_us <= changed_us]
+    if all(slot.before != _NO_RUN for slot in earlier):
+        return
+    change = f"the schedule changed at {time_text(changed_us)}"
+    if not request.dry_run and any(run.state == "succeeded" for run in other_runs):
+        raise ConflictError(
+            f"{change}, so this would repeat work that has succeeded at the earlier times",
+            hint="choose a period without successful runs, or use `everbell run retry ID`",
+        )
+    services.warn(f"{change}, so the work of earlier slots may have been done at other times")
+
+
+async def _without_catch_ups(
+    services: Services, job: Job, open_slots: list[_OpenSlot]
+) -> list[_OpenSlot]:
+    """Leave out the undecided slots that a node is going to run: it ignores backfills."""
+    cursor_us = job.next_slot_us
+    undecided = {open_slot.slot.slot_us for open_slot in open_slots if not open_slot.is_decided}
+    if cursor_us is None or max(undecided, default=0) < cursor_us:
+        return open_slots
+    hold = held_by(job, await services.store.list_holds())
+    if hold is not None:  # only its release decides which slots run
+        services.warn(
+            "the job is on hold, and slots that the release catches up would run twice;"
+            f" release it with `everbell hold release {hold.id} --missed skip`"
+        )
+        return open_slots
+    releases = await services.store.list_releases(job.id)
+    caught_up = await services.offload.run(_catch_ups, services, job, tuple(releases))
+    left_out = undecided & caught_up
+    if left_out:
+        services.warn(
+            f"left out {count(len(left_out), 'slot')} that a node is going to catch up;"
+            " to be sure, repeat the backfill when the job runs again"
+        )
+    return [open_slot for open_slot in open_slots if open_slot.slot.slot_us not in left_out]
+
+
+def _catch_ups(services: Services, job: Job, releases: tuple[Release, ...]) -> set[int]:
+    """Return the undecided slots that would run if a node planned the job now."""
+    now_us = services.clock.now_us()
+    grace_us = int(services.settings.engine.misfire_grace * US)
+    options = PlannerOptions(look_ahead_us=0, grace_us=grace_us)
+    schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+    # With nothing to wait for, each slot that runs is a claim.
+    definition = replace(job.definition, overlap="allow", needs=None, limits=())
+    slots: set[int] = set()
+    cursor_us = job.next_slot_us
+    while cursor_us is not None and cursor_us <= now_us:  # a long backlog takes several plans
+        due = DueJob(
+            id=job.id,
+            version=job.version,
+            project_id=job.project_id,
+            next_slot_us=cursor_us,
+            active=0,
+            releases=releases,
+        )
+        decision = plan(due, definition, schedule, now_us, options).decision
+        if decision is None:
+            break
+        slots.update(claim.slot_us for claim in decision.claims)
+        cursor_us = decision.next_slot_us
+    return slots
 
 
 def _check_range(services: Services, request: BackfillRequest) -> None:
@@ -172,6 +291,10 @@ async def _rows(
     """Return the runs of each slot by trigger id: planned ones, and all that stand in for them."""
     where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us, future=None)
     runs_by_slot: dict[int, dict[str, Run]] = {}
+    earlier = RunFilter(job_id=job.id, to_us=request.from_us - 1, triggers=("schedule", "catch_up"))
+    for run in await services.store.list_runs(earlier, 1):
+        if run.until_us is not None:  # its range may reach into the period
+            runs_by_slot[run.key.slot_us] = {"": run}
     before: RunKey | None = None
     while True:
         page = await services.store.list_runs(where, PAGE_ROWS, before)
@@ -185,11 +308,11 @@ async def _rows(
         before = page[-1].key
 
 
-def _before(runs: dict[str, Run]) -> str:
+def _before(runs: dict[str, Run], range_row: Run | None) -> str:
     tried = _next_try(runs) - 1
-    last = runs.get(backfill_id(tried)) or runs.get("")
+    last = runs.get(backfill_id(tried)) or runs.get("") or range_row
     if last is None:
-        return "no run"
+        return _NO_RUN
     return f"{last.state} ({last.reason})" if last.reason else last.state
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from shlex import quote
 
+from msgspec.structs import replace
+
 from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, with_line
 from everbell.core.health.health import Examiner
@@ -33,12 +35,13 @@ from everbell.domain.ledger.why import (
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
-from everbell.domain.run import ACTIVE, Run
+from everbell.domain.run import ACTIVE, Run, RunKey, State
 from everbell.domain.runs.keys import is_later, is_replacement
 from everbell.domain.runs.run_rules import awaits_retry, waits
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
+from everbell.domain.schedule.parse import zone_in_prefix
 from everbell.domain.times import duration_text, time_text
 from everbell.ports.store import RunFilter
 from everbell.ports.work import WorkFilter
@@ -53,6 +56,15 @@ from everbell.usecases.urls.refusals import last_refusal
 BESIDE_MAX = 50
 NAMED_MAX = 3
 """How many of the other active runs the facts name."""
+_MAY_HAVE_RUN: tuple[State, ...] = (
+    "claimed",
+    "running",
+    "succeeded",
+    "failed",
+    "timed_out",
+    "lost",
+    "cancelled",
+)
 SLACK_US = 1 * US
 """A time in whole seconds means the slot within that second."""
 
@@ -147,13 +159,15 @@ class _Explainer:
             slot = await self._unscheduled(at_us, at_us + SLACK_US - 1)
         else:
             at_us = slot.at_us
-        first_run = slot.run if slot is not None and is_latest else None
+        retry = await self._retry_of(slot)
         retry_facts: list[str] = []
-        if retried := await self._as_retried(first_run):
-            slot, retry_facts = retried
+        if is_latest and slot and slot.run and retry:
+            retry_facts = [f"before that, run {slot.run.id} {slot.summary.text}"]
+            slot = replace(slot, summary=summarize(retry, self._definition_of(retry)), run=retry)
+            retry = None
         before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
         run = None if slot is None else slot.run
-        active = await self._active(at_us)
+        active = await self._active(at_us, is_overlap=run is not None and run.reason == "overlap")
         beside = [other for other in active if run is None or other.key != run.key]
         if slot is None:
             verdict = Summary("", await self._services.offload.run(self._no_slot, at_us, version))
@@ -166,11 +180,11 @@ class _Explainer:
         elif run is not None and is_unstarted(run):
             verdict = self._unstarted_verdict(run, obstacle, wait) or verdict
         facts = [f"now: {obstacle}"] if obstacle not in verdict.detail else []
-        hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
+        hint = await self._hint(verdict.state, run, retry, is_blocked=bool(blocked))
         problem_facts, hint = await self._problems(run, blocked, hint)
         facts += problem_facts
         if run is not None:
-            facts += await self._run_facts(run)
+            facts += await self._run_facts(run, retry)
         facts += retry_facts
         facts += await self._job_facts()
         facts += [_active_fact(other) for other in beside[:NAMED_MAX]]
@@ -369,10 +383,12 @@ class _Explainer:
         cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
         return Summary("undecided", f": {cause}")
 
-    async def _active(self, at_us: int) -> list[Run]:
+    async def _active(self, at_us: int, *, is_overlap: bool) -> list[Run]:
         """Return the runs of the job that were active at an instant."""
+        # Any number of skipped slots may follow the run that blocks them.
+        states = _MAY_HAVE_RUN if is_overlap else ()
         runs = await self._store.list_runs(
-            RunFilter(job_id=self._job.id, to_us=at_us, future=None), BESIDE_MAX
+            RunFilter(job_id=self._job.id, states=states, to_us=at_us, future=None), BESIDE_MAX
         )
         return [
             run
@@ -412,7 +428,7 @@ class _Explainer:
             facts.append(refusal)
         return facts
 
-    async def _run_facts(self, run: Run) -> list[str]:
+    async def _run_facts(self, run: Run, retry: Run | None) -> list[str]:
         facts: list[str] = []
         if has_given_up(run) or is_waiting(run, self._now_us):
             causes = (await repair_of(self._store, self._job, run)).causes
@@ -431,7 +447,7 @@ class _Explainer:
             if run.state in ACTIVE and agent and not is_online(agent, self._now_us):
                 since = time_text(agent.heartbeat_us)
                 facts.append(f"it waits for that agent, which has been silent since {since}")
-        if retry := await self._retry_of(run):
+        if retry is not None:
             how = "replaced by" if is_replacement(retry.key) else "retried as"
             facts.append(f"it was {how} run {retry.id} ({retry.state})")
         if run.reason == Wait.PROJECT_RUNS.reason:
@@ -439,20 +455,13 @@ class _Explainer:
             facts.append(f"a node runs at most {limit} runs of one project at the same time")
         return facts
 
-    async def _as_retried(self, first: Run | None) -> tuple[SlotOutcome, list[str]] | None:
-        """Return the outcome of a run's retry, and the fact about the run itself."""
-        if first is None:
+    async def _retry_of(self, slot: SlotOutcome | None) -> Run | None:
+        """Return the later run that decides whether the work of a slot is done, if there is one."""
+        if slot is None or slot.run is None:
             return None
-        retry = await self._retry_of(first)
-        if retry is None:
-            return None
-        first_summary = summarize(first, self._definition_of(first))
-        retry_summary = summarize(retry, self._definition_of(retry))
-        outcome = SlotOutcome(at_us=first.key.slot_us, summary=retry_summary, run=retry)
-        return outcome, [f"before that, run {first.id} {first_summary.text}"]
-
-    async def _retry_of(self, run: Run) -> Run | None:
-        """Return the later run that decides whether the work of a run is done, if there is one."""
+        run = slot.run
+        if run.until_us is not None:  # the slots of a range share a row, but not their work
+            run = replace(run, key=RunKey(slot.at_us, self._job.id))
         work = await read_work(self._store, run)
         return None if work.deciding.key in {run.key, work.key} else work.deciding
 
@@ -469,11 +478,12 @@ class _Explainer:
             )
         return facts
 
-    async def _hint(self, state: str, run: Run | None, *, is_blocked: bool) -> str:
+    async def _hint(
+        self, state: str, run: Run | None, retry: Run | None, *, is_blocked: bool
+    ) -> str:
         """Return the command that helps most; "" = none does."""
         name = quote(self._job.name)
         if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
-            retry = await self._retry_of(run)
             if retry is not None and not has_given_up(retry):
                 return ""
             return await repair_hint(self._store, self._job, run)
@@ -485,7 +495,6 @@ class _Explainer:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:
             return f"see its output: everbell run logs {run.id}"
-        retry = await self._retry_of(run)
         if retry is not None:
             return f"see the run that stands in for it: everbell run get {retry.id}"
         if state == "skipped" and run.reason == "rescheduled":  # it may still come, at another time
@@ -504,9 +513,8 @@ def _active_fact(run: Run) -> str:
 def _policies(definition: Definition) -> str:
     text = definition.schedule if definition.override is None else definition.override
     kind = " (override)" if definition.override is not None else ""
-    schedule = (
-        "no schedule" if text is None else f"schedule `{text}`{kind} in {definition.timezone}"
-    )
+    zone = zone_in_prefix(text or "") or definition.timezone
+    schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {zone}"
     late = f"up to {duration_text(definition.misfire.window_s)} late"
     missed = {
         "skip": "missed runs don't start",

@@ -138,11 +138,10 @@ def _merged(outages: Sequence[Outage]) -> list[Outage]:
 
 
 def _instant(day: date, hour: int, minute: int, zone: ZoneInfo, *, fold: int) -> int:
-    """Convert a local time to UTC; a time skipped by a clock change becomes the end of the gap."""
+    """Convert a local time to UTC; a time that a clock change skips keeps the earlier offset."""
     if hour == 24:
         day = day + timedelta(days=1)
         hour = 0
-        minute = 0
     local = datetime.combine(day, time(hour, minute, fold=fold), zone)
     instant = local.astimezone(UTC)
     if instant.astimezone(zone).replace(tzinfo=None) != local.replace(tzinfo=None):

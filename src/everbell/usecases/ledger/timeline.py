@@ -49,7 +49,8 @@ def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> 
     slots = schedule.slots_us(after_us, most, until_us)
     if len(slots) < most:
         return len(slots)
-    return 1 + (most - 1) * (until_us - slots[0]) // (slots[-1] - slots[0])
+    last_us = schedule.previous_us(until_us + 1) or until_us
+    return 1 + (most - 1) * (last_us - slots[0]) // (slots[-1] - slots[0])
 
 
 def hold_at(holds: Sequence[Hold], at_us: int) -> Hold | None:

@@ -8,6 +8,8 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.domain.job import US
 from everbell.domain.ledger.marks import WRONG, Mark, RunCount, mark_of_state
 from everbell.ports.store import RunFilter
@@ -124,7 +126,7 @@ async def check(services: Services, actor: Actor, request: VerifyRequest, pause:
         total.add(part)
         if part.cursor is None:
             return total
-        request = VerifyRequest(from_us=request.from_us, to_us=part.to_us, cursor=part.cursor)
+        request = replace(request, to_us=part.to_us, cursor=part.cursor)
         await pause()
 
 

@@ -153,11 +153,14 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         resumed += check.resumed
         explained += sum(1 for finding in check.findings if finding.why)
         unexplained += sum(1 for finding in check.findings if not finding.why)
-        room = FINDINGS_MAX - len(findings)
+        is_blocked = bool(check.findings and cluster.blocked(job))
         findings += [
-            JobFinding(job=job, finding=finding, is_blocked=bool(cluster.blocked(job)))
-            for finding in check.findings[:room]
+            JobFinding(job=job, finding=finding, is_blocked=is_blocked)
+            for finding in check.findings
         ]
+        if len(findings) > FINDINGS_MAX:  # drop explained ones first
+            findings.sort(key=lambda job_finding: bool(job_finding.finding.why))
+            del findings[FINDINGS_MAX:]
         unfinished = check.ended_us < to_us
         cursor = VerifyCursor(job_id=job.id, from_us=check.ended_us if unfinished else None)
         if unfinished:
@@ -293,7 +296,7 @@ class _JobCheck:
         if not versions or at_us >= self._to_us:
             return
         no_machine = await without_machine(
-            self._store, [self._job.definition], self._cluster.now_us
+            self._store, [job.definition], self._cluster.now_us, job.project_id
         )
         self._no_node = self._no_node or no_machine.get(self._job.name, "")
         account = Account(

@@ -129,3 +129,9 @@ def test_a_schedule_that_ends_in_the_outage():
         ("03:00", "catch_up"),
     ]
     assert rehearse("01:30-04:30", end_us=us("2027-01-01T03:00")) != []
+
+
+def test_an_outage_interrupts_the_last_run_of_a_schedule():
+    once = {"schedule": "@at 2027-01-05T01:50", "delivery": "at_most_once"}
+    assert ("01:50", "lost", None) in rehearse("02:00-05:00", takes_s=3600, **once)
+    assert rehearse("02:00-05:00", takes_s=60, **once) == [("01:50", "runs", "01:50")]
