@@ -18,7 +18,6 @@ from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.domain.rights.masking import unmasked
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
-from everbell.ports.store import Page
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, patched, to_draft
 from everbell.shapes.merge_patch import Body
@@ -31,8 +30,10 @@ from everbell.usecases.runs import runs
 from everbell.usecases.schedule import outlook, preview
 from everbell.usecases.schedule.outlook import MINUTE_US
 from everbell.web import edits, job_fields, settings_words
+from everbell.web.lists import project_field
 from everbell.web.render import page, part
-from everbell.web.visit import CHANGE_JOB, Needs, Route, Visit, invalid
+from everbell.web.sheets import Field
+from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
 from everbell.web.words import Times
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
@@ -49,7 +50,6 @@ COMMON = {
     *("when", *WHEN, "timezone", "exclude", "on_day_off", "retries", "timeout", "mail"),
 }
 """The fields that the form shows first; the others are under "More settings"."""
-PROJECTS = 200
 FIRST_TIME = "04:00"
 """The time that the form suggests. No change of the clocks skips or repeats it."""
 _TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
@@ -233,6 +233,8 @@ async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     messages = [f"{verb} {job.name}"]
     if verb != "Saved":
         messages += job_warnings.of_new([job.definition])
+    if visit.text("do") == "run" and job.definition.on_each:
+        messages.append("not started, because it runs on each machine")
     if parts or visit.text("back"):
         messages += await job_warnings.of_jobs(visit.services, visit.actor, [job])
     return visit.done("; ".join(messages).replace("`", ""), *(parts or ("jobs", job.id)))
@@ -277,8 +279,9 @@ def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
     if job is None:
         kind = "command" if visit.actor.has("exec") else "http"
         texts |= {"kind": kind, "when": "times", "timezone": visit.zone}
-    project = str(job.project_id) if job else visit.text("project")
-    texts |= {"times": FIRST_TIME, "every": "15 minutes", "project": project}
+    else:
+        texts["project"] = str(job.project_id)
+    texts |= {"times": FIRST_TIME, "every": "15 minutes"}
     return MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
 
 
@@ -303,6 +306,7 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
     }
     unused = {kind for kind, value in set_up.items() if not value and kind != visit.text("kind")}
     without_timeout = replace(definition, timeout_s=None)
+    created_us = job.created_us if job and not is_new else None
     return await page(
         visit,
         "job-form.html",
@@ -316,10 +320,17 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
         days=DAYS,
         words=settings_words,
         policies=settings_words.policies(definition, defaults),
-        projects=(await projects.list_all(services, actor, Page(limit=PROJECTS + 1)))[0],
-        most_projects=PROJECTS,
-        **await _preview(visit),
+        project=await _project_choice(visit) if is_new else None,
+        created_us=created_us,
+        **await _preview(visit, created_us),
     )
+
+
+async def _project_choice(visit: Visit) -> Field | None:
+    """Return the field for the project of a new job; None = there is only the default project."""
+    field = await project_field(visit)
+    names = list((field.options or {}).values())
+    return None if names == [projects.DEFAULT_PROJECT] else field
 
 
 def _set_fields(visit: Visit, definition: Definition) -> set[str]:
@@ -340,20 +351,35 @@ def _set_fields(visit: Visit, definition: Definition) -> set[str]:
 @Route("POST", "jobs/preview", long_fields=("exclude",))
 async def preview_schedule(visit: Visit) -> Response:
     """Show only the preview, while someone types. It changes nothing."""
-    return HTMLResponse(str(part(visit, "preview.html", **await _preview(visit))))
+    values = await _preview(visit, visit.number("created", MAX_TIME_US))
+    return HTMLResponse(str(part(visit, "preview.html", **values)))
 
 
-def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
+def _preview_request(visit: Visit, created_us: int | None) -> preview.PreviewRequest | None:
     """Return the schedule in the form; None = it has none. Raises ValidationError."""
     schedule = _schedule(visit)
     if schedule is None:
         return None
-    names = ("timezone", "gap", "twice", "exclude", "start", "end", "week_start", "on_day_off")
+    names = (
+        "timezone",
+        "gap",
+        "twice",
+        "exclude",
+        "start",
+        "end",
+        "anchor",
+        "repeat",
+        "week_start",
+        "on_day_off",
+    )
     patch = job_fields.patch_of(_shown(_BLANK), {name: visit.text(name) for name in names}, names)
     body = patched(_BLANK, patch | {"name": "job"}, patches.fallbacks(visit.services))
     draft, _ = to_draft(body)
     definition = draft.definition
-    return preview.PreviewRequest(
+    anchor_us = definition.anchor_us
+    if anchor_us is None and definition.start_us is None:
+        anchor_us = created_us
+    request = preview.PreviewRequest(
         schedule=schedule,
         timezone=definition.timezone,
         exclude=definition.exclude,
@@ -362,15 +388,20 @@ def _preview_request(visit: Visit) -> preview.PreviewRequest | None:
         end_us=definition.end_us,
         week_start=definition.week_start,
         on_day_off=definition.on_day_off,
+        anchor_us=anchor_us,
     )
+    return request if definition.repeat else replace(request, count=1)
 
 
-async def _preview(visit: Visit) -> dict[str, Any]:
-    """Return the schedule's explanation and the starts around its next slot, or its problem."""
+async def _preview(visit: Visit, created_us: int | None) -> dict[str, Any]:
+    """Return the schedule's explanation and the starts around its next slot, or its problem.
+
+    ``created_us``: when the job was created; None = it is new.
+    """
     services = visit.services
     blank: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
     try:
-        request = await services.offload.run(_preview_request, visit)
+        request = await services.offload.run(_preview_request, visit, created_us)
         if request is None:
             return blank
         seen = await services.offload.run(preview.preview, services, request)

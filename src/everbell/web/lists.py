@@ -54,10 +54,13 @@ async def project_field(visit: Visit, *, everything: str = "") -> Field:
     if total > PROJECTS:
         return Field("project", "Project", hint=f"Empty = {everything.lower() or 'the default'}.")
     options = {"": everything} if everything else {}
-    options |= {str(project.id): project.name for project in choices}
-    default = next(
-        (str(project.id) for project in choices if project.name == projects.DEFAULT_PROJECT), ""
-    )
+    default = ""
+    for project in choices:
+        # An option is selected by its value, and the address may have a name instead of an id.
+        key = project.name if project.name == project_of(visit) else str(project.id)
+        options[key] = project.name
+        if project.name == projects.DEFAULT_PROJECT:
+            default = key
     return Field("project", "Project", "select", "" if everything else default, options=options)
 
 

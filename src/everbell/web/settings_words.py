@@ -7,7 +7,8 @@ import msgspec
 from everbell.compat.systemd.conditions import tested_by
 from everbell.domain.attempts.expect import in_words
 from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
-from everbell.domain.job import Action, Definition, needed_names
+from everbell.domain.job import Action, Definition, Then, needed_names
+from everbell.domain.times import time_text
 from everbell.web.job_fields import command_text
 from everbell.web.words import count, span
 
@@ -103,6 +104,11 @@ def policies(definition: Definition, defaults: Defaults) -> dict[str, str]:
     }
 
 
+def _when_it_follows(link: Then) -> str:
+    delay = f", after {span(link.delay_s)}" if link.delay_s else ""
+    return THEN[link.on] + delay
+
+
 def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
     """Return the settings that aren't defaults: a label, a value to show as code, and words."""
     usual = policies(Definition(name="", action=definition.action), defaults)
@@ -113,6 +119,7 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
     fields = msgspec.structs.asdict(definition.action)
     waits = f"waits up to {span(definition.needs.wait_s)}" if definition.needs else ""
     conditions = tested_by(msgspec.structs.asdict(definition.check)) if definition.check else []
+    allows_several = definition.max_running > 1 and definition.overlap != "allow"
     rows = [
         ("Directory", fields.get("cwd") or "", ""),
         ("User", fields.get("user") or "", ""),
@@ -127,6 +134,9 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
         ("Schedule", definition.schedule or "", ""),
         ("Override", definition.override or "", ""),
+        ("Not before", time_text(definition.start_us) if definition.start_us else "", ""),
+        ("Not after", time_text(definition.end_us) if definition.end_us else "", ""),
+        ("Starts later by up to", "", span(definition.jitter_s) if definition.jitter_s else ""),
         ("Holidays", ", ".join(definition.exclude)[:SHOWN], ""),
         ("On a day off", "", ON_DAY_OFF[definition.on_day_off] if definition.on_day_off else ""),
         ("Machines", definition.run_on, ""),
@@ -138,13 +148,14 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
             "",
         ),
         ("Expects", "", in_words(definition.expect) if definition.expect else ""),
+        ("Runs that may be active", "", str(definition.max_running) if allows_several else ""),
         ("Previous run still active", "", unusual["overlap"]),
         ("No node was up", "", unusual["misfire"]),
         ("Fails", "", unusual["retry"]),
         ("Runs too long", "", unusual["timeout"]),
         ("Its node dies", "", unusual["delivery"]),
         ("Shared limits", ", ".join(definition.limits), ""),
-        *(("Then", link.job, THEN[link.on]) for link in definition.then),
+        *(("Then", link.job, _when_it_follows(link)) for link in definition.then),
         ("From the file", definition.owner, ""),
     ]
     return [(label, code, words) for label, code, words in rows if code or words]

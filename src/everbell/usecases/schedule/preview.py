@@ -17,7 +17,10 @@ from everbell.usecases.context import Services
 
 
 class PreviewRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A schedule with the fields that affect its slots. ``after_us`` None = now."""
+    """A schedule with the fields that affect its slots. ``after_us`` None = now.
+
+    Intervals count from ``anchor_us``; None = from ``start_us``, or else from now.
+    """
 
     schedule: str
     timezone: str = "UTC"
@@ -29,6 +32,7 @@ class PreviewRequest(msgspec.Struct, frozen=True, kw_only=True):
     dst: Dst = Dst()
     week_start: str = "monday"
     on_day_off: OnDayOff | None = None
+    anchor_us: int | None = None
 
 
 class Preview(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,12 +63,15 @@ def preview(services: Services, request: PreviewRequest) -> Preview:
     if problem is not None:
         raise ValidationError.of(problem)
     now_us = services.clock.now_us()
+    anchor_us = request.anchor_us
+    if anchor_us is None:
+        anchor_us = now_us if request.start_us is None else request.start_us
     try:
         check_new_text(request.schedule)
         schedule = parse_schedule(
             request.schedule,
             request.timezone,
-            anchor_us=now_us if request.start_us is None else request.start_us,
+            anchor_us=anchor_us,
             start_us=request.start_us,
             end_us=request.end_us,
             dst_gap=request.dst.gap,

@@ -17,6 +17,8 @@
     "exclude",
     "start",
     "end",
+    "anchor",
+    "repeat",
     "week_start",
     "on_day_off",
   ];

@@ -1,5 +1,6 @@
 """The form of a job changes what was edited, and nothing else."""
 
+import re
 from typing import get_args
 
 import msgspec
@@ -158,3 +159,54 @@ async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world
     own = {"name": "nightly-copy", "owner": "", "start_by_url": False}
     assert second.definition == msgspec.structs.replace(first.definition, **own)
     assert (second.project_id, second.enabled) == (first.project_id, False)
+
+
+@pytest.mark.parametrize(
+    ("projects", "query", "expected"),
+    [
+        (["shop"], "", "shop"),
+        (["shop"], "?project=1", "shop"),
+        (["shop", "default"], "", "default"),
+        (["shop", "zoo"], "?project=zoo", "zoo"),
+    ],
+)
+async def test_a_new_job_and_a_new_alert_get_the_same_project(
+    world, admin, projects, query, expected
+):
+    world.services.checks["notify"] = lambda _: None
+    for name in projects:
+        await world.local.post("/projects", {"name": name})
+    await admin.open(f"alerts/new{query}")
+    await admin.press("Create", name="ops", to="https://a.example/")
+    await admin.open(f"jobs/new{query}")
+    page = await admin.press("Create job", name="backup", argv="true")
+    assert (await stored(world, "backup"))["project"] == expected
+    assert "No alert covers this job" not in page.text
+
+
+@pytest.mark.parametrize("fields", [{}, {"anchor_at": "2020-01-01T00:13:00Z"}, {"repeat": False}])
+async def test_the_preview_of_an_interval_has_the_real_times(world, admin, fields):
+    def times(page):
+        return re.findall(r"<b>(\d\d:[\d:]+)</b>", page.html)
+
+    await world.job(schedule="@every 7h", **fields)
+    world.clock.us += 600_000_000
+    planned = times(await admin.open("jobs/1"))
+    assert planned
+    assert times(await admin.open("jobs/1/edit")) == planned
+
+
+async def test_create_and_run_says_if_nothing_starts(admin):
+    await admin.open("jobs/new")
+    page = await admin.press("Create and run now", name="a", argv="true", run_on="each")
+    assert "Created a; not started" in page.text
+
+
+async def test_the_page_of_a_job_shows_the_settings_that_decide_when_it_runs(world, admin):
+    await world.job(name="mail")
+    then = [{"job": "mail", "delay": "5m"}]
+    await world.job(end_at="2090-01-01T00:00:00Z", jitter="1m", max_running=3, then=then)
+    text = (await admin.open("jobs/2")).text
+    assert "Not after 2090-01-01T00:00:00Z Starts later by up to 1 min" in text
+    assert "Runs that may be active 3" in text
+    assert "mail if it succeeded, after 5 min" in text
