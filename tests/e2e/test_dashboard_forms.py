@@ -75,3 +75,23 @@ def test_a_reload_creates_no_second_key(page, demo):
     page.wait_for_url("**/credentials")
     page.reload()
     expect(page.get_by_role("row", name="only-once")).to_have_count(1)
+
+
+def test_enter_on_a_checkbox_of_the_list_runs_no_job(page, demo):
+    page.goto(demo.url + "jobs")
+    requests = []
+    page.on("request", lambda request: requests.append(request))
+    box = page.get_by_label("Select send-invoices")
+    box.check()
+    box.press("Enter")
+    page.get_by_role("button", name="Disable").click()
+    expect(page.locator(".status")).to_have_text("send-invoices disabled.")
+    assert [request.method for request in requests].count("POST") == 1
+
+
+def test_the_menu_suggests_time_zones_on_the_list_of_jobs(page, demo):
+    page.goto(demo.url + "jobs")
+    page.locator(".who").click()
+    zone = page.get_by_label("Show times in")
+    zone.focus()
+    assert zone.evaluate("input => input.list?.options[0].value") == "UTC"

@@ -17,7 +17,7 @@ from everbell.web.lists import (
     wanted,
 )
 from everbell.web.render import bare
-from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.visit import Needs, Route, Visit
 
 _SCOPES = {
@@ -61,7 +61,9 @@ def _scopes(visit: Visit) -> list[Scope]:
 
 
 def _scopes_field(chosen: tuple[Scope, ...]) -> Field:
-    return Field("scopes", "Scopes", "checks", " ".join(chosen), options=_SCOPES)
+    # In the order of the checkboxes, or else the field would look edited.
+    text = " ".join(scope for scope in _SCOPES if scope in chosen)
+    return Field("scopes", "Scopes", "checks", text, options=_SCOPES)
 
 
 def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
@@ -97,8 +99,9 @@ async def edit_credential(visit: Visit) -> Response:
     """Replace the scopes of an API key."""
     credential = await credentials.get(visit.services, visit.actor, visit.key)
 
-    async def save() -> Response:
-        await credentials.set_scopes(visit.services, visit.actor, credential.id, _scopes(visit))
+    async def save(edited: set[str]) -> Response:
+        if edited:
+            await credentials.set_scopes(visit.services, visit.actor, credential.id, _scopes(visit))
         return visit.done("Saved the scopes", "credentials")
 
     words = (
@@ -106,7 +109,7 @@ async def edit_credential(visit: Visit) -> Response:
         "They apply from the next request on.",
         "Save",
     )
-    return await ask(visit, _sheet(visit, words, _scopes_field(credential.scopes)), save)
+    return await ask_for_edits(visit, _sheet(visit, words, _scopes_field(credential.scopes)), save)
 
 
 @Route("GET POST", "credentials/{id}/rotate", Needs("rotate API keys", "admin"))

@@ -60,11 +60,10 @@ async def list_failed(visit: Visit) -> Response:
     listed = list[FailedWork]()
     following = None
     summary = FailedCountOut()
+    cursor = _cursor(visit)  # the form has no field that could show its error
     try:
         selection = await _selection(visit)
-        listed, following = await failed_work.list_all(
-            services, actor, selection, _cursor(visit), SHOWN
-        )
+        listed, following = await failed_work.list_all(services, actor, selection, cursor, SHOWN)
         summary = await failed_work.summary(services, actor, selection)
     except UserError as error:
         visit.refuse(error)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import get_args
 
 from starlette.responses import Response
 
+from everbell.domain.errors import LimitError
 from everbell.domain.job import US
 from everbell.domain.records import ReleaseChoice
 from everbell.usecases import holds
@@ -29,12 +31,19 @@ MAX_JOBS = 100
 _RELEASED = {"once": "the latest one starts", "each": "each one starts", "skip": "they are skipped"}
 
 
+def refuse_too_many(keys: Collection[str]) -> None:
+    """Raise LimitError if more jobs are selected than one form may change."""
+    if len(keys) > MAX_JOBS:
+        raise LimitError(f"{len(keys)} jobs are selected", hint=f"select at most {MAX_JOBS}")
+
+
 @Route("GET POST", "holds/new", Needs("hold jobs", "write"))
 async def hold_jobs(visit: Visit) -> Response:
     """Hold the jobs ``job`` (ids with commas), their project, or everything."""
     services = visit.services
     actor = visit.actor
-    keys = visit.text("job").split(",")[:MAX_JOBS]
+    keys = visit.text("job").split(",")
+    refuse_too_many(keys)
     selected_jobs = [await jobs.get(services, actor, key) for key in keys if key]
     owner = (
         selected_jobs[0].project_id if selected_jobs else visit.text("project") or actor.project_id

@@ -97,7 +97,7 @@ async def show_job(visit: Visit) -> Response:
     history = await _history(visit, job, past)
     chosen = why.slot.run if why.slot else None
     causes = await causes_of_waits(services, [chosen] if chosen else [])
-    has_slots = job.enabled and timeline.schedule_of(job) is not None
+    has_slots = job.enabled and not job.parked and timeline.schedule_of(job) is not None
     started = [slot.run for slot in past if slot.run is not None and slot.run.started_us]
     last = max(started, key=lambda run: run.started_us or 0, default=None)
     shown_definition = replace(job.definition, action=masked(job.definition.action))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from starlette.responses import Response
@@ -11,6 +11,7 @@ from everbell.domain.job import ExternalAction, Job
 from everbell.domain.run_input import MAX_BYTES, RunInput
 from everbell.ports.store import RunFilter
 from everbell.shapes.merge_patch import Body
+from everbell.usecases import holds
 from everbell.usecases.jobs import job_warnings, jobs, patches, referrers
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
@@ -40,6 +41,25 @@ def reason(visit: Visit) -> str:
     if len(text) > REASON_LENGTH:
         raise invalid("reason", f"is longer than {REASON_LENGTH} characters")
     return text
+
+
+def subject_of(selected: Sequence[Job]) -> str:
+    """Return the name of one job, or the number of several."""
+    return selected[0].name if len(selected) == 1 else count(len(selected), "job")
+
+
+async def started_text(visit: Visit, requested: Sequence[Job]) -> str:
+    """Return what happens to the runs that were just requested for jobs."""
+    held = await holds.list_all(visit.services, visit.actor)
+    started = [job for job in requested if not holds.held_by(job, held)]
+    waiting = [job for job in requested if holds.held_by(job, held)]
+    outcomes = []
+    if started:
+        outcomes.append(f"{subject_of(started)} started")
+    if waiting:
+        verb = "waits" if len(waiting) == 1 else "wait"
+        outcomes.append(f"{subject_of(waiting)} {verb} for the end of a hold")
+    return "; ".join(outcomes)
 
 
 def _sheet(visit: Visit, job: Job, words: tuple[str, str, str], *fields: Field) -> Sheet:
@@ -73,9 +93,8 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
             visit.services, job, reason=reason(visit), given=run_input, actor=visit.actor
         )
         warnings = await job_warnings.of_manual_run(visit.services, visit.actor, job)
-        message = "; ".join(
-            [f"{job.name} started", *(warning.replace("`", "") for warning in warnings)]
-        )
+        outcome = await started_text(visit, [job])
+        message = "; ".join([outcome, *(warning.replace("`", "") for warning in warnings)])
         return visit.done(message, "runs", run.id)
 
     fields = [Field("data", "Data", "area", hint="JSON. It replaces the job's own data.")]

@@ -24,6 +24,7 @@ from everbell.usecases.ledger import timeline
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.projects import projects
 from everbell.web import strips
+from everbell.web.job_actions import started_text, subject_of
 from everbell.web.render import page
 from everbell.web.rows import Next, RunRow, future_starts, links, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit, invalid
@@ -33,6 +34,8 @@ SIZES = ("20", "50", "100")
 """How many jobs a page can have."""
 PROJECTS = 100
 INSIDE = 100
+SHOWN_ERRORS = 3
+"""A message must fit into a cookie, so it only counts further errors."""
 GROUPS: dict[Group, tuple[str, str]] = {
     "all": ("All", ""),
     "failing": ("Failing", "f"),
@@ -185,13 +188,14 @@ async def change_jobs(visit: Visit) -> Response:
         return visit.go(visit.url(*_FORM_PAGES[verb], job=",".join(keys), back=visit.text("back")))
     action = next(name for name in batches.ACTIONS if name == verb)
     results = await batches.perform(visit.services, visit.actor, action, keys)
-    done = [
-        result.job.name for result in results if result.job is not None and result.error is None
-    ]
+    done = [result.job for result in results if result.job is not None and result.error is None]
     sentences = []
-    if done:
-        subject = done[0] if len(done) == 1 else count(len(done), "job")
-        sentences.append(f"{subject} {_DONE[verb]}.")
+    if done and verb == "run":
+        sentences.append(f"{await started_text(visit, done)}.")
+    elif done:
+        sentences.append(f"{subject_of(done)} {_DONE[verb]}.")
     errors = [result.error for result in results if result.error is not None]
-    sentences += [f"Not {_DONE[verb]}: {error.message}." for error in errors]
-    return visit.done(" ".join(sentences[:4]), "jobs")
+    sentences += [f"Not {_DONE[verb]}: {error.message}." for error in errors[:SHOWN_ERRORS]]
+    if len(errors) > SHOWN_ERRORS:
+        sentences.append(f"{count(len(errors) - SHOWN_ERRORS, 'more job')} not {_DONE[verb]}.")
+    return visit.done(" ".join(sentences), "jobs")

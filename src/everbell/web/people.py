@@ -37,7 +37,8 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
 def _show(visit: Visit, invitation: people.Invitation) -> Response:
     server = visit.services.settings.server
     url = visit.request.url
-    address = server.url if server.public_url else f"{url.scheme}://{url.netloc}"
+    prefix = url.path.rpartition("/ui/")[0]  # of an application that mounts the dashboard
+    address = server.url if server.public_url else f"{url.scheme}://{url.netloc}{prefix}"
     return bare(visit, "invitation.html", person=invitation.person, link=address + invitation.path)
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.domain.errors import LimitError, NotFoundError
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import ReleaseChoice
 from everbell.domain.remembered import FOREVER_US
@@ -17,7 +17,7 @@ from everbell.usecases import holds
 from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
-from everbell.web.holds import MAX_JOBS
+from everbell.web.holds import MAX_JOBS, refuse_too_many
 from everbell.web.jobs import job_filter
 from everbell.web.render import page
 from everbell.web.sheets import Field, Sheet, ask
@@ -35,8 +35,7 @@ async def _selected(visit: Visit) -> list[Job]:
     """Return the jobs ``job`` (ids with commas) that still exist. Raises UserError."""
     keys = dict.fromkeys(filter(None, visit.text("job").split(",")))
     selected_jobs = list[Job]()
-    if len(keys) > MAX_JOBS:
-        raise LimitError(f"{len(keys)} jobs are selected", hint=f"select at most {MAX_JOBS}")
+    refuse_too_many(keys)
     for key in keys:
         with suppress(NotFoundError):
             selected_jobs.append(await jobs.get(visit.services, visit.actor, key))

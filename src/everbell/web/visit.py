@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from typing import TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 from starlette.datastructures import MultiDict
 from starlette.requests import Request
@@ -99,7 +99,7 @@ class Visit:
         back = self.text("back")
         return self.base + back if is_page(back) else ""
 
-    def url(self, *parts: object, **query: object) -> str:
+    def url(self, /, *parts: object, **query: object) -> str:
         """Return the link to a page; empty values of the query are left out."""
         path = "/".join(quote(str(part), safe="") for part in parts)
         parameters = {name: value for name, value in query.items() if value not in {None, ""}}
@@ -108,7 +108,8 @@ class Visit:
     def same(self, **changed: object) -> str:
         """Return the link to the first page of this list, with other values in its query."""
         paging = dict.fromkeys(("offset", "cursor"))
-        return self.url(*self.path.split("/"), **{**self.request.query_params, **paging, **changed})
+        parts = map(unquote, self.path.split("/"))
+        return self.url(*parts, **{**self.request.query_params, **paging, **changed})
 
     def text(self, name: str) -> str:
         """Return a field of the form, or else of the query, without outer spaces."""

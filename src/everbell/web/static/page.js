@@ -15,10 +15,10 @@
     document.cookie = `everbell_zone=${encodeURIComponent(browserZone)}; path=/; max-age=31536000; samesite=lax`;
   }
   const suggestZones = input => {
-    if (!$("#zones")) document.body.append(make("datalist", { id: "zones" }));
+    if (!$("#zone-names")) document.body.append(make("datalist", { id: "zone-names" }));
     const zones = ["UTC", ...Intl.supportedValuesOf("timeZone")];
-    $("#zones").replaceChildren(...zones.map(value => make("option", { value })));
-    input.setAttribute("list", "zones");
+    $("#zone-names").replaceChildren(...zones.map(value => make("option", { value })));
+    input.setAttribute("list", "zone-names");
   };
   for (const input of $$("[data-zones], [name=timezone]")) {
     input.addEventListener("focus", () => suggestZones(input), { once: true });
@@ -121,7 +121,7 @@
   let sentAt = 0;
   document.addEventListener("submit", event => {
     const field = $("[name=csrf]", event.target);
-    if (!field) return;
+    if (!field || event.submitter?.formMethod === "dialog") return;
     field.value ||= token;
     if (Date.now() - sentAt < 1500) event.preventDefault();
     else sentAt = Date.now();

@@ -1,12 +1,14 @@
 """The problem comes first: the headline, each job's cause, and the button that helps."""
 
 import re
+from unittest.mock import patch
 
 import pytest
 
 from everbell.compat.systemd.conditions import ANALYZE, check_of
 from everbell.core.alerts.alerts import enqueue, messages
 from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.health.health import Problem
 from everbell.domain.health.server import ServerProblem
 from everbell.ports.store import OutputChunk
 from support.contracts.making import decision, end, node
@@ -224,3 +226,51 @@ async def test_a_script_that_reports_with_echo_or_to_a_file(world, admin):
     assert "<samp>ERROR: no NAS</samp>" in (await admin.open()).html
     run = await ran(world, **FAILED)
     assert "redirects output to /var/x.log" in (await admin.open(f"runs/{run.id}")).text
+
+
+async def test_the_page_of_a_hanging_job_opens(world, admin):
+    await world.job()
+    job = await world.store.get_job(1)
+    at = job.next_slot_us
+    [decided] = await world.store.decide("n", [decision(job, next_us=at + 5 * MINUTE)], at)
+    hanging = Problem(
+        job=job, code="hanging", since_us=at, cause="it hangs", hint="", blocker=decided.runs[0]
+    )
+    with patch("everbell.web.job.job_health.problems_of", return_value=[hanging]):
+        assert "Stalled: it hangs" in (await admin.open("jobs/1")).text
+
+
+async def test_a_parked_job_promises_no_next_runs(world, admin):
+    await world.job(on_failure={"park_after": 1})
+    assert "Next runs" in (await admin.open("jobs/1")).text
+    await ran(world, park_after=1, **FAILED)
+    page = await admin.open("jobs/1")
+    assert "Stopped after 1 failure" in page.text
+    assert "Next runs" not in page.text
+
+
+async def test_a_disabled_job_does_not_return_with_the_end_of_its_hold(world, admin):
+    await world.job()
+    await admin.open("holds/new?job=1")
+    await admin.press("Hold", ends="until", until="in 2h", then="skip")
+    assert "UTC. Disabled. " in (await admin.press("Disable")).text
+
+
+async def test_a_run_names_the_day_of_a_later_end(world, admin):
+    await world.job()
+    job = await world.store.get_job(1)
+    at = job.next_slot_us
+    [decided] = await world.store.decide("n", [decision(job, next_us=at + 5 * MINUTE)], at)
+    [run] = decided.runs
+    await world.store.finish([end(run, started_us=at, finished_us=at + 1440 * MINUTE)], at)
+    page = await admin.open(f"runs/{run.id}")
+    assert "Started 02:45:00.000 Ended Tue 3 Feb 02:45:00.000" in page.text
+
+
+async def test_links_work_on_a_page_that_was_opened_by_name(world, admin):
+    await world.job(name="db_dump v1.2")
+    await ran(world, cpu_ms=5)
+    path = "jobs/db_dump%20v1.2"
+    await admin.open(path)
+    assert (await admin.click("CPU time")).status == 200
+    assert (await admin.press("Disable")).url == "/ui/jobs/1"

@@ -128,3 +128,13 @@ async def test_a_new_limit_replaces_none(world, admin):
     await admin.open("limits/set")
     assert (await admin.press("Save", name="db", most="1")).invalid == ["name"]
     assert (await world.local.get("/limits/db")).data["most"] == 5
+
+
+async def test_an_old_form_does_not_return_a_scope_that_was_removed(world, admin):
+    key = (await world.local.post("/credentials", {"scopes": ["write", "read"]})).data
+    path = f"credentials/{key['id']}/edit"
+    old_form = await admin.open(path)
+    await admin.press("Save", scopes=["read"])
+    admin.page = old_form
+    await admin.press("Save")
+    assert (await world.local.get(f"/credentials/{key['id']}")).data["scopes"] == ["read"]

@@ -127,3 +127,23 @@ async def test_a_zone_that_most_jobs_share_is_named_once_if_at_all(world, admin)
 async def test_a_run_on_time_shows_when_it_started(world, admin):
     await fail(world, "remind")
     assert re.search(r'<td class="r">\d\d:\d\d:\d\d</td>', (await admin.open("runs")).html)
+
+
+async def test_a_search_keeps_the_filter_of_a_link(admin):
+    for path, name in (("runs", "node"), ("jobs", "limit"), ("jobs", "copies")):
+        page = await admin.open(f"{path}?{name}=7")
+        [form] = [form for form in page.forms if "Show" in form["buttons"]]
+        assert [name, "7"] in form["fields"]
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("jobs?self=1", "No job matches"),
+        ("failed?cursor=x", "Invalid fields"),
+        ("audit?kind=job&target=MyJob", "No job 'MyJob'"),
+        ("account?from=2h&to=1h", "00:40 to Mon 2 Feb 01:40"),
+    ],
+)
+async def test_an_address_that_was_typed(admin, path, expected):
+    assert expected in (await admin.open(path)).text

@@ -221,7 +221,8 @@ async def test_selected_jobs_are_changed_together(world, admin):
     await admin.press("Hold…", job=["1", "2"])
     assert "2 jobs on hold" in (await admin.press("Hold")).text
     await admin.open("jobs")
-    assert "b started" in (await admin.press("Run b now")).text
+    assert "b waits for the end of a hold" in (await admin.press("Run b now")).text
+    assert "c started" in (await admin.press("Run c now")).text
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from starlette.routing import Mount, Router
 
 from everbell.domain.errors import AuthenticationError
 from everbell.domain.rights import passwords
@@ -179,3 +180,10 @@ async def test_a_flood_computes_one_hash_at_a_time_and_leaves_known_browsers_the
         assert queue.waiting == 1
     assert sum(isinstance(it, RateLimited) for it in await flood) == 200 - guesses.WAITING
     assert most == [1] * guesses.WAITING
+
+
+async def test_an_invitation_has_the_prefix_of_a_mounted_dashboard(site, admin):
+    visitor = Visitor(Router([Mount("/everbell", site)]))
+    visitor.cookies = admin.cookies
+    await visitor.open("/everbell/ui/people/new")
+    assert "/everbell/ui/welcome?link=" in (await visitor.press("Invite", name="ann")).text

@@ -64,3 +64,25 @@ async def test_a_longer_page_stays_longer(world, admin):
     assert "1 to 50 of 52" in (await admin.click("50 jobs on a page")).text
     assert "51 to 52 of 52" in (await admin.click("Next page")).text
     assert "1 to 50 of 52" in (await admin.click("Previous page")).text
+
+
+async def test_a_hold_refuses_more_jobs_than_it_can_take(world, admin):
+    await world.job()
+    page = await admin.open("holds/new?job=" + ",".join(["1"] * 101))
+    assert "101 jobs are selected" in page.text
+
+
+async def test_running_a_held_job_says_that_it_waits(world, admin):
+    await world.job()
+    await admin.open("holds/new?job=1")
+    await admin.press("Hold")
+    assert "nightly waits for the end of a hold" in (await admin.press("Run now")).text
+    await admin.open("jobs")
+    page = await admin.press("Run nightly now")
+    assert "nightly waits for the end of a hold" in page.text
+    assert "nightly started" not in page.text
+
+
+async def test_the_message_counts_the_errors_that_it_leaves_out(admin):
+    await admin.open("jobs")
+    assert "3 more jobs not disabled" in (await admin.press("Disable", job=list("123456"))).text
