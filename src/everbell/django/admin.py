@@ -243,14 +243,21 @@ class JobAdmin(JobPages):
             self.message_user(request, TASKS_STILL_RUN, messages.WARNING)
 
     @admin.action(description="Hold selected jobs", permissions=["hold"])
-    def hold(self, _: HttpRequest, jobs: JobList) -> HttpResponse:
+    def hold(self, request: HttpRequest, jobs: JobList) -> HttpResponse:
         """Ask for the reason."""
-        return HttpResponseRedirect(self._url("hold", jobs=jobs))
+        return self._ask_about(request, "hold", jobs)
 
     @admin.action(description="Release selected jobs", permissions=["hold"])
-    def release(self, _: HttpRequest, jobs: JobList) -> HttpResponse:
+    def release(self, request: HttpRequest, jobs: JobList) -> HttpResponse:
         """Ask what happens to missed runs."""
-        return HttpResponseRedirect(self._url("release", jobs=jobs))
+        return self._ask_about(request, "release", jobs)
+
+    def _ask_about(self, request: HttpRequest, page: str, jobs: JobList) -> HttpResponse:
+        if not jobs:  # without jobs, the page would apply to all of them
+            text = "The selected jobs are no longer in this list."
+            self.message_user(request, text, messages.WARNING)
+            return HttpResponseRedirect(self._url("changelist"))
+        return HttpResponseRedirect(self._url(page, jobs=jobs))
 
     # --- pages -----------------------------------------------------------------------------------
 

@@ -36,7 +36,7 @@ from everbell.domain.run import PLANNED
 DECLARED_AS = ":#"
 """In a path, this comes before the name of a job; see ``function_at``."""
 _should_run_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-"""For each command: held while its ``should_run`` is running."""
+"""For each job: held while its command's ``should_run`` is running."""
 
 
 def run_command(name: str, *args: str) -> None:
@@ -47,7 +47,7 @@ def run_command(name: str, *args: str) -> None:
     if not apps.ready:
         django.setup()
     with fresh_connections():
-        if context().trigger not in PLANNED and not _may_run(name):
+        if context().trigger not in PLANNED and not _may_run(name, context().job):
             raise Skip
         try:
             call_command(name, *args, no_color=True)
@@ -56,7 +56,7 @@ def run_command(name: str, *args: str) -> None:
                 raise
 
 
-def _may_run(name: str) -> bool:
+def _may_run(name: str, job: str) -> bool:
     """Return whether a command has work to do; True if ``should_run`` fails or hangs."""
     command = load_command_class(get_commands()[name], name)
     declared = getattr(command, "ScheduledJob", None)
@@ -69,7 +69,7 @@ def _may_run(name: str) -> bool:
 
     def ask() -> None:
         try:
-            answers.put(has_work(name, should_run))
+            answers.put(has_work(job, should_run))
         except (Exception, SystemExit) as error:  # noqa: BLE001  (the project's own code)
             answers.put(repr(error))
         finally:
@@ -237,6 +237,8 @@ def as_check(function: Callable[..., Any]) -> Callable[..., bool]:
     def check(**kwargs: Any) -> bool:
         with fresh_connections():
             work = function(**kwargs)
+            if inspect.isawaitable(work):
+                work = async_to_sync(_wait)(work)
             return bool(work.exists() if isinstance(work, QuerySet) else work)
 
     return check
@@ -256,12 +258,12 @@ def both_checks(check: Callable[..., Any], should_run: Callable[[], bool]) -> Ca
     return both_async if describe("", check).is_async else both
 
 
-def has_work(name: str, should_run: Callable[[], Any]) -> bool:
-    """Return whether a command has something to do. Raises what ``should_run`` raises."""
+def has_work(job: str, should_run: Callable[[], Any]) -> bool:
+    """Return whether a job's command has something to do. Raises what ``should_run`` raises."""
     # A thread can't be killed. Without this, a query that hangs would use up all threads.
-    if not _should_run_locks[name].acquire(blocking=False):
+    if not _should_run_locks[job].acquire(blocking=False):
         raise RuntimeError("an earlier call of should_run has not returned yet")
     try:
         return as_check(should_run)()
     finally:
-        _should_run_locks[name].release()
+        _should_run_locks[job].release()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
@@ -47,7 +46,11 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
     It stays an ordinary function or task. ``schedule`` and ``options`` are those of
     ``everbell.Everbell.add``; ``mode="subprocess"`` runs the function in its own process.
     """
-    if inspect.isroutine(schedule) or hasattr(schedule, "enqueue"):  # without parentheses
+    from everbell.domain.schedule.builder import When
+
+    # Schedules can be called too, even unfinished ones such as `every`.
+    is_function = callable(schedule) and type(schedule).__module__ != When.__module__
+    if is_function or hasattr(schedule, "enqueue"):  # without parentheses
         return scheduled(**options)(schedule)
 
     def declare(function: F) -> F:

@@ -152,9 +152,13 @@ class JobForm(forms.ModelForm):
         if schedule is None:
             return None
         preview = self._preview()
+        slots = preview.next
+        if self.override == self.record.override:
+            # A preview doesn't know the job's anchor, its jitter, or its value for `H`.
+            slots = tuple(self.client.jobs.next(self.record, n=SLOTS))
         is_active = self.record.enabled and not is_stopped(self.record)
         words = schedule_words(self.record, schedule)
-        return Explained(words, preview.next, preview.warnings, is_active)
+        return Explained(words, slots, preview.warnings, is_active)
 
     def _preview(self) -> Preview:
         """Return the next slots. Raises Invalid."""

@@ -348,11 +348,25 @@ class JobPages(admin.ModelAdmin):
             return self._page(request, "release", f"Release {_names(jobs)}", **context)
 
         if jobs:
-            self._each(request, jobs, "released", partial(release, client, missed))
-        else:
-            release(client, missed)
+            self._release_each(request, jobs, missed)
+        elif release(client, missed):
             self.message_user(request, "Released: all jobs", messages.SUCCESS)
+        else:
+            text = "Not released: this project has no hold of its own."
+            self.message_user(request, text, messages.WARNING)
         return HttpResponseRedirect(self._back(jobs))
+
+    def _release_each(self, request: HttpRequest, jobs: JobList, missed: str) -> None:
+        """Release the jobs that have their own hold, and name the others."""
+        client = request.everbell
+        held = JobList()
+        for job in jobs:
+            if any(hold.scope == "job" for hold in held_by(client, job.record)):
+                held.append(job)
+            else:
+                text = f"Not released: {job} has no hold of its own."
+                self.message_user(request, text, messages.WARNING)
+        self._each(request, held, "released", partial(release, client, missed))
 
     @with_client
     def runs_view(self, request: HttpRequest) -> HttpResponse:

@@ -10,6 +10,7 @@ from django.conf import settings
 from django.core.mail import EmailMultiAlternatives
 
 from everbell.django import conf
+from everbell.django.connections import fresh_connections
 from everbell.domain.errors import UserError
 from everbell.domain.job import OUTPUT_TAG, Definition, NotifyAction
 from everbell.ports.executor import ProgramMail
@@ -61,7 +62,8 @@ def send_mail(message: EmailMessage, sender: str, to: Sequence[str]) -> dict[str
     if html is not None:
         mail.attach_alternative(html.get_content(), "text/html")
     try:
-        mail.send()
+        with fresh_connections():  # some backends queue their mail in the project's database
+            mail.send()
     except OSError:
         raise
     except Exception as error:  # backends have their own errors

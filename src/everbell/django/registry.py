@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django.apps import apps
 from django.conf import settings
 from django.core.management import get_commands, load_command_class
+from django.utils import translation
 from django.utils.module_loading import import_string, module_has_submodule
 from msgspec.structs import replace
 
@@ -34,6 +35,7 @@ from everbell.django import calls, conf
 from everbell.django.declared import DECLARED, HOOKS
 from everbell.django.sharing import Sharing, read_sharing, record_sharing
 from everbell.domain.errors import EverbellError, ValidationError
+from everbell.domain.fields import MAX_TEXT
 from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
@@ -305,6 +307,12 @@ def close_to(name: str, names: Iterable[str]) -> str:
     return f"did you mean {near[0]!r}?" if near else ""
 
 
+def _description(text: object) -> str:
+    """Return a docstring or a help text, which may be a lazy translation, as a description."""
+    with translation.override(None):  # all processes must store the same text
+        return str(text or "")[:MAX_TEXT]
+
+
 # --- management commands -------------------------------------------------------------------------
 
 
@@ -346,7 +354,7 @@ def _add_command(app: str, name: str, project: ProjectJobs) -> None:
         args=(name,),
         mode="thread" if is_internal else "subprocess",
         check=_check(declared, name),
-        description=command.help,
+        description=_description(command.help),
         timeout=None if is_internal or minutes is None else minutes * 60,
         then=[{"job": follower, "on": "always"} for follower in followers],
         needs=_job_names(declared, "needs"),
@@ -396,15 +404,16 @@ def _schedule(declared: Any) -> str | When | None:
     return pgeu.schedule(interval, times)
 
 
-def _check(declared: Any, name: str) -> Callable[[], bool] | None:
+def _check(declared: Any, command: str, job: str = "") -> Callable[[], bool] | None:
+    """Return a command's ``should_run`` as the check of its own job, or of another ``job``."""
     if getattr(declared, "should_run", None) is None:
         return None
 
     def should_run() -> bool:
-        return calls.has_work(name, declared.should_run)
+        return calls.has_work(job or command, declared.should_run)
 
     should_run.__module__ = declared.__module__
-    should_run.__qualname__ = f"{name}.should_run"
+    should_run.__qualname__ = f"{command}.should_run"
     return should_run
 
 
@@ -444,12 +453,10 @@ def _add_function(
     if isinstance(function, functools.partial):
         description = first_paragraph(function)
     else:
-        description = inspect.getdoc(function) or ""
+        description = _description(inspect.getdoc(function))
     options = {"name": default_name(function), "description": description, **options}
-    check = options.get("check")
-    if callable(check) and not inspect.iscoroutinefunction(check):
-        options["check"] = calls.as_check(check)
-    args = tuple(options.pop("args", ()))
+    options["check"] = _own_check(options)
+    args = _arguments(options.pop("args", ()))
     kwargs = dict(options.pop("kwargs", {}))
     own_path = function_name(function)
     described = describe(own_path, function)
@@ -469,6 +476,21 @@ def _add_function(
     else:
         project.add(calls.with_connections(function), schedule, args=args, kwargs=kwargs, **options)
     project.callables[options["name"]] = function
+
+
+def _own_check(options: dict[str, Any]) -> Any:
+    """Return the option ``check``, prepared to use the database."""
+    check = options.get("check")
+    if callable(check) and not inspect.iscoroutinefunction(check):
+        return calls.as_check(check)
+    return check
+
+
+def _arguments(args: Iterable[Any]) -> tuple[Any, ...]:
+    """Return the option ``args``. Raises ValidationError if a string would be split up."""
+    if isinstance(args, str) and len(args) > 1:
+        raise ValidationError("`args` must be a list, not a string", hint=f"write [{args!r:.80}]")
+    return tuple(args)
 
 
 def _takes_task_context(function: Callable[..., Any]) -> bool:
@@ -512,11 +534,13 @@ def _add_setting(name: str, options: Any, project: ProjectJobs) -> None:
     options = {
         "mode": "subprocess",
         "timeout": timeout,
-        "description": command_object.help,
+        "description": _description(command_object.help),
         **options,
     }
-    if should_run := _check(getattr(command_object, "ScheduledJob", None), command):
-        own_check = options.get("check")
+    own_check = _own_check(options)
+    options["check"] = own_check
+    declared = getattr(command_object, "ScheduledJob", None)
+    if should_run := _check(declared, command, options["name"]):
         options["check"] = calls.both_checks(own_check, should_run) if own_check else should_run
-    args = (command, *options.pop("args", ()))
+    args = (command, *_arguments(options.pop("args", ())))
     project.add(calls.run_command, schedule, args=args, **options)

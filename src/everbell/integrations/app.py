@@ -148,7 +148,7 @@ class Everbell:
         ``options`` are those of ``add``, which also lists the errors.
         """
         if callable(schedule) and not isinstance(schedule, When):
-            return self.add(schedule)
+            return self.add(schedule, **options)
 
         def decorate(function: Callable[P, R]) -> AppJob[P, R]:
             return self.add(function, schedule, **options)

@@ -179,7 +179,7 @@ def _several(value: Any) -> list[Any]:
 
 def _follower(value: Any) -> Any:
     if isinstance(value, Mapping):
-        return value
+        return {**value, "job": _job_name(value["job"])} if "job" in value else value
     return {"job": _job_name(value)}
 
 

@@ -208,7 +208,8 @@ def _own_kwargs(job: Job) -> dict[str, Any]:
 
 
 def _as_schedule(job: Job) -> JobSchedule:
-    next_us = job.next_slot_us if job.enabled else None
+    has_planned_runs = job.enabled and not job.parked and not job.quarantined
+    next_us = job.next_slot_us if has_planned_runs else None
     return JobSchedule(
         key=job.name.removeprefix(f"{action_of(job).of}:"),
         name=job.name,

@@ -192,6 +192,7 @@ class StoredJobs:
 
         for name, job in stored.items():
             _warn_if_still_enabled(job, drafts[name])
+            _warn_if_restored_disabled(job, drafts[name])
         await self._create([drafts[name] for name in report.created])
 
         async def update(name: str) -> None:
@@ -265,7 +266,7 @@ def _wanted(job: Job, draft: Draft) -> Draft:
     # People set and remove this tag and the override of the schedule, so the stored ones win.
     tags = [tag for tag in draft.definition.tags if tag != OUTPUT_TAG]
     if OUTPUT_TAG in job.definition.tags:
-        tags.append(OUTPUT_TAG)
+        tags.insert(job.definition.tags.index(OUTPUT_TAG), OUTPUT_TAG)
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
     # The code can't contain what only the stored job has, such as the numbers of its URLs.
     definition = with_stored_parts(definition, job)
@@ -299,6 +300,14 @@ def _warn_if_still_enabled(job: Job, draft: Draft) -> None:
     if job.enabled and not draft.enabled:
         text = "job %s stays enabled, although its code says enabled=False; %s"
         log.warning(text, job.name, "that applies only to a new job, so use `everbell job disable`")
+
+
+def _warn_if_restored_disabled(job: Job, draft: Draft) -> None:
+    """Log that ``enabled=False`` applies to a job that returns, as it does to a new job."""
+    # Enabling it isn't safe: before 1.4, a job that was never enabled also got ``RETIRED``.
+    if _is_disabled_by_retiring(job) and not draft.enabled:
+        text = "job %s is back in the code, but stays disabled because of enabled=False; %s"
+        log.warning(text, job.name, "to run it, use `everbell job enable`")
 
 
 def _warn_if_ended(job: Job) -> None:

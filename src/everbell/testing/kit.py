@@ -203,9 +203,9 @@ class Time:
         message = f"{_name(job)} ran {len(slots)} times up to {self.now.isoformat()}: {slots}"
         if at is not None:
             assert slots == [_iso(self._us(slot, past=True)) for slot in at], message
-        elif times is not None:
+        if times is not None:
             assert len(slots) == times, message
-        else:
+        if at is None and times is None:
             assert slots, self._why_not(job)
 
     def assert_not_ran(self, job: JobLike) -> None:
@@ -361,7 +361,7 @@ class Time:
 
     async def _runs_of(self, app_job: AppJob[..., Any]) -> list[Run]:
         job = await app_job.stored()
-        where = RunFilter(job_id=job.id, future=False, now_us=self._at_us)
+        where = RunFilter(job_id=job.id, future=False, now_us=self._services.clock.now_us())
         latest_first: list[Run] = []
         last_key = None
         while page := await runs.list_all(self._services, LOCAL, where, PAGE, last_key):

@@ -6,7 +6,7 @@ from html import unescape
 from types import ModuleType
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.test import override_settings
 from msgspec.structs import replace
 
@@ -189,3 +189,40 @@ def test_an_argument_of_a_manual_run_must_be_finite(capsys):
     with pytest.raises(SystemExit):
         call_command("everbell", "job", "run", "count_users", "--arg", "minimum=NaN")
     assert "--arg minimum contains a number that is not finite" in capsys.readouterr().err
+
+
+def test_the_page_has_the_time_that_was_chosen_for_the_job(client):
+    from django.utils.timezone import localtime
+
+    job = client.jobs.change("count_users", {"override": "H H(4-23) * * *"})
+    at = f"{localtime(job.next_run):%H:%M}"
+    said = text(visitor().get(page_of(job)))
+    client.jobs.change(job, {"override": None})
+    assert re.search(rf"Every day at {at} (Next|Would run): [^·]*{at} ·", said)
+
+
+def test_only_what_was_held_is_reported_as_released(client):
+    for query in ("", f"?job={client.jobs.get('refund').id}"):
+        said = text(visitor().post(f"{HOME}release/{query}", {"missed": "once"}, follow=True))
+        assert "Released" not in said
+        assert "Not released" in said
+
+
+@pytest.mark.parametrize("action", ["hold", "release"])
+def test_a_selection_of_deleted_jobs_does_not_mean_all_jobs(action):
+    fields = {"action": action, "_selected_action": [99999], "index": 0}
+    assert visitor().post(HOME, fields).url == HOME
+
+
+def test_an_empty_name_does_not_mean_all_jobs(client):
+    with pytest.raises(CommandError, match="empty"):
+        call_command("scheduled_jobs", "hold", "")
+    assert not list(client.holds.list())
+
+
+def test_links_have_ids_without_separators(client):
+    job = client.jobs.get("refund")
+    page = visitor().get(page_of(job))
+    page.context_data["original"].pk = 1234
+    with override_settings(USE_THOUSAND_SEPARATOR=True):
+        assert set(re.findall(r'\?job=([^"]+)', page.rendered_content)) == {"1234"}

@@ -1,6 +1,7 @@
 """The kit for users' own tests: a year in seconds, the real planner, no surprises."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -9,6 +10,7 @@ from everbell.domain.errors import UserError
 from everbell.testing.kit import freeze
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 
 
 @pytest.fixture
@@ -213,3 +215,54 @@ def test_a_function_is_judged_by_what_it_prints_and_returns():
     with freeze(app, "2026-03-02T12:00:00Z") as time:
         assert time.run_now("export", word="fine").state == "succeeded"
         assert time.run_now("export", word="ERROR").error == "the output contains `ERROR`"
+
+
+def test_times_and_slots_are_both_checked(app):
+    with freeze(app, "2026-03-02T20:00:00Z") as time:
+        time.advance(hours=1)
+        time.assert_ran("report", times=1, at=[time.now])
+        with pytest.raises(AssertionError):
+            time.assert_ran("report", times=2, at=[time.now])
+
+
+def test_a_delayed_run_is_listed_when_its_delay_has_passed(app):
+    with freeze(app) as time:
+        time.advance(hours=1)
+        app.jobs["report"].run_at_sync(timedelta(hours=1))
+        time.advance(hours=1)
+        time.assert_succeeded("report", times=1)
+
+
+def test_options_apply_beside_a_function_and_a_follower_may_be_a_job(app):
+    app.job(lambda: 1 / 0, name="broken", then={"job": app.jobs["report"], "on": "failure"})
+    with freeze(app) as time:
+        time.run_now("broken")
+        time.advance(minutes=1)
+        time.assert_succeeded("report", times=1)
+
+
+def test_a_parked_schedule_has_no_next_run(app):
+    broken = app.add(lambda: 1 / 0, name="broken", on_failure=1)
+    with freeze(app) as time:
+        broken.schedules.set_sync(1, "@hourly")
+        time.advance(hours=3)
+        assert broken.schedules.get_sync(1).next_run is None
+
+
+def test_a_restart_keeps_the_order_of_tags(app):
+    app.add(lambda: None, name="tagged", tags=["mail-output", "sales"])
+    with freeze(app) as time:
+        time.outage(seconds=1)
+        assert app.report.changed == ()
+
+
+def test_a_job_that_returns_disabled_is_logged(app, caplog):
+    job = app.add(lambda: None, "@daily", name="optional", enabled=False)
+    with freeze(app) as time:
+        time.perform(jobs.set_enabled(time.services, LOCAL, time.perform(job.stored()).id, True))
+        del app.jobs[job.name]
+        time.outage(seconds=1)
+        app.jobs[job.name] = job
+        time.outage(seconds=1)
+        assert not time.perform(job.stored()).enabled
+    assert "job optional is back in the code, but stays disabled" in caplog.text

@@ -3,6 +3,8 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import time, timedelta
+from email.message import EmailMessage
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -216,7 +218,7 @@ def test_a_should_run_that_hangs_does_not_block_a_manual_run(monkeypatch, capsys
         calls, "load_command_class", command_with(should_run=lambda: leave.wait(30))
     )
     monkeypatch.setattr("everbell.domain.attempts.settle.CHECK_TIMEOUT_S", 0.01)
-    assert calls._may_run("by_hand")
+    assert calls._may_run("by_hand", "by_hand")
     leave.set()
     assert "should_run failed, so the job runs: no answer after 0.01 s" in capsys.readouterr().err
 
@@ -244,3 +246,71 @@ def test_a_job_with_impossible_needs_is_a_problem_and_does_not_run_without_them(
     [problem] = jobs.problems
     assert message in problem.message
     assert {"a", "b"} - set(jobs.jobs) == {problem.source}
+
+
+def test_a_long_or_translated_description_does_not_refuse_the_job(monkeypatch):
+    from django.utils.translation import gettext_lazy
+
+    monkeypatch.setattr("support.shop.management.commands.refund.Command.help", gettext_lazy("Pay"))
+    monkeypatch.setattr("support.shop.schedules.count_users.__doc__", "word " * 1000)
+    jobs = declared(again={"command": "refund"})
+    assert jobs.problems == []
+    assert definition(jobs, "again").description == "Pay"
+
+
+def test_a_string_is_not_split_into_arguments():
+    [problem] = declared(wrong={"command": "clearsessions", "args": "--all"}).problems
+    assert "must be a list" in problem.message
+
+
+def test_any_callable_can_be_declared_without_parentheses(monkeypatch):
+    from everbell.django import scheduled
+
+    monkeypatch.setattr("everbell.django.declared.DECLARED", [])
+    assert scheduled(partial(pow, 2))(3) == 8
+
+
+def test_an_async_should_run_is_awaited():
+    from everbell.django.calls import has_work
+
+    async def should_run():
+        return False
+
+    assert has_work("report", should_run) is False
+
+
+def test_two_jobs_of_one_command_can_be_checked_together(monkeypatch):
+    jobs = declared(again={"command": "report"})
+    checks = [jobs.functions.find(definition(jobs, name).check) for name in ("report", "again")]
+
+    def check_next_job():
+        return checks.pop().call() if checks else False
+
+    should_run = "support.shop.management.commands.report.Command.ScheduledJob.should_run"
+    monkeypatch.setattr(should_run, check_next_job)
+    assert check_next_job() is False
+
+
+@pytest.mark.parametrize("caller", ["mail", "check"])
+def test_a_lost_connection_is_replaced(monkeypatch, caller):
+    from django.db import connection
+
+    from everbell.django.mail import send_mail
+
+    def query(*_):
+        connection.cursor().execute("SELECT 1")
+
+    monkeypatch.setattr("django.core.mail.EmailMultiAlternatives.send", query)
+    message = EmailMessage()
+    message.set_content("failed")
+    jobs = declared(tidy={"command": "clearsessions", "check": query})
+    calls = {
+        "mail": partial(send_mail, message, "a@example.com", ["b@example.com"]),
+        "check": jobs.functions.find(definition(jobs, "tidy").check).call,
+    }
+    query()
+    connection.connection.close()
+    try:
+        calls[caller]()
+    finally:
+        connection.close()

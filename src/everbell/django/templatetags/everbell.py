@@ -65,6 +65,6 @@ def schedule_words(job: Job, schedule: str | None) -> str:
     if schedule is None:
         return "no schedule"
     # The words don't depend on the start, but a schedule that counts weeks needs one.
-    core, _ = parse_schedule(schedule, job.timezone, start_us=0).core()
+    core, _ = parse_schedule(schedule, job.timezone, start_us=0, hash_key=job.uuid).core()
     words = core.describe()
     return words.removesuffix(f" ({get_current_timezone_name()})")

@@ -95,6 +95,8 @@ class Command(BaseCommand):
 
     def handle(self, *, action: str, **options: Any) -> None:
         """Call the method of a subcommand."""
+        if options.get("name") == "":  # such as an unset variable; it must not mean all jobs
+            raise CommandError("the name of the job is empty")
         try:
             if action == "check" or options["check"]:
                 self.check_jobs(options)
