@@ -101,7 +101,7 @@ def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
     from support.shop import tasks
 
     result = tasks.fail.enqueue("no money")
-    text = mail(shop, "support.shop.tasks.fail failed").replace("=\n", "")
+    text = mail(shop, "support.shop.tasks.fail failed: ValueError: no money").replace("=\n", "")
     assert re.search(rf"manage.py everbell run retry \d+-{result.id}\n", text)
     assert "job run" not in text
     assert text.count("Traceback") == text.count("Content-Type: text/")
