@@ -48,7 +48,9 @@ RETRY_STEP_S = 0.02
 """The pause before the next try grows by this much each time."""
 RETIRED = "the job is no longer in the code of its program"
 RETIRED_WHILE_DISABLED = f"{RETIRED}, and was disabled before"
-"""The two values of ``retired``. A job with the second stays disabled when it is restored."""
+RETIRED_WHILE_ENABLED = f"{RETIRED}, and was enabled before"
+"""The values of ``retired``. Only releases up to 1.4 store the first. It doesn't say whether the
+job was enabled, because those before 1.4 store it for disabled jobs too."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -238,7 +240,7 @@ class StoredJobs:
         def edit(latest: Job) -> Draft:
             if action_of(latest).retired or action_of(latest).app != self._app:
                 raise _Unchanged
-            why = RETIRED if latest.enabled else RETIRED_WHILE_DISABLED
+            why = RETIRED_WHILE_ENABLED if latest.enabled else RETIRED_WHILE_DISABLED
             action = replace(action_of(latest), retired=why)
             return Draft(definition=replace(latest.definition, action=action), enabled=False)
 
@@ -270,14 +272,18 @@ def _wanted(job: Job, draft: Draft) -> Draft:
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
     # The code can't contain what only the stored job has, such as the numbers of its URLs.
     definition = with_stored_parts(definition, job)
-    enabled = draft.enabled if _is_disabled_by_retiring(job) else job.enabled
+    enabled = _is_enabled_afterwards(job, draft)
     return replace(draft, definition=definition, enabled=enabled)
 
 
-def _is_disabled_by_retiring(job: Job) -> bool:
-    """Return whether a job was enabled until it left the code, so that no person disabled it."""
+def _is_enabled_afterwards(job: Job, draft: Draft) -> bool:
+    """Return whether a job is enabled after a deployment. One that returns gets its old state."""
     why_retired = action_of(job).retired
-    return bool(why_retired) and why_retired != RETIRED_WHILE_DISABLED
+    if why_retired == RETIRED_WHILE_ENABLED:
+        return True
+    if why_retired in {"", RETIRED_WHILE_DISABLED}:
+        return job.enabled
+    return draft.enabled  # the old state is unknown, so the code decides, as for a new job
 
 
 def _check(services: Services, draft: Draft, job: Job | None) -> None:
@@ -303,9 +309,8 @@ def _warn_if_still_enabled(job: Job, draft: Draft) -> None:
 
 
 def _warn_if_restored_disabled(job: Job, draft: Draft) -> None:
-    """Log that ``enabled=False`` applies to a job that returns, as it does to a new job."""
-    # Enabling it isn't safe: before 1.4, a job that was never enabled also got ``RETIRED``.
-    if _is_disabled_by_retiring(job) and not draft.enabled:
+    """Log that ``enabled=False`` applies to a job that returns from an unknown state."""
+    if action_of(job).retired == RETIRED and not draft.enabled:
         text = "job %s is back in the code, but stays disabled because of enabled=False; %s"
         log.warning(text, job.name, "to run it, use `everbell job enable`")
 

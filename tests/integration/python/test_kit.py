@@ -7,6 +7,7 @@ import pytest
 
 from everbell import Everbell, Skip, context, cron, every, on
 from everbell.domain.errors import UserError
+from everbell.integrations import sync
 from everbell.testing.kit import freeze
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
@@ -256,13 +257,20 @@ def test_a_restart_keeps_the_order_of_tags(app):
         assert app.report.changed == ()
 
 
-def test_a_job_that_returns_disabled_is_logged(app, caplog):
+@pytest.mark.parametrize("by_earlier_release", [False, True])
+def test_a_job_that_an_operator_enabled_returns_enabled(
+    app, caplog, monkeypatch, by_earlier_release
+):
     job = app.add(lambda: None, "@daily", name="optional", enabled=False)
     with freeze(app) as time:
         time.perform(jobs.set_enabled(time.services, LOCAL, time.perform(job.stored()).id, True))
         del app.jobs[job.name]
-        time.outage(seconds=1)
+        with monkeypatch.context() as patch:
+            if by_earlier_release:
+                patch.setattr(sync, "RETIRED_WHILE_ENABLED", sync.RETIRED)
+            time.outage(seconds=1)
         app.jobs[job.name] = job
         time.outage(seconds=1)
-        assert not time.perform(job.stored()).enabled
-    assert "job optional is back in the code, but stays disabled" in caplog.text
+        assert time.perform(job.stored()).enabled != by_earlier_release
+    is_logged = "job optional is back in the code, but stays disabled" in caplog.text
+    assert is_logged == by_earlier_release
