@@ -68,7 +68,7 @@ def _read(message: dict[str, Any]) -> _Command:
     """Return the command in a message, without its credential. Raises UserError."""
     command_names = sorted({*keiji.COMMANDS, *ROUTES, "release", "subscribe"})
     name = message.pop("cmd", None)
-    job = str(message.pop("job", ""))
+    job = _pop_text(message, "job")
     if name not in command_names:
         raise UserError(
             f"unknown command {name!r:.80}", hint=f"`cmd` is {', '.join(command_names)}"
@@ -76,10 +76,16 @@ def _read(message: dict[str, Any]) -> _Command:
     if (not job and name != "subscribe") or "/" in job:
         raise UserError("`job` doesn't name a job", hint="send its id, uuid or name without /")
     project = message.pop("project", None)
-    key = str(message.pop("idempotency_key", ""))
+    key = _pop_text(message, "idempotency_key")
     if message and name not in WITH_BODY:
         raise UserError(f"`{name}` has no field {next(iter(message))!r:.80}")
     return _Command(name, job, None if project is None else str(project), key, message)
+
+
+def _pop_text(message: dict[str, Any], name: str) -> str:
+    """Remove a field and return it as text; "" if it is missing or null."""
+    value = message.pop(name, None)
+    return "" if value is None else str(value)
 
 
 class Commands:

@@ -79,3 +79,13 @@ async def test_a_refused_delete_leaves_the_job_enabled(memory_world, ask):
     answer = await ask({"cmd": "delete", "job": job["name"], **login})
     assert "lacks the scope 'run'" in answer
     assert (await memory_world.local.get(f"/jobs/{job['id']}")).data["enabled"]
+
+
+async def test_null_is_neither_an_idempotency_key_nor_a_name(memory_world, ask):
+    await memory_world.job(name="None")
+    made = (await memory_world.local.post("/credentials", {"scopes": ["run"]})).data
+    login = {name: made[name] for name in ("api_key", "api_secret")}
+    for _ in range(2):
+        await ask({"cmd": "run", "job": "None", "idempotency_key": None, **login})
+    assert len((await memory_world.local.get("/runs")).data) == 2
+    assert "doesn't name a job" in await ask({"cmd": "run", "job": None, **login})
