@@ -22,6 +22,7 @@ from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
 from everbell.domain.digits import whole_number
+from everbell.domain.job import MAX_RETRIES
 from everbell.usecases import idempotency
 from everbell.usecases.idempotency import KeyedRequest
 from everbell.usecases.runs import runs
@@ -81,6 +82,7 @@ async def _respond(route: requests.Route, call: Call) -> Response:
         list_runs=partial(runs.list_all, call.services, call.actor),
         compute=call.services.offload.run,
         max_batch=settings.api.max_batch,
+        default_retries=min(settings.execution.retry_max, MAX_RETRIES),
         key=call.request.path_params.get("id", ""),
         query=call.request.query_params,
         page=call.page(),

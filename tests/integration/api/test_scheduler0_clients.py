@@ -3,9 +3,12 @@
 The published client itself: tests/e2e/test_scheduler0_client.py.
 """
 
+import dataclasses
 import json
 
 import pytest
+
+from everbell.config.schema import Execution
 
 HOOK = {"name": "hook", "type": "webhook_url", "webhookUrl": "http://a.example/", "createdBy": "me"}
 
@@ -196,3 +199,38 @@ async def test_errors_have_a_message(client, method, path, body, status, message
 async def test_other_programs_do_not_reach_these_routes(memory_world):
     assert isinstance((await memory_world.local.get("/jobs")).data, list)
     assert (await memory_world.local.get("/executors")).status == 404
+
+
+@pytest.mark.parametrize("start", ["2026-02-02T03:00:00Z", "2026-02-02T02:00:00Z"])
+async def test_a_one_time_job_that_is_sent_back_keeps_its_time(memory_world, client, start):
+    job = {"callbackUrl": "http://a.example/", "startDate": start}
+    path = "/jobs/" + await created(await client.post("/jobs", job))
+    shown = (await client.get(path)).data
+    memory_world.clock.us += 3600 * 1_000_000
+    for sent in (shown, job):
+        changed = (await client.put(path, sent | {"data": "new"})).data
+        assert changed["data"] == "new"
+        assert changed["startDate"] == shown["startDate"]
+    again = (await client.put(path, {"startDate": "2026-02-02T03:39:59Z"})).data
+    assert again["startDate"] == "2026-02-02T03:40:01Z"
+
+
+@pytest.mark.parametrize("first", [{"callbackUrl": "http://a.example/"}, {}])
+async def test_a_job_gets_a_new_callback_url(memory_world, client, first):
+    path = "/jobs/" + await created(await client.post("/jobs", {"spec": "@hourly", **first}))
+    await client.put(path, {"callbackUrl": "http://b.example/"})
+    job = (await memory_world.local.get(path)).data
+    assert job["action"].get("url") == "http://b.example/"
+    assert job["action"]["format"] == "scheduler0"
+    assert job["enabled"]
+    assert job["tags"] == []
+
+
+async def test_a_job_that_is_sent_back_keeps_the_retries_of_the_server(memory_world):
+    world = dataclasses.replace(memory_world, execution=Execution(retry_max=2))
+    client = await world.client(scopes=["admin"])
+    client.headers["x-account-id"] = "2"
+    job = {"spec": "@hourly", "callbackUrl": "http://a.example/"}
+    path = "/jobs/" + await created(await client.post("/jobs", job))
+    await client.put(path, (await client.get(path)).data)
+    assert (await world.local.get(path)).data["retry"]["max"] == 2

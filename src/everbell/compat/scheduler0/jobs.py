@@ -221,7 +221,7 @@ def _job(request: ClientRequest, job: Record) -> Record:
         "endDate": job["end_at"],
         "timezone": job["timezone"],
         "data": data if data is None or isinstance(data, str) else _json(data),
-        "retryMax": job["retry"]["max"] if job["retry"] else 0,
+        "retryMax": job["retry"]["max"] if job["retry"] else request.default_retries,
         "status": _tagged_status(job) or own_status,
         "lastExecutionDate": job["last_run"],
     }
@@ -302,10 +302,39 @@ def _timed(spec: Any, start: Any, now_us: int) -> Record:
     return fields
 
 
+def _keeps_time(shown_job: Record, patch: Record, now_us: int) -> bool:
+    """Return whether a patch only repeats the time of a one-time job.
+
+    Clients send whole jobs, and ``_timed`` would run one that has run again.
+    """
+    stored = shown_job["startDate"]
+    sent = patch.get("startDate")
+    if shown_job["spec"] or patch.get("spec") or not stored or not isinstance(sent, str):
+        return False
+    if sent == stored:
+        return True
+    try:
+        # The stored time is later if the sent one had passed when the job was created.
+        return parse_time(sent, None) <= parse_time(stored, None) <= now_us
+    except ValueError:
+        return False
+
+
+def _other_tags(job: Record) -> list[str]:
+    """Return the tags that say nothing about an executor."""
+    return [tag for tag in job["tags"] if not _USES.fullmatch(tag) and tag not in _STATUS_BY_TAG]
+
+
+def _calling(url: Any, old: Record) -> Record:
+    """Return the patch that gives a job its own address. ``old``: the job before."""
+    if old["action"]["kind"] == "http" and _executor_id(old) is None:
+        return {"action": {"url": url}}
+    return {"action": _replacing(old["action"], webhook(url)), "tags": _other_tags(old)}
+
+
 def _using(executor: Record, old: Record | None = None) -> Record:
     """Return the fields of a job that uses an executor. ``old``: the job before."""
-    old_tags = old["tags"] if old else []
-    tags = [tag for tag in old_tags if not _USES.fullmatch(tag) and tag not in _STATUS_BY_TAG]
+    tags = _other_tags(old) if old else []
     action = executor["action"]
     return {
         "action": _replacing(old["action"], action) if old else action,
@@ -418,19 +447,25 @@ async def get_job(request: ClientRequest) -> Record:
 async def change_job(request: ClientRequest) -> Record:
     """Change the fields of a job that are given."""
     executor_id = request.field("executorId")
+    callback_url = request.field("callbackUrl")
     job = await _get_job(request)
     patch = await request.compute(_fields, request.body)
-    if "spec" in patch or "startDate" in patch:
-        merged = _job(request, job) | patch
+    shown_job = _job(request, job)
+    if _keeps_time(shown_job, patch, request.now_us):
+        del patch["startDate"]
+    elif "spec" in patch or "startDate" in patch:
+        merged = shown_job | patch
         patch |= _timed(merged["spec"], merged["startDate"], request.now_us)
     if status := _tagged_status(job):
         patch = {"status": status} | patch
-        if executor_id:
+        if executor_id or callback_url:
             patch = {"overlap": "skip"} | patch  # external jobs have another default
         else:
             patch = _waiting(patch, job["tags"])
     if executor_id:
         patch = _using(await _get_executor(request, executor_id), job) | patch
+    elif callback_url:
+        patch = _calling(callback_url, job) | patch
     changed = await request.own("PATCH /jobs/{id}", job["id"], body=patch)
     return _job(request, changed["data"])
 

@@ -41,13 +41,15 @@ class ClientRequest(NamedTuple):
     ``list_runs`` returns runs that the client may see, latest first. ``now_us`` and ``unique``, a
     random text, are the same again if a request is repeated with its idempotency key. ``server`` is
     the name and the address of this node. ``compute`` calls a function off the event loop.
-    ``max_batch`` is the maximum number of jobs in one request.
+    ``max_batch`` is the maximum number of jobs in one request. ``default_retries`` applies to jobs
+    that have no ``retry``.
     """
 
     own: OwnApi
     list_runs: Callable[[RunFilter, int], Awaitable[list[Run]]]
     compute: Callable[..., Awaitable[Any]]
     max_batch: int
+    default_retries: int
     key: str
     query: Mapping[str, str]
     page: Page
