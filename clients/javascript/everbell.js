@@ -238,6 +238,9 @@ const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 /** Return an id, uuid or name, or the id of a record. */
 const keyOf = it => it !== null && typeof it === 'object' ? it.id : it
 
+/** An error event has only a code. Those that aren't listed are failures of the server. */
+const EVENT_STATUSES = { unauthenticated: 401, forbidden: 403, not_found: 404 }
+
 function segment (key) {
   const text = String(keyOf(key) ?? '')
   // These change the path even if they are escaped.
@@ -294,6 +297,11 @@ class Core {
 
   request (name, { id, query = {}, body, ifMatch, idempotencyKey, headers = {} } = {}) {
     const [method, path, repeat] = OPERATIONS[name]
+    if (query.project) {
+      // Beside a project, the server tries the id of a job as a name first.
+      id = id?.uuid ?? id
+      if (query.job?.uuid) query = { ...query, job: query.job.uuid }
+    }
     const url = this.url + (path.includes('{id}') ? path.replace('{id}', segment(id)) : path) +
       queryOf(query)
     const sent = { accept: 'application/json', ...this.headers(), ...headers }
@@ -703,7 +711,7 @@ class Runs extends Group {
         for await (const { name, id: seen, data } of this._core.events('runs_output', options)) {
           const value = JSON.parse(data)
           if (name === 'error') {
-            throw apiError(value.code === 'unauthenticated' ? 401 : 503, value)
+            throw apiError(EVENT_STATUSES[value.code] ?? 503, value)
           }
           failed = 0
           if (name === 'output') {
@@ -797,7 +805,7 @@ class Overview extends Group {
   async * events (query) {
     for await (const { name, data } of this._core.events('events', { query })) {
       const value = JSON.parse(data)
-      if (name === 'error') throw apiError(value.code === 'unauthenticated' ? 401 : 503, value)
+      if (name === 'error') throw apiError(EVENT_STATUSES[value.code] ?? 503, value)
       yield value
     }
   }

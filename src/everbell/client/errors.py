@@ -27,6 +27,7 @@ An error that follows a lost response is an ``AnswerLost`` as well as its own cl
 from __future__ import annotations
 
 import functools
+from typing import Any
 
 import msgspec
 
@@ -83,6 +84,10 @@ class ApiError(ClientError):
         self.suggestions = problem.suggestions
         self.request_id = problem.request_id
         self.retry_after_s = retry_after_s
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Say how to copy the error, which a process pool does to pass it on."""
+        return type(self), (self.problem, self.retry_after_s), vars(self)
 
     @property
     def where(self) -> tuple[str, ...]:
@@ -156,11 +161,7 @@ class AnswerLost(ClientError):
 
 
 class AnswerLostAndUnreachable(AnswerLost, Unreachable):
-    """A response was lost, and then no connection could be made.
-
-    Unlike the other combinations, this class has a name in the module, so that a process pool can
-    pass it on like any ``Unreachable``.
-    """
+    """A response was lost, and then no connection could be made."""
 
 
 class AnswerUnreadable(ClientError):
@@ -207,13 +208,21 @@ def as_answer_lost(error: ApiError | Unreachable) -> ClientError:
     hint = "check whether the request took effect"
     if isinstance(error, ApiError):
         problem = msgspec.structs.replace(error.problem, detail=message, hint=hint)
-        own_class: type = type(error)
-        kind = _with_answer_lost(own_class)
-        return kind(problem, error.retry_after_s)
+        return _lost_error(type(error), problem, error.retry_after_s)
     return AnswerLostAndUnreachable(message, hint=hint)
+
+
+def _lost_error(kind: type, problem: Problem, retry_after_s: float | None) -> ApiError:
+    return _with_answer_lost(kind)(problem, retry_after_s)
 
 
 @functools.cache
 def _with_answer_lost(kind: type) -> type[ApiError]:
     """Return the class that both ``except AnswerLost`` and ``except kind`` catch."""
-    return type(f"AnswerLostAnd{kind.__name__}", (AnswerLost, kind), {"__module__": __name__})
+
+    def reduce(error: ApiError) -> tuple[Any, ...]:
+        # Another process can't find this class by its name.
+        return _lost_error, (kind, error.problem, error.retry_after_s), vars(error)
+
+    members = {"__module__": __name__, "__reduce__": reduce}
+    return type(f"AnswerLostAnd{kind.__name__}", (AnswerLost, kind), members)

@@ -138,7 +138,7 @@ class LocalStream(Stream):
         return wire.Reply(self.status, headers, b"".join(self.chunks()))
 
     def chunks(self) -> Generator[bytes]:
-        """Yield the parts of the body as they are written. Raises TimeoutError at the deadline."""
+        """Yield the body as it is written. Raises AnswerLost, and TimeoutError at the deadline."""
         while chunk := self._local.runner.run(self._next()):
             yield chunk
 
@@ -149,6 +149,8 @@ class LocalStream(Stream):
             while (message := await self._messages.get()) is not None:
                 if message.get("body"):
                     return bytes(message["body"])
+        if error := self._task.exception():
+            raise AnswerLost(f"the response is incomplete: {error}", hint="try again") from error
         return b""
 
 

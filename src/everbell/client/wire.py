@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -112,6 +112,8 @@ class Ask(NamedTuple):
 def request(server: Options, ask: Ask) -> Request:
     """Build the request. Raises ValueError for invalid arguments."""
     operation = OPERATIONS[ask.operation]
+    if ask.query.get("project") is not None:
+        ask = _with_job_uuids(ask)
     path = operation.path
     if "{id}" in path:
         path = path.replace("{id}", segment(ask.key))
@@ -132,6 +134,15 @@ def request(server: Options, ask: Ask) -> Request:
     if operation.repeat is Repeat.WITH_KEY:
         headers["idempotency-key"] = ask.idempotency_key or secrets.token_hex(16)
     return Request(ask.operation, operation.method, url, headers, body, operation.repeat)
+
+
+def _with_job_uuids(ask: Ask) -> Ask:
+    """Replace jobs by their uuids. Beside a project, the server tries an id as a name first."""
+    key = ask.key.uuid if isinstance(ask.key, Job) else ask.key
+    query = {
+        name: value.uuid if isinstance(value, Job) else value for name, value in ask.query.items()
+    }
+    return ask._replace(key=key, query=query)
 
 
 def segment(key: object) -> str:
@@ -168,7 +179,7 @@ def _text(value: Any) -> str:
         return "true" if value else "false"
     if isinstance(value, datetime):
         return instant(value)
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, Collection) and not isinstance(value, str):
         return ",".join(map(str, value))
     return str(value.id if isinstance(value, Job | Project) else value)
 
@@ -306,7 +317,8 @@ def pause_s(attempt: int, random: float, least_s: float | None) -> float:
     It is at least ``least_s``, which the server requested. ``random`` keeps clients from retrying
     at the same time.
     """
-    backoff = min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2.0**attempt) * (0.5 + random / 2)
+    doublings = min(attempt, 20)  # a much larger exponent would overflow
+    backoff = min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2.0**doublings) * (0.5 + random / 2)
     return backoff if least_s is None else least_s + random * FIRST_PAUSE_S
 
 

@@ -356,3 +356,14 @@ def test_an_outage_is_tried_and_the_past_is_filled(face: Any) -> None:
     assert (filled.started, len(filled.slots), filled.more) == (True, 2, 1)
     for slot in filled.slots:
         assert face.do(lambda c, run=slot.run: c.runs.wait(run, timeout=30)).state == "succeeded"
+
+
+def test_a_record_is_not_taken_for_a_job_that_is_named_like_its_id(face: Any) -> None:
+    job = face.do(lambda c: c.jobs.create(script("true")))
+    namesake = face.do(lambda c: c.jobs.create(JobIn(name=str(job.id), action=TRUE)))
+    run = face.do(lambda c: c.jobs.run(job, project=job.project, at="2h"))
+    assert run.job_id == job.id
+    [listed] = face.do(lambda c: c.runs.list(job=job, project=job.project))
+    assert listed.id == run.id
+    face.do(lambda c: c.jobs.delete(job, project=job.project))
+    face.do(lambda c: c.jobs.delete(namesake))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import pickle
 import socket
 import threading
 import time
@@ -15,12 +17,17 @@ from everbell.client import (
     AnswerLost,
     AnswerUnreadable,
     ApiError,
+    Client,
     End,
+    Forbidden,
     JobPatch,
     RateLimited,
     ServerFailed,
     Unreachable,
+    errors,
+    wire,
 )
+from everbell.client.in_process import LocalTransport
 
 pytestmark = pytest.mark.timeout(60)
 SCRIPT = list[bytes | None]
@@ -279,3 +286,44 @@ def test_a_stream_that_never_gets_on_ends(make_face: Any, server: Server) -> Non
     server.script = [None, None]
     with pytest.raises(AnswerLost):
         face_of(make_face, server, retries=1).do(lambda c: c.runs.follow("1-2"))
+
+
+def test_a_stream_of_a_key_that_lost_its_scope_is_forbidden(make_face: Any, server: Server) -> None:
+    server.script = [stream(("error", {"code": "forbidden", "detail": "no scope"}, ""))]
+    with pytest.raises(Forbidden):
+        face_of(make_face, server).do(lambda c: c.overview.events())
+
+
+def test_a_local_response_that_breaks_off_is_an_error(server: Server) -> None:
+    async def app(_scope: Any, _receive: Any, send: Any) -> None:
+        await send({"status": 200, "headers": []})
+        await send({"body": b"the first half", "more_body": True})
+        raise OSError("the database is gone")
+
+    transport = LocalTransport(contextlib.nullcontext(app))
+    client = Client(server.url, transport=transport, retries=0)
+    with client, pytest.raises(AnswerLost, match="the database is gone"):
+        client.runs.output("1-2")
+
+
+def test_a_process_pool_can_pass_on_an_error_of_the_server() -> None:
+    refusal = errors.api_error(429, b'{"code": "rate_limited", "detail": "wait"}', 3.0)
+    for error in (refusal, errors.as_answer_lost(refusal)):
+        copy = pickle.loads(pickle.dumps(error))
+        assert type(copy) is type(error)
+        assert vars(copy) == vars(error)
+
+
+def test_the_pause_stays_limited_after_any_number_of_retries() -> None:
+    assert wire.pause_s(5000, 1.0, None) == wire.LONGEST_PAUSE_S
+
+
+def test_any_collection_is_a_list_but_a_text_is_one_item(make_face: Any, server: Server) -> None:
+    face = face_of(make_face, server)
+    server.script = [answer(200, {"data": []}), problem(403, "forbidden")]
+    face.do(lambda c: c.overview.ledger(jobs=range(1, 3)))
+    with pytest.raises(Forbidden):
+        face.do(lambda c: c.secrets.set("token", "value", hosts="billing"))
+    (listing, _, _), (_, _, body) = server.seen
+    assert "jobs=1%2C2" in listing
+    assert json.loads(body)["hosts"] == ["billing"]

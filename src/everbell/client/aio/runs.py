@@ -292,7 +292,7 @@ class AsyncSecrets:
         """
         body: dict[str, Any] = {"value": value}
         if hosts is not None:
-            body["hosts"] = [*hosts]
+            body["hosts"] = [hosts] if isinstance(hosts, str) else [*hosts]
         return await self._core.data(Ask("secrets_set", name, {"project": project}, body), Secret)
 
     async def rotate(self, name: str, value: str, *, project: ProjectRef | None = None) -> Secret:

@@ -20,6 +20,8 @@ from everbell.client.wire import End
 
 T = TypeVar("T")
 _TRANSIENT = frozenset(("store_unavailable", "store_error", "store_conflict", "not_ready"))
+_EVENT_STATUSES = {"unauthenticated": 401, "forbidden": 403, "not_found": 404}
+"""An error event has only a code. Those that aren't listed are failures of the server."""
 
 
 class Core:
@@ -132,7 +134,7 @@ def read(event: wire.Event) -> Output | End:
     if event.name == "end":
         return End(run=wire.decode_event(event, Run))
     problem = wire.decode_event(event, Problem)
-    status = 401 if problem.code == "unauthenticated" else 503
+    status = _EVENT_STATUSES.get(problem.code, 503)
     raise api_error(status, msgspec.json.encode(problem))
 
 

@@ -291,7 +291,7 @@ class Secrets:
         """
         body: dict[str, Any] = {"value": value}
         if hosts is not None:
-            body["hosts"] = [*hosts]
+            body["hosts"] = [hosts] if isinstance(hosts, str) else [*hosts]
         return self._core.data(Ask("secrets_set", name, {"project": project}, body), Secret)
 
     def rotate(self, name: str, value: str, *, project: ProjectRef | None = None) -> Secret:
