@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 SHUTDOWN_TIMEOUT_S = 1.0
 """How many seconds a client has to confirm that the connection ends."""
 
-Stamp = tuple[tuple[int, int, int] | None, ...]
+Stamp = tuple[tuple[int, ...] | None, ...]
 
 
 class Certificate:
@@ -53,12 +53,13 @@ class Certificate:
         return tuple(_stamp(path) for path in (self._cert, self._key))
 
 
-def _stamp(path: Path) -> tuple[int, int, int] | None:
+def _stamp(path: Path) -> tuple[int, ...] | None:
     try:
         status = path.stat()
     except OSError:
         return None
-    return status.st_ino, status.st_size, status.st_mtime_ns
+    # A file can become readable without new content: ctime changes with its owner or its ACL.
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_mode
 
 
 def certificate_of(server: Server, directory: str) -> Certificate | None:

@@ -80,3 +80,22 @@ def test_a_renewed_certificate_is_used_once_both_files_fit(made, tmp_path, caplo
 )
 def test_an_api_that_others_reach_without_tls_is_warned_about(server, warns):
     assert ("without TLS" in unencrypted(server)) == warns
+
+
+def test_a_renewed_key_is_used_once_it_is_readable(made, tmp_path, monkeypatch):
+    cert = shutil.copy(made / "server.pem", tmp_path / "a.pem")
+    key = shutil.copy(made / "server.key", tmp_path / "a.key")
+    certificate = Certificate(cert, key)
+    first = certificate.context()
+    shutil.copy(made / "node.pem", cert)
+    shutil.copy(made / "node.key", key)
+    key.chmod(0)
+
+    def refuse(*_):
+        raise ConfigError("permission denied")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("everbell.serving.tls._read_pem", refuse)  # root can read every file
+        assert certificate.context() is first
+    key.chmod(0o600)
+    assert certificate.context() is not first
