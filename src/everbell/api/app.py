@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext
 from functools import cache, partial
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from msgspec.structs import replace
 from starlette.applications import Starlette
@@ -65,13 +66,13 @@ def create_app(
 
     async def refuse(request: Request, error: Exception) -> Response:
         request_id = _request_id(services, request)
-        trimmed_path = "/" + request.url.path.strip("/")
-        if request.url.path.endswith("/") and trimmed_path != "/":
+        path = quote(request.scope["path"])
+        trimmed_path = "/" + path.strip("/")
+        if path.endswith("/") and trimmed_path != "/":
             # Without a host, because a client can send any name as the host.
-            query = f"?{request.url.query}" if request.url.query else ""
-            return _finish(
-                Response(status_code=307, headers={"location": trimmed_path + query}), request_id
-            )
+            query = request.scope["query_string"].decode("latin-1")
+            location = f"{trimmed_path}?{query}" if query else trimmed_path
+            return _finish(Response(status_code=307, headers={"location": location}), request_id)
         answered("other", "unknown", 404)
         return _finish(_refusal(request, _routing_error(request, error), request_id), request_id)
 

@@ -11,6 +11,8 @@ from starlette.responses import Response
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, no_content
 from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.fields import MAX_SCHEDULE
+from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.serving.problems import NotReady
 from everbell.shapes.overview import HeldBackOut, HoldEffectOut
 from everbell.shapes.records import (
@@ -182,20 +184,22 @@ async def preview_schedule(call: Call) -> Response:
     body = await call.body(PreviewIn)
     problems: list[FieldProblem] = []
 
-    def instant(name: str, text: str | None) -> int | None:
+    def instant(name: str, text: str | None, zone: str) -> int | None:
         try:
-            return None if text is None else call.time(text, body.timezone)
+            return None if text is None else call.time(text, zone)
         except ValueError as error:
             problems.append(FieldProblem(f"/{name}", str(error), hint=TIME_HINT))
             return None
 
+    # A longer schedule is refused below.
+    bounds_zone = zone_of_weeks(body.schedule[:MAX_SCHEDULE]) or body.timezone
     request = PreviewRequest(
         schedule=body.schedule,
         timezone=body.timezone,
         count=body.n,
-        after_us=instant("after", body.after),
-        start_us=instant("start_at", body.start_at),
-        end_us=instant("end_at", body.end_at),
+        after_us=instant("after", body.after, body.timezone),
+        start_us=instant("start_at", body.start_at, bounds_zone),
+        end_us=instant("end_at", body.end_at, bounds_zone),
         exclude=body.exclude,
         dst=body.dst,
         week_start=body.week_start,

@@ -177,8 +177,8 @@ async def fill_slots(call: Call) -> Response:
     """Run a job for past slots that have no successful run."""
     job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
     body = await call.body(BackfillIn)
-    from_us = _instant(call, job, "/from", body.from_)
-    to_us = _instant(call, job, "/to", body.to)
+    from_us = _instant(call, job, "/from", body.from_, past=True)
+    to_us = _instant(call, job, "/to", body.to, past=True)
     request = backfill.BackfillRequest(
         from_us=from_us,
         to_us=to_us,
@@ -239,10 +239,10 @@ async def _skipped(call: Call, job: Job, request: SkipRequest) -> Response:
     return answer(views.skipped(skipped), 201, etag(skipped.job.version))
 
 
-def _instant(call: Call, job: Job, pointer: str, text: str) -> int:
+def _instant(call: Call, job: Job, pointer: str, text: str, *, past: bool = False) -> int:
     """Return a time of a body, in the job's zone unless it names one. Raises ValidationError."""
     try:
-        return call.time(text, job.definition.timezone)
+        return call.time(text, job.definition.timezone, past=past)
     except ValueError as error:
         problem = FieldProblem(pointer, str(error), hint=TIME_HINT)
         raise ValidationError("a time can't be read", problems=(problem,)) from None

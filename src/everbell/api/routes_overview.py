@@ -40,6 +40,7 @@ from everbell.shapes.overview import (
 from everbell.shapes.report import ReportOut
 from everbell.shapes.times import iso
 from everbell.usecases import holds
+from everbell.usecases.context import as_key
 from everbell.usecases.health import overview, status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.changes import Changes
@@ -198,7 +199,7 @@ async def get_ledger(call: Call) -> Response:
 async def _named_jobs(call: Call) -> list[Job] | None:
     if (text := call.typed("jobs")) is None:
         return None
-    keys = list(dict.fromkeys(key.strip() for key in text.split(",")))
+    keys = list(dict.fromkeys(as_key(key.strip()) for key in text.split(",")))
     if len(keys) > MAX_ROWS:
         raise ParameterError(f"jobs has {len(keys)} items", hint=f"at most {MAX_ROWS}")
     return [await jobs.get(call.services, call.actor, key, call.typed("project")) for key in keys]

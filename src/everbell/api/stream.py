@@ -23,6 +23,9 @@ RECHECK_S = 1.0
 KEEP_ALIVE_S = 15.0
 """Interval for comments that keep idle streams open, because proxies close silent connections."""
 
+LOOK_BACK_BYTES = 65_536
+"""How far back a character may begin, because the other stream can write between its bytes."""
+
 
 async def plain(services: Services, run: Run, attempt: int, offset: int) -> AsyncIterator[bytes]:
     """Yield an attempt's output from a byte offset on."""
@@ -48,12 +51,12 @@ async def follow(
     """
     services = call.services
     attempt, offset = start
-    decoders = _Decoders()
     silent_s = 0.0
     unchecked_s = 0.0
     # Servers send the headers with the first bytes, so send some before there is output.
     yield b": following\n\n"
     try:
+        decoders = await _decoders_at(services, run, attempt, offset)
         while True:
             # Read the state before the output, so that the output of an ended run is complete.
             run = await runs.get(services, call.actor, run.id)
@@ -96,6 +99,17 @@ class _Decoders:
         """Return the complete text so far; invalid UTF-8 becomes U+FFFD."""
         decoder = self._by_stream.setdefault(stream, self._make(errors="replace"))
         return decoder.decode(data)
+
+
+async def _decoders_at(services: Services, run: Run, attempt: int, offset: int) -> _Decoders:
+    """Return decoders that have the first bytes of a character that continues after the offset."""
+    decoders = _Decoders()
+    if offset == 0:
+        return decoders
+    for chunk in await runs.output(services, run, attempt, max(0, offset - LOOK_BACK_BYTES)):
+        if chunk.offset < offset:
+            decoders.decode(chunk.stream, chunk.data[: offset - chunk.offset])
+    return decoders
 
 
 async def _events(

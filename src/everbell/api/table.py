@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 from starlette.responses import Response
@@ -31,7 +32,13 @@ from everbell.api.openapi import document
 @Endpoint("GET /openapi.json", "openapi", None, answer=dict[str, Any])
 async def openapi(_: Call) -> Response:
     """Describe this API (OpenAPI 3.1)."""
-    return raw_answer(document(ENDPOINTS))
+    return raw_answer(_description())
+
+
+@cache
+def _description() -> bytes:
+    """Build the description once: that takes 50 ms, and its route has no login or rate limit."""
+    return document(ENDPOINTS)
 
 
 _MODULES = (

@@ -170,7 +170,7 @@ def _bad_json(body: bytes, subject: str, message: str) -> JsonError:
         before = body[:offset]
         line = before.count(b"\n") + 1
         line_start = before.rfind(b"\n") + 1
-        column = offset - line_start + 1
+        column = len(before[line_start:].decode(errors="replace")) + 1
         where = f" at line {line}, column {column}"
         if body.startswith((b"NaN", b"Infinity"), offset):  # Python's `json.dumps` writes these
             hint = "JSON has no NaN or Infinity; send a finite number"

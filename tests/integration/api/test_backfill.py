@@ -115,3 +115,13 @@ async def test_a_note_says_that_a_node_catches_up_the_latest_slot(world):
     assert (len(got.data["slots"]), got.data["waiting"]) == (5, 1)
     assert "left out 1 slot" in got.json()["notes"][0]
     assert (await world.local.get("/verify?from=3m")).data["slots"] == 3
+
+
+async def test_a_time_of_day_is_the_last_one(world):
+    job = await world.job()
+    world.clock.us += 3600 * 1_000_000
+    path = f"/jobs/{job['id']}/backfill"
+    short = await world.local.post(path, {"from": "03:00", "to": "03:20", "dry_run": True})
+    whole = {"from": "2026-02-02T03:00:00Z", "to": "2026-02-02T03:20:00Z", "dry_run": True}
+    assert short.status == 200
+    assert short.data == (await world.local.post(path, whole)).data

@@ -407,3 +407,15 @@ async def test_a_variable_with_the_name_of_a_field_cannot_become_an_object(world
     job = await world.job(action={"kind": "command", "argv": ["true"], "env": {name: "x"}})
     refused = await world.local.patch(f"/jobs/{job['id']}", {"action": {"env": {name: {}}}})
     assert refused.status == 422, refused.text
+
+
+@pytest.mark.parametrize("name", ["%E6%97%A5", "a%2541", "a%20b", "a%23b"])
+async def test_a_redirect_keeps_a_name_escaped(memory_world, name):
+    answer = await memory_world.local.get(f"/jobs/{name}/?project=a%20b")
+    assert answer.headers["location"] == f"/jobs/{name}?project=a%20b"
+
+
+async def test_the_description_is_built_once(memory_world, monkeypatch):
+    first = await memory_world.anyone.get("/openapi.json")
+    monkeypatch.delattr("everbell.api.table.document")
+    assert (await memory_world.anyone.get("/openapi.json")).body == first.body

@@ -240,3 +240,15 @@ async def test_a_restored_alert_warns_of_a_name_that_is_gone(world):
     await world.local.patch("/jobs/dump", {"name": "backup"})
     restored = await world.local.post("/jobs/ops/restore", {"version": 1, "with_action": True})
     assert "names the job `dump`, which doesn't exist" in restored.text
+
+
+async def test_the_ledger_takes_a_number_as_an_id(world):
+    job = await world.job()
+    await world.job(name=str(job["id"]))
+    [row] = await read(world.local, f"/ledger?jobs={job['id']}&project=default")
+    assert row["job_id"] == job["id"]
+
+
+async def test_a_period_may_begin_on_the_last_day_of_the_calendar(world):
+    await world.job()
+    assert (await world.local.get("/next-runs?from=9999-12-31")).status == 200

@@ -361,3 +361,15 @@ async def test_followers_are_bounded_and_their_seats_come_free(world):
     assert seen[0].status == 429
     assert int(seen[0].headers["retry-after"]) >= 1
     assert (await local.get(f"/runs/{run.id}/output?follow=1")).status == 200
+
+
+async def test_follow_resumes_within_a_character(world):
+    run = await started(world, await world.job())
+    await write(world, run, 0, "grün".encode()[:3])
+    await write(world, run, 3, "grün".encode()[3:])
+    await end(world, run)
+    path = f"/runs/{run.id}/output?follow=1"
+    _, position, first = events((await world.local.get(path)).body)[0]
+    resumed = await world.local.get(path, headers={"last-event-id": position})
+    _, _, second = events(resumed.body)[0]
+    assert first["text"] + second["text"] == "grün"

@@ -201,3 +201,11 @@ async def test_a_preview_reports_invalid_fields(world, fields, pointer):
     refused = await world.local.post("/schedules/preview", {"schedule": "@daily", **fields})
     assert refused.status == 422, refused.text
     assert refused.json()["errors"][0]["pointer"] == pointer
+
+
+async def test_a_preview_counts_the_same_weeks_as_a_job(memory_world):
+    schedule = "CRON_TZ=America/Los_Angeles every 2 weeks on Monday at 09:00"
+    fields = {"schedule": schedule, "start_at": "2026-03-03"}
+    job = await memory_world.job(**fields)
+    preview = (await memory_world.local.post("/schedules/preview", fields)).data
+    assert preview["next"][0]["at"] == job["next_run"]

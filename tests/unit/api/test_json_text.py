@@ -70,3 +70,8 @@ def test_only_a_few_numbers_may_be_slow_to_read(number):
     assert decode_json(json.dumps(few).encode()) == few
     with pytest.raises(LimitError, match="201 numbers"):
         decode_json(json.dumps({"data": [*few, number]}).encode())
+
+
+def test_the_column_of_an_error_counts_characters():
+    with pytest.raises(JsonError, match="line 1, column 8:"):
+        decode_json('["日本語" x]'.encode())

@@ -11,6 +11,7 @@ from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
 from everbell.domain.job import US, Job, Record
 from everbell.domain.records import Hold
+from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.explain import mark_slots
 from everbell.ports.store import JobFilter, RunFilter
 from everbell.usecases import holds
@@ -89,7 +90,7 @@ async def in_period(services: Services, actor: Actor, request: Request) -> NextR
     actor.require("read")
     now_us = services.clock.now_us()
     from_us = max(request.from_us or 0, now_us + 1)
-    to_us = from_us + DAY_US if request.to_us is None else request.to_us
+    to_us = min(from_us + DAY_US, MAX_US) if request.to_us is None else request.to_us
     if to_us < from_us:
         start = "now" if to_us <= now_us else "the start of the period"
         raise ValidationError.of(FieldProblem("/to", f"is before {start}", hint="use a later time"))
