@@ -59,7 +59,7 @@ async def test_only_a_stored_job_keeps_a_schedule_without_a_weekday(world, monke
     refused = await world.local.post("/schedules/preview", {"schedule": text})
     assert (refused.status, "the weekday is missing" in refused.text) == (422, True)
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("everbell.usecases.jobs.jobs.check_new_text", lambda _: None)
+        earlier_release.setattr("everbell.usecases.jobs.drafts.check_new_text", lambda _: None)
         job = await world.job(schedule=text, override="0 9 * * *")
     changed = (await world.local.patch(f"/jobs/{job['id']}", {"override": "0 8 * * *"})).data
     assert (changed["schedule"], changed["next_run"][11:16]) == (text, "08:00")
