@@ -76,7 +76,11 @@ def match(ping: Ping, runs: Sequence[ReportedRun], upcoming: ReportedRun | None)
     # 1. The end and the output of a run that has reported its start.
     started = [run for run in candidates if run.is_started]
     if ping.rid:
-        started = [run for run in started if run.pings[0].rid == ping.rid] or started
+        if _was_given_up(ping.rid, candidates):
+            return Match(None)  # its late result says nothing about the next run
+        named = [run for run in started if run.pings[0].rid == ping.rid]
+        unnamed = [run for run in started if not run.pings[0].rid]
+        started = named or unnamed
     if started and ping.kind != "start":
         return Match(started[0].key)
     # 2. The latest run that waits for a report. Earlier runs than the last reported one were
@@ -89,14 +93,24 @@ def match(ping: Ping, runs: Sequence[ReportedRun], upcoming: ReportedRun | None)
     # 3. A repeated request, or a ping a little before the planned time. If runs follow one another
     #    closely, the ping belongs to the nearest.
     near_us = EARLY_US
-    last_us = next((run.key.slot_us for run in runs if run.trigger in PLANNED), None)
-    if upcoming is not None and last_us is not None:
-        near_us = min(near_us, (upcoming.key.slot_us - last_us) // 2)
+    if upcoming is not None:
+        gaps_us = (upcoming.key.slot_us - run.key.slot_us for run in runs if run.trigger in PLANNED)
+        # A slot after the upcoming one has a run if a person has skipped it in advance.
+        near_us = min([near_us, *(gap_us // 2 for gap_us in gaps_us if gap_us > 0)])
     if key := _repeated(ping, candidates, min(REPEAT_US, near_us)):
         return Match(key, is_repeat=True)
     if upcoming is None or upcoming.pings or upcoming.key.slot_us - ping.at_us > near_us:
         return Match(None)
     return Match(upcoming.key)
+
+
+def _was_given_up(rid: str, runs: Sequence[ReportedRun]) -> bool:
+    """Return whether the latest run that began with this ``rid`` has ended without its result."""
+    for run in runs:
+        if run.pings and run.pings[0].rid == rid:
+            has_result = any(ping.kind in {"success", "fail"} for ping in run.pings)
+            return not run.is_started and not has_result
+    return False
 
 
 def _repeated(ping: Ping, runs: Sequence[ReportedRun], within_us: float = inf) -> RunKey | None:

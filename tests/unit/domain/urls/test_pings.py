@@ -100,3 +100,25 @@ def test_a_repeated_request_changes_nothing(runs, upcoming):
     first = runs[0] if runs else upcoming
     assert match(ping(NOW + 11 * US), runs, upcoming) == Match(first.key, is_repeat=True)
     assert not match(ping(NOW + 11 * US, "fail"), runs, upcoming).is_repeat
+
+
+def test_an_end_whose_start_was_lost_does_not_end_the_run_of_another_rid():
+    waiting = planned(NOW + MINUTE)
+    end = ping(NOW + MINUTE + 5, rid="b")
+    assert match(end, [waiting, BEGUN], None) == Match(waiting.key)
+    assert match(end, [BEGUN], None) == Match(None)
+    unnamed = planned(NOW, ping(NOW, "start"))
+    assert match(end, [unnamed], None) == Match(unnamed.key)
+
+
+@pytest.mark.parametrize("pings", [(), (ping(NOW + DAY, "start", rid="b"),)])
+def test_the_end_of_a_run_that_timed_out_does_not_count_for_the_next(pings):
+    timed_out = planned(NOW, *BEGUN.pings, ping(NOW + MINUTE, "none"), is_open=False)
+    runs = [planned(NOW + DAY, *pings), timed_out]
+    assert match(ping(NOW + DAY + 5, rid="a"), runs, None) == Match(None)
+
+
+def test_a_slot_that_is_skipped_in_advance_changes_nothing_for_earlier_ones():
+    skipped = planned(NOW + 7 * DAY, is_open=False)
+    assert match(ping(NOW - US), [skipped], TONIGHT) == Match(TONIGHT.key)
+    assert match(ping(NOW + MINUTE + US), [skipped, DONE], TOMORROW).is_repeat
