@@ -146,8 +146,9 @@ async def skip_slot(visit: Visit) -> Response:
         )
         done = await skipping.skip(visit.services, visit.actor, job, request)
         message = f"Skipped {job.name} at {visit.times.clock(done.row.key.slot_us)}"
-        instead = f"; it runs at {visit.times.clock(at_us)} instead" if at_us else ""
-        return visit.done(message + instead, "jobs", job.id)
+        if done.run is not None:
+            message += f"; it runs at {visit.times.clock(done.run.key.slot_us)} instead"
+        return visit.done(message, "jobs", job.id)
 
     words = (f"Skip the next run of {job.name}", "Later runs start as planned.", "Skip the run")
     instead = Field("at", "Run instead at", hint="Optional: now, 18:00, or tomorrow 09:00.")

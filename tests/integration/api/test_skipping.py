@@ -153,3 +153,11 @@ async def test_a_hold_for_a_time(world):
 async def test_a_time_that_holds_nothing_is_refused(world, body, pointer):
     got = await world.local.post("/holds", {"scope": "all", **body})
     assert (got.status, got.json()["errors"][0]["pointer"]) == (422, pointer)
+
+
+async def test_a_slot_that_is_already_skipped_can_not_be_moved(world):
+    url = f"/jobs/{(await world.job())['id']}"
+    await world.local.post(f"{url}/skip-next")
+    refused = await world.local.post(f"{url}/run-instead", {"slot": NEXT})
+    assert refused.status == 409
+    assert "already skipped" in refused.json()["detail"]

@@ -54,7 +54,7 @@ async def skip(services: Services, actor: Actor, job: Job, request: SkipRequest)
     """Skip a planned run. Skipping the same slot again changes nothing.
 
     Raises ValidationError for an invalid slot or time, ConflictError if there is nothing to skip or
-    the run has been claimed, and VersionMismatch.
+    move, or the run has been claimed, and VersionMismatch.
     """
     actor.require("write")
     now_us = services.clock.now_us()
@@ -80,7 +80,14 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     rows = {run.key.slot_us: run for run in await services.store.list_runs(where, AHEAD_MAX)}
     slot_us = await services.offload.run(_slot_to_skip, job, schedule, request, rows, now_us)
     if slot_us in rows:
-        return Skipped(job, rows[slot_us], await _replacement(services, rows[slot_us]))
+        row = rows[slot_us]
+        replacement = await _replacement(services, row)
+        if request.instead and replacement is None:
+            raise ConflictError(
+                f"run {row.id} is already skipped, so it can't be moved",
+                hint="request another run: `everbell job run NAME --at TIME`",
+            )
+        return Skipped(job, row, replacement)
     key = RunKey(slot_us, job.id)
     instead = None
     instead_key = None
