@@ -14,7 +14,7 @@ from uuid import UUID, uuid5
 import msgspec
 
 from everbell.core.lookup import all_jobs
-from everbell.domain.agents.agents import node_runs
+from everbell.domain.agents.agents import is_online, node_runs
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     ConflictError,
@@ -84,12 +84,9 @@ async def update_copies(
     is_settled = versions == settled
     nodes = await _nodes_for(services.store, bound, is_settled=is_settled) if templates else []
     latest = _machines(nodes)
+    workers = _deciding_workers(nodes, services.clock.now_us())
     for template in templates.values():
-        machines = {
-            host: node.labels
-            for host, node in latest.items()
-            if node_runs(node, template.definition, template.project_id)
-        }
+        machines = _machines_for(template, workers)
         for host, definition in wanted_copies(template, machines).items():
             copy = unmatched.pop((template.id, definition.run_on), None)
             try:
@@ -97,8 +94,10 @@ async def update_copies(
                 if _may_have_returned(updated, settled or {}, services.clock.now_us()):
                     await retiring.catch_up(services, template, updated)
             except (ConflictError, NotFoundError) as error:
-                # Another node has updated it, or another job has this name.
-                log.debug("%s: %s", definition.name, error.message)
+                if await _is_name_taken(services.store, template, definition.name):
+                    refused.append((template, definition.name, error))
+                else:  # another node has updated it
+                    log.debug("%s: %s", definition.name, error.message)
             except UserError as error:
                 refused.append((template, definition.name, error))
     machineless = [copy for copy in unmatched.values() if copy.copy_of in templates]
@@ -116,6 +115,14 @@ async def update_copies(
         settled.clear()
         settled.update(versions)
     return refused
+
+
+async def _is_name_taken(store: Store, template: Job, name: str) -> bool:
+    """Return whether an unrelated job has the name that a copy needs."""
+    namesakes = await store.named_jobs([(template.project_id, name)])
+    return any(
+        job.project_id == template.project_id and job.copy_of != template.id for job in namesakes
+    )
 
 
 def _host_of(copy: Job) -> str:
@@ -137,11 +144,10 @@ async def _end_runs(
         return
     # Read all nodes, and only now: the caller may have left out a machine that is merely off, and
     # a machine may have returned since.
-    latest = _machines(await services.store.list_nodes())
+    workers = _deciding_workers(await services.store.list_nodes(), services.clock.now_us())
     for copy in copies:
         template = templates[copy.copy_of]
-        node = latest.get(_host_of(copy))
-        if node is None or not node_runs(node, template.definition, template.project_id):
+        if _host_of(copy) not in _machines_for(template, workers):
             own_runs = [run for run in queued if run.key.job_id == copy.id]
             with contextlib.suppress(NotFoundError):  # the copy has just been deleted
                 await retiring.end_runs(services, copy, own_runs)
@@ -213,6 +219,25 @@ def _machines(nodes: Iterable[Node]) -> dict[str, Node]:
     )
     return {
         host_in(node.labels): node for node in ordered if "worker" in node.roles and node.labels
+    }
+
+
+def _deciding_workers(nodes: Sequence[Node], now_us: int) -> list[Node]:
+    """Return the nodes whose labels count: the latest of each machine, and all that are running.
+
+    Nodes on one machine can have different labels, and take turns at having the latest heartbeat.
+    """
+    workers = [node for node in nodes if "worker" in node.roles and node.labels]
+    running = [node for node in workers if node.is_up and is_online(node, now_us)]
+    return [*running, *_machines(nodes).values()]
+
+
+def _machines_for(template: Job, workers: Iterable[Node]) -> dict[str, tuple[str, ...]]:
+    """Return the labels of the machines that get a copy of a job, by host name."""
+    return {
+        host_in(node.labels): node.labels
+        for node in workers
+        if node_runs(node, template.definition, template.project_id)
     }
 
 

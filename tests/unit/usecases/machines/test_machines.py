@@ -223,3 +223,21 @@ async def test_copies_are_released_together_with_their_job(services):
     selected = [*await jobs.copies(services, job), job]
     results = await batches.release(services, LOCAL, selected, "skip")
     assert [result.error for result in results] == [None] * 3
+
+
+async def test_a_machine_keeps_its_copy_while_one_of_its_nodes_has_the_label(services):
+    await made(services, run_on="each role=db")
+    await update_copies(services)
+    run = await runs.trigger(services, (await listed(services))["a@db1"])
+    now_us = services.clock.now_us()
+    second = node("second", lease=now_us + 6_000_000, host="db1", labels=labels_of("db1", ()))
+    await services.store.heartbeat(msgspec.structs.replace(second, heartbeat_us=now_us + 1))
+    await update_copies(services)
+    assert (await listed(services))["a@db1"].enabled
+    assert (await services.store.get_run(run.key)).state == "queued"
+
+
+async def test_a_copy_whose_name_is_taken_is_reported(services):
+    await made(services, name="a@db1", run_on="")
+    await made(services)
+    assert [name for _, name, _ in await update_copies(services)] == ["a@db1"]
