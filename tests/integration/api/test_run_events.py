@@ -1,5 +1,10 @@
 """Which states of runs the subscribers of the control bus receive."""
 
+from unittest.mock import Mock
+
+import pytest
+
+from everbell.domain.errors import StoreError
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.runs import events
 from everbell.usecases.runs.events import RunEvents, Subscriber
@@ -108,3 +113,35 @@ async def test_old_runs_are_read_only_now_and_then(memory_world, monkeypatch):
     monkeypatch.setattr(store, "list_runs", counted)
     await followed(world, [Subscriber(LOCAL, None, lambda _: None)], *[nothing] * 39)
     assert len(read) == 2, "10 seconds, with a sweep every 5"
+
+
+@pytest.mark.parametrize("disturbance", ["outage", "subscriber"])
+async def test_the_end_of_an_old_run_is_not_lost(memory_world, monkeypatch, disturbance):
+    world = memory_world
+    job = await world.job()
+    run_id = (await world.local.post(f"/jobs/{job['id']}/runs")).data["id"]
+    world.clock.us += 60_000_000
+    lines = []
+    subscriber = Subscriber(LOCAL, None, lines.append)
+    feed = RunEvents(world.services)
+    feed.add(subscriber)
+    get_run = world.store.get_run
+
+    async def cancel():
+        await world.local.post(f"/runs/{run_id}/cancel")
+        if disturbance == "outage":
+            monkeypatch.setattr(world.store, "get_run", Mock(side_effect=StoreError("down")))
+        else:
+            other = Subscriber(LOCAL, None, Mock())
+            feed.add(other)
+            feed.remove(other)
+
+    async def recover():
+        monkeypatch.setattr(world.store, "get_run", get_run)
+
+    async def end():
+        feed.remove(subscriber)
+
+    world.clock.on_sleep = [cancel, recover, end]
+    await feed._polling
+    assert [run.state for run in lines] == ["queued", "cancelled"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable
 from typing import NamedTuple
@@ -31,6 +30,8 @@ FOLLOWED = 100
 """How many runs that are no longer active are fetched individually in each poll."""
 REMEMBERED = 10 * WINDOW
 MAX_SUBSCRIBERS = 100
+_UNSENT = ("", 0)
+"""A state and attempt that no run has, so the run is followed and sent again."""
 
 
 class Subscriber(NamedTuple):
@@ -66,14 +67,13 @@ class RunEvents:
         if self._polling is None or self._polling.done():
             self._since_us = self._services.clock.now_us()
             self._polled_us = self._since_us
+            self._states.clear()
             self._polling = asyncio.get_running_loop().create_task(self._poll())
         self._subscribers.append(subscriber)
         # Active runs count as changed, so the other subscribers receive them again.
-        self._states = {
-            key: (state, attempt)
-            for key, (state, attempt) in self._states.items()
-            if state in FINAL
-        }
+        for key, (state, _) in self._states.items():
+            if state not in FINAL:
+                self._states[key] = _UNSENT
 
     def remove(self, subscriber: Subscriber) -> None:
         """Send nothing more."""
@@ -121,10 +121,11 @@ class RunEvents:
             if state not in FINAL and key not in runs_by_key
         ]
         for key in unlisted[:FOLLOWED]:
-            state = states.pop(key)
-            with contextlib.suppress(NotFoundError):  # its job was deleted
+            states[key] = states.pop(key)  # at the end, so that the next poll reads others
+            try:
                 runs_by_key[key] = await store.get_run(key)
-                states[key] = state  # at the end, so that the next poll reads others
+            except NotFoundError:  # its job was deleted
+                del states[key]
         return list(runs_by_key.values())
 
     def _knows(self, run: Run) -> bool:
