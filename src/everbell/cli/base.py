@@ -482,6 +482,8 @@ def _show_help(ctx: click.Context, group: LazyGroup, words: Iterable[str]) -> No
             raise group.unknown(ctx, word)
         ctx = click.Context(child, parent=ctx, info_name=word)
         command = child
+        if isinstance(child, LazyGroup):
+            group = child
     ctx.meta[_IS_SHORT] = False
     click.echo(command.get_help(ctx))
     raise click.exceptions.Exit(EXIT_OK)

@@ -68,8 +68,11 @@ def print_answer(
         print_yaml(data)
     elif form in {"id", "name"}:
         fallback = "id" if form == "name" else "name"
+        paths = dict(columns)
+        # Without an id or a name, a row is known by its column of ids, or else by its first column.
+        path = paths.get("ID") or next(iter(paths.values()), "")
         for row in rows:
-            click.echo(str(row.get(form) or row.get(fallback)))
+            click.echo(str(row.get(form) or row.get(fallback) or cell(pick(row, path))))
     elif form == "csv":
         _print_csv(csv_columns(columns), rows)
     elif not sys.stdout.isatty():
@@ -307,7 +310,10 @@ def local_time(text: str, zone: str | None) -> str:
     """Return an ISO time as people write it, in a time zone (UTC); other texts stay."""
     if not _ISO.fullmatch(text):
         return text
-    at = datetime.fromisoformat(text).astimezone(zone_or_utc(zone))
+    try:
+        at = datetime.fromisoformat(text).astimezone(zone_or_utc(zone))
+    except (ValueError, OverflowError):  # a person's text that only looks like a time
+        return text
     return f"{at:%Y-%m-%d %H:%M:%S} {at.tzname()}"
 
 
@@ -320,10 +326,7 @@ def with_short_times(message: str, zone: str) -> str:
     """Return a message with its ISO times as ``short_time`` writes them, except in `commands`."""
 
     def shorten(time: re.Match[str]) -> str:
-        try:
-            return short_time(time[0], zone)
-        except (ValueError, OverflowError):  # part of a person's note
-            return time[0]
+        return short_time(time[0], zone)
 
     parts = message.split("`")
     parts[::2] = [_ISO.sub(shorten, prose) for prose in parts[::2]]
@@ -345,7 +348,7 @@ def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str])
         times_by_row = {
             row: datetime.fromisoformat(line[column]).astimezone(zone_or_utc(zone_of[row]))
             for row, line in enumerate(grid)
-            if _ISO.fullmatch(line[column])
+            if local_time(line[column], zone_of[row]) != line[column]  # it is a valid time
         }
         zone_names = {at.tzname() for at in times_by_row.values()}
         today = {row: _now(zone_of[row]).date() for row in times_by_row}

@@ -7,7 +7,7 @@ import shlex
 import click
 
 from everbell.cli.base import Command
-from everbell.cli.messages import UsageError
+from everbell.cli.messages import UsageError, say
 
 
 class TakesCommand(Command):
@@ -15,7 +15,8 @@ class TakesCommand(Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the arguments. Raises UsageError where options of the program would be taken."""
-        position = self._program(args)
+        is_completing = ctx.resilient_parsing
+        position = None if is_completing else self._program(args)
         if position is not None:
             program = args[position]
             hint = f"as in: {ctx.command_path} {shlex.join(args[:position])} -- {program} ..."
@@ -26,7 +27,10 @@ class TakesCommand(Command):
         return super().parse_args(ctx, args)
 
     def _program(self, args: list[str]) -> int | None:
-        """Return where a program begins that has options and no ``--`` in front of it."""
+        """Return where a program begins that has options and no ``--`` in front of it.
+
+        Prints a warning if the program begins in front of a ``--``.
+        """
         flags = {
             name: param for param in self.params for name in (*param.opts, *param.secondary_opts)
         }
@@ -45,4 +49,9 @@ class TakesCommand(Command):
             elif not word.startswith("-"):
                 positions.append(index)
             index += 1
+        if len(positions) > 1 and index < len(args):
+            say(
+                f"warning: the command begins with `{args[positions[1]]}`, in front of `--`;"
+                " if that belongs to an option, put the option's value in quotes"
+            )
         return None

@@ -123,3 +123,8 @@ def test_such_a_spelling_stores_what_the_listed_one_stores(ready, unlisted, list
         job = json.loads(ready.out)["data"]
         stored.append([job[field] for field in ("schedule", "override", "timezone")])
     assert stored[0] == stored[1]
+
+
+def test_help_suggests_a_command_of_the_named_group(cli):
+    assert cli("help", "job", "enabel") == 2
+    assert "did you mean `everbell job enable`" in cli.err

@@ -84,15 +84,16 @@ def action_body(options: dict[str, Any], argv: tuple[str, ...], *, partial: bool
     settings: dict[str, Any] = {
         "headers": read_pairs("--header", options.get("headers"), ":"),
         "method": str(options.get("method") or "").upper(),
-        **{name: options.get(name) for name in ("batch", "interpreter", "grace", "cwd", "user")},
+        **{name: options.get(name) for name in ("batch", "interpreter", "cwd", "user")},
         "umask": options.get("umask"),
         "env": read_pairs("--env", options.get("env"), "="),
     }
     settings = {name: value for name, value in settings.items() if value}
     if (body := options.get("body")) is not None:
         settings["body"] = read_text(body[1:], PART_OF_JOB) if body.startswith("@") else body
-    if options.get("keep_background") is not None:
-        settings["keep_background"] = options["keep_background"]
+    for name in ("grace", "keep_background"):  # 0 and False are values too
+        if options.get(name) is not None:
+            settings[name] = options[name]
     if not kinds and settings and not partial:
         option = next(iter(settings)).replace("headers", "header").replace("_", "-")
         hint = "add --http URL, --script FILE or -- COMMAND"
@@ -139,17 +140,22 @@ def keep_place(body: dict[str, Any], stored: dict[str, Any], *, leaves: bool) ->
         action.setdefault("argv", stored["argv"])
 
 
-def use_full_paths(body: dict[str, Any]) -> None:
+def use_full_paths(body: dict[str, Any], stored: dict[str, Any]) -> None:
     """Make relative paths of programs and directories absolute: runs start somewhere else.
 
     Prints a note if an argument names a file of this directory, which the command won't find.
+    ``stored`` is the job that ``body`` changes; it is empty for a new job.
     """
-    for action in (body.get("action"), body.get("check")):
+    for field in ("action", "check"):
+        action = body.get(field)
         if not action or action.get("kind") == "container":
             continue
         if cwd := action.get("cwd"):
             action["cwd"] = os.path.abspath(cwd)  # noqa: PTH100 - keeps a symbolic link
             continue
+        stored_action = stored.get(field) or {}
+        if stored_action.get("cwd") and stored_action["kind"] != "container":
+            continue  # paths are relative to the directory that the action keeps
         argv = action.get("argv") or [""]
         # `Path` would raise an error for a word that is too long for a file name, or that leads
         # through a directory without permission. `os.path` answers that there is no such file.

@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
@@ -297,7 +298,7 @@ def create(
         body["enabled"] = False
     api = connect(state(), changes=True)
     if api.is_local:
-        use_full_paths(body)
+        use_full_paths(body, {})
     schedule_note = _with_schedule(api, body, project, {})
     answer = api.call("jobs_create", body=body)
     show_changed(answer, "created", new_url=True)
@@ -306,11 +307,14 @@ def create(
     elif "timezone" not in body:
         note_default_zone(answer["data"])
     program = (body["action"].get("argv") or [""])[0]
+    if "/" in program and body["action"].get("cwd"):
+        program = str(Path(body["action"]["cwd"], program))
     is_here = api.is_local and body["action"]["kind"] == "command"
     if is_here and program and not shutil.which(program):
         where = "an executable file here" if "/" in program else "in this shell's PATH"
         note(f"`{program}` is not {where}; make sure that the node finds it")
-    if "schedule" not in body and not options["start_url"] and not options["external"]:
+    has_schedule = "schedule" in body or "override" in body
+    if not has_schedule and not options["start_url"] and not options["external"]:
         in_project = project_flag(project, names_default=True)
         say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
     if not options["external"]:
@@ -366,8 +370,8 @@ def edit(
         if not body.get("start_by_url", job.get("start_by_url")):
             raise UsageError(f"job `{job['name']}` has no start URL", hint="add --start-url")
         body["start_url_number"] = job.get("start_url_number", 1) + 1
-    if api.is_local and not job["action"].get("cwd"):
-        use_full_paths(body)
+    if api.is_local:
+        use_full_paths(body, job)
     schedule_note = _with_schedule(api, body, job["project_id"], job)
     changed = api.call("jobs_change", job["id"], body=body)
     url_options = ("new_ping_url", "external", "new_start_url", "start_url")

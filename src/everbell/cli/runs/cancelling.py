@@ -12,6 +12,7 @@ from everbell.cli.runs.future_runs import count_future, without_future
 from everbell.cli.runs.outbox import outbox_of
 from everbell.client.errors import BadRequest, Conflict, Invalid
 from everbell.domain.ledger.marks import STATES
+from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,7 +49,9 @@ def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
         say(f"`{name}` is not running")
     # One of them starts as soon as there is room, which would look as if cancelling had failed.
     if set(_waiting(api, job, limit=len(run_ids) + 1)) - set(run_ids):
-        command = f"everbell run cancel --job {quote(name)} --state queued"
+        command = f"everbell run cancel --job {quote(name)} --state queued" + project_flag(
+            job["project"]
+        )
         note(f"`{name}` has waiting runs; to cancel those: {command}")
     return run_ids
 
@@ -59,7 +62,7 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
     name = job["name"]
     future = count_future(api, {"job": job["id"]}) if job["id"] else None
     if future:
-        command = f"everbell run list --job {quote(name)} --future"
+        command = f"everbell run list --job {quote(name)} --future" + project_flag(job["project"])
         note(f"this doesn't cancel {count(future, 'future run')}; see `{command}`")
     if not run_ids:
         say(f"`{name}` has no waiting runs")

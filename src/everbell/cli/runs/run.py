@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
@@ -27,6 +29,7 @@ from everbell.domain.amounts import size
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.run import State, Trigger
+from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -72,6 +75,7 @@ ONLY_FOR_PEOPLE: list[Column] = [
     ("WORK", "deciding_run"),
 ]
 """In CSV, these would move the columns that ``csv_columns`` appends."""
+_MAY_HAVE_STARTED = ("claimed", "running", "succeeded", "failed", "timed_out", "lost")
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
 _job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
 
@@ -197,6 +201,8 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
 
 def _details(api: Api, run: dict[str, Any]) -> dict[str, Any]:
     """Return a run as `run get` shows it to people, with the names of its node and related runs."""
+    from everbell.client.errors import NotFound
+
     data = _row(run)
     if data["lateness_ms"]:
         data["lateness_ms"] = round(data["lateness_ms"])
@@ -205,7 +211,8 @@ def _details(api: Api, run: dict[str, Any]) -> dict[str, Any]:
         data["node"] = _node_name(api, data["node"])
     data["earlier"] = [_attempt_text(attempt) for attempt in data["attempts"]]
     if data["parent"]:
-        data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
+        with suppress(NotFound):  # its job was deleted, or it has left the history
+            data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
     if data.get("memory_bytes"):
         data["memory_bytes"] = size(data["memory_bytes"])
     is_late = (data["lateness_ms"] or 0) * 1000 > LATE_US
@@ -302,7 +309,7 @@ def _print_logs(
 ) -> None:
     api, chosen_id = _choose(run_id, job_key, project, started=not follow)
     if follow:
-        follow_run(api, chosen_id)
+        follow_run(api, chosen_id, attempt=attempt)
         return
     output = api.output(chosen_id, attempt)
     if not output:
@@ -352,16 +359,28 @@ def _choose(
         return api, run_id if allows_request else _run_id_of(api, run_id)
     assert job_key is not None
     job_id = _id_with_runs(get_job(api, job_key, project))
-    query, _ = without_future(api, {"job": job_id, "limit": 50 if started else 1})
+    query, _ = without_future(api, {"job": job_id, "limit": 50})
     latest = api.call("runs_list", query=query)["data"]
     if not latest:
         hint = f"start one with `everbell job run {job_key}`"
         raise NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
     if started:
-        for run in latest:
-            if run["started_at"] or run["attempt"] > 1:
-                return api, str(run["id"])
-    return api, str(latest[0]["id"])
+        candidates = latest
+        if not any(map(_has_started, latest)):  # many runs can wait behind one that hangs
+            candidates = api.call("runs_list", query=query | {"state": _MAY_HAVE_STARTED})["data"]
+        if started_run := next(filter(_has_started, candidates), None):
+            return api, str(started_run["id"])
+    chosen = next((run for run in latest if not _is_skipped_in_advance(run)), latest[0])
+    return api, str(chosen["id"])
+
+
+def _has_started(run: dict[str, Any]) -> bool:
+    return bool(run["started_at"] or run["attempt"] > 1)
+
+
+def _is_skipped_in_advance(run: dict[str, Any]) -> bool:
+    is_ahead = datetime.fromisoformat(run["slot"]).timestamp() > SystemClock().now_us() / 1e6
+    return is_ahead and run["state"] == "skipped"
 
 
 def _request(api: Api, given_id: str) -> dict[str, Any] | None:
@@ -463,11 +482,11 @@ def _show_run(answer: dict[str, Any], result: str) -> None:
 # --- following a run -----------------------------------------------------------------------------
 
 
-def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
+def follow_run(api: Api, run_id: str, *, report: bool = False, attempt: int | None = None) -> int:
     """Print the output of all attempts as it is written; return the exit code for the result.
 
     EXIT_PENDING if the connection's deadline passes first. With ``report``, the run is printed at
-    the end, in the chosen format, instead of its output.
+    the end, in the chosen format, instead of its output. ``attempt``: print only that one.
     """
     from everbell.client.base import Output
     from everbell.client.errors import AnswerLost, Unreachable
@@ -482,7 +501,7 @@ def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
         for event in api.follow(run_id):
             if not isinstance(event, Output):
                 ended_run = event.run
-            elif not report:
+            elif not report and attempt in {None, event.attempt}:
                 printer.add(event)
     except TimeoutError:
         pass
@@ -532,7 +551,7 @@ class _Printer:
             self._attempt = output.attempt
         stream = sys.stderr if output.stream == "stderr" else sys.stdout
         text = for_terminal(output.text) if stream.isatty() else output.text
-        click.echo(text, nl=False, file=stream)
+        click.echo(text, nl=False, file=stream, color=True)  # or click strips colors in a pipe
         if text:
             self._line_is_open = not text.endswith("\n")
 

@@ -67,7 +67,10 @@ def _url(target: str, project: str | None) -> str:
         hint = "`everbell job get NAME` shows it"
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
-        server = state().server_url or "127.0.0.1:9091"
+        from everbell.client import wire
+
+        server = state().server_url or wire.DEFAULT_URL
+        server = server.rstrip("/").removesuffix(wire.PREFIX)
         if "://" not in server:
             server = f"http://{server}"
         return f"{server}/ping/{target}"

@@ -126,3 +126,34 @@ def test_a_run_shows_what_it_follows_and_what_follows_it(ready):
     assert f"THEN       {key.id} (b, queued)" in ready.out
     assert ready("run", "show", key.id) == 0
     assert f"PARENT     {parent} (a, queued)" in ready.out
+
+
+def test_relative_paths_of_a_job_that_has_a_directory(ready):
+    Path("app").mkdir()
+    Path("app/work").touch(0o755)
+    Path("app/work").write_text("#!/bin/sh\n")
+    assert ready("job", "create", "a", "--cwd", "app", "--", "./work") == 0
+    remarks = ready.err
+    assert ready("job", "edit", "a", "--check", "app/work", "--", "./work", "now") == 0
+    edited = job(ready)
+    assert edited["action"]["argv"] == ["./work", "now"]
+    assert edited["check"]["argv"] == [str(Path.cwd() / "app/work")]
+    assert ready("job", "edit", "a", "--cwd", ".") == 0
+    assert job(ready)["action"]["cwd"] == str(Path.cwd())
+    assert "not an executable" not in remarks
+
+
+def test_a_word_in_front_of_the_dashes_gets_a_warning(ready):
+    assert create(ready, "--schedule", "daily", "at", "02:00") == 0
+    assert "the command begins with `at`" in ready.err
+
+
+def test_an_override_counts_as_a_schedule(ready):
+    assert create(ready, "--override", "@daily") == 0
+    assert "no schedule" not in ready.err
+
+
+def test_a_description_may_look_like_a_time(ready):
+    assert create(ready, "--description", "2026-02-30T00:00:00Z") == 0
+    assert ready("job", "get", "a") == 0
+    assert "2026-02-30T00:00:00Z" in ready.out

@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -11,6 +12,7 @@ from everbell.cli.jobs.job import _status
 from everbell.cli.output import fit_columns
 from everbell.cli.runs import run as run_module
 from everbell.client.base import Output
+from everbell.client.errors import api_error
 from everbell.client.records import Run
 from everbell.client.wire import End
 
@@ -44,7 +46,9 @@ class FakeApi:
         if operation == "runs_list" and query.get("future"):
             return {"data": [], "page": {"total": 0}}
         if operation == "runs_list":
-            return {"data": self.runs[: query["limit"]]}
+            states = query.get("state")
+            matching = [one for one in self.runs if not states or one["state"] in states]
+            return {"data": matching[: query["limit"]]}
         assert operation == "runs_get"
         return {"data": next(one for one in self.runs if one["id"] == key)}
 
@@ -182,3 +186,55 @@ def test_the_status_of_a_job_in_one_column():
     assert _status(running)["last_status"] == "running, failed 3 times"
     assert _status({**job, "enabled": False})["last_status"] == "disabled"
     assert _status({**job, "parked": "3 failures"})["last_status"] == "parked"
+
+
+def test_a_slot_that_is_skipped_in_advance_is_not_the_latest_run(ready):
+    assert ready("job", "create", "a", "--every", "1d", "--", "true") == 0
+    assert ready("job", "run", "a", "-q") == 0
+    started = ready.out
+    assert ready("job", "skip-next", "a", "-q") == 0
+    skipped = ready.out
+    assert ready("run", "get", "--job", "a", "-q") == 0
+    assert ready.out == started
+    assert ready("run", "list", "--state", "skipped", "-q") == 0
+    assert ready.out == skipped
+    assert ready("logs", "a") == 0
+    assert started.strip() in ready.err
+
+
+def test_logs_are_found_behind_many_runs_that_have_not_started(with_api):
+    waiting = [run(number) for number in range(2, 62)]
+    api = FakeApi(*waiting, run(1, "running", -60, started_at=at(-60)), output=b"hello\n")
+    assert with_api(api)("logs", "x") == 0
+    assert api.outputs == ["1-1"]
+
+
+def test_following_prints_the_chosen_attempt_as_it_was_written(with_api):
+    red = "\x1b[31mfirst\x1b[0m\n"
+    events = [
+        Mock(Output, attempt=attempt, stream="stdout", text=text)
+        for attempt, text in enumerate([red, "second\n"], 1)
+    ]
+    cli = with_api(FakeApi(run(1, "running"), events=events))
+    assert cli("run", "logs", "1-1", "--follow", "--attempt", "1") == 0
+    assert cli.out == red
+
+
+def test_a_run_is_shown_after_its_parent_was_deleted(with_api):
+    class WithoutParent(FakeApi):
+        def call(self, operation, key=None, **request):
+            if key == "2-1":
+                raise api_error(404, b"{}")
+            return super().call(operation, key, **request)
+
+    cli = with_api(WithoutParent(run(1, "succeeded", parent="2-1", node=None)))
+    assert cli("run", "get", "1-1") == 0
+    assert "2-1" in cli.out
+
+
+def test_the_hint_for_cancelling_names_the_project(ready):
+    assert ready("project", "create", "shop") == 0
+    assert ready("job", "create", "a", "-p", "shop", "--", "true") == 0
+    assert ready("job", "run", "a") == 0
+    assert ready("run", "cancel", "--job", "a") == 0
+    assert "--state queued --project shop" in ready.err

@@ -90,3 +90,17 @@ def test_a_revoked_ping_url_stays_revoked(ready, tmp_path):
     applied({"kind": "command", "argv": ["true"]})
     applied({"kind": "external"})
     assert url() != revoked
+
+
+@pytest.mark.parametrize("end", ["", "/", "/api/v1"])
+def test_a_token_is_sent_to_the_server_however_that_is_written(cli, monkeypatch, end):
+    send = Mock(return_value=None)
+    monkeypatch.setattr(ping, "_send", send)
+    token = "1-" + "a" * 32
+    assert cli("ping", token, "--server", f"127.0.0.1:1{end}") == 0
+    send.assert_called_once_with(f"http://127.0.0.1:1/ping/{token}", b"")
+
+
+def test_a_grace_of_zero_is_not_replaced_by_the_default(ready):
+    assert ready("job", "create", "backup", "--external", "--grace", "0") == 2
+    assert "grace" in ready.err
