@@ -65,8 +65,8 @@ class ReadyQueue(Protocol):
 class Message(Record, frozen=True):
     """A message for another program.
 
-    ``id`` is the run's id, the same for every attempt. ``max_length``: about how many messages are
-    kept; the oldest are dropped first; 0 = no limit.
+    ``id`` is the run's id, the same for every attempt. ``max_length``: a queue with this many
+    messages refuses new ones; 0 = no limit.
     """
 
     key: str

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 
 from everbell.config.schema import Redis, RedisTls
 from everbell.domain.errors import ConfigError
@@ -371,3 +372,32 @@ async def test_the_registry_is_the_set_and_the_hashes_that_are_documented(own):
     registry._sweep_at = 0
     await registry.refresh(ProcessInfo(name="ann"), 30)
     await until(lambda: own.server.command("SISMEMBER", "everbell:processes", "stale") == ":0")
+
+
+async def test_messages_follow_an_address_that_moves_to_a_new_primary(own):
+    old_primary = RedisServer()
+    try:
+        address = old_primary.directory / "primary"
+        address.symlink_to(old_primary.socket_path)
+        queues = own.parts(addr=str(address)).messages
+        assert not any(await queues.put([message(1)]))
+        old_primary.command("REPLICAOF", "127.0.0.1", own.server.port)
+        address.unlink()
+        address.symlink_to(own.server.socket_path)
+        assert all(await queues.put([message(2)]))
+        assert await queues.put([message(2)]) == [""]
+    finally:
+        old_primary.close()
+
+
+def test_an_encrypted_key_is_refused(guarded, tmp_path):
+    key = serialization.load_pem_private_key((guarded.directory / "node.key").read_bytes(), None)
+    encrypted = key.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(b"phrase"),
+    )
+    path = tmp_path / "node.key"
+    path.write_bytes(encrypted)
+    with pytest.raises(ConfigError, match=r"redis\.tls\.key is encrypted"):
+        open_redis(secured(guarded, files={"key": str(path)}), SystemClock(), "x")

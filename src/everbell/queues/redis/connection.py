@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from redis.asyncio.connection import (
     AbstractConnection,
@@ -72,7 +72,11 @@ class CommandConnection:
             connection = await self._open()
             progress.sent = True
             await _send(connection, commands)
-            return [await _answer(connection) for _ in commands]
+            answers = [await _answer(connection) for _ in commands]
+            if any(_is_from_replica(answer) for answer in answers):
+                # After a failover, only a new connection follows the address to the new primary.
+                await self.drop()
+            return answers
 
     async def reach(self) -> None:
         """Open the connection if it is closed. Raises StoreUnavailable."""
@@ -150,6 +154,14 @@ async def _answer(connection: AbstractConnection) -> Any:
         return error
 
 
+def _is_from_replica(answer: object) -> bool:
+    """Return whether a write was refused because the server is a replica."""
+    if not isinstance(answer, ResponseError):
+        return False
+    # Redis 6 wraps the code of an error inside a script in a general error.
+    return isinstance(answer, ReadOnlyError) or "-READONLY " in str(answer)
+
+
 def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], AbstractConnection]:
     """Return a function that creates connections; ``path`` resolves file names.
 
@@ -222,10 +234,16 @@ def _check_files(files: dict[str, str | None]) -> None:
         raise ConfigError(message, hint="use a PEM file") from None
     try:
         if files["cert"]:
-            context.load_cert_chain(files["cert"], files["key"])
+            context.load_cert_chain(files["cert"], files["key"], password=_refuse_passphrase)
     except ssl.SSLError:
         message = "redis.tls.cert and redis.tls.key do not match, or are not PEM files"
         raise ConfigError(message, hint=f"{files['cert']}, {files['key']}") from None
+
+
+def _refuse_passphrase() -> NoReturn:
+    """Raise ConfigError. OpenSSL would otherwise prompt at the terminal for each connection."""
+    hint = "remove its passphrase: openssl pkey -in KEY -out NEW_KEY"
+    raise ConfigError("redis.tls.key is encrypted", hint=hint)
 
 
 _MEANING: tuple[tuple[type[BaseException], str, str], ...] = (

@@ -68,7 +68,7 @@ class Link:
         return self._is_up.is_set()
 
     async def ask(self, *commands: tuple[Word, ...]) -> list[Any]:
-        """Run short commands. Raises StoreError, immediately while it is down."""
+        """Run short commands, even if the server isn't ``healthy``. Raises StoreError."""
         return await self.execute_on(self._shared, *commands)
 
     async def execute_on(
