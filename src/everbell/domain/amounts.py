@@ -14,7 +14,7 @@ def count(number: int, singular: str, plural: str = "") -> str:
 
 def span(seconds: float, units: int = 2) -> str:
     """Return a duration with its largest units: ``4 ms``, ``2.5 s``, ``1 h 12 min``."""
-    if seconds < 1:
+    if round(seconds, 3) < 1:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 10:
         return f"{round(seconds, 1):g} s"
@@ -32,6 +32,7 @@ def span(seconds: float, units: int = 2) -> str:
 def size(number: float) -> str:
     """Return a number of bytes: ``1.2 KB``."""
     for unit, factor in (("GB", 1e9), ("MB", 1e6), ("KB", 1e3)):
-        if number >= factor:
+        # From 999.95 on, the next smaller unit would be rounded to 1000.0.
+        if number >= factor * 0.99995:
             return f"{number / factor:.1f} {unit}"
     return count(int(number), "byte")

@@ -169,11 +169,13 @@ def input_problems(definition: Definition, run_input: RunInput) -> Iterator[Fiel
         if getattr(run_input, name) and name not in kind.parameters:
             hint = "give " + " or ".join(("data", *kind.parameters))
             yield FieldProblem(f"/{name}", f"can't be used with {kind.name} jobs", hint=hint)
+    # Only texts can be matched with a shell line. Other values get their own problem below.
+    has_texts = bool(run_input.args) and all(isinstance(word, str) for word in run_input.args)
     if fixed := _fixed_command(definition):
         for name in ("args", "env"):
             if getattr(run_input, name):
                 yield FieldProblem(f"/{name}", f"can't be used with {fixed}", hint="remove them")
-    elif run_input.args and len(delivery_of(definition, run_input).unread) == len(run_input.args):
+    elif has_texts and len(delivery_of(definition, run_input).unread) == len(run_input.args):
         why = "the job's shell line is more than one plain program, and doesn't read them"
         yield FieldProblem("/args", f"would not reach the program: {why}", hint=_HOW_TO_READ)
     if run_input.env:

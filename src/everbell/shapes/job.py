@@ -10,7 +10,7 @@ from everbell import compat
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.job import INTERNAL, MAX_RETRIES, Action, Definition, Job
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
-from everbell.domain.jobs.kinds import default_run_on, kind_of
+from everbell.domain.jobs.kinds import KINDS, default_run_on
 from everbell.domain.run import State
 from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.domain.times import parse_duration, parse_time
@@ -134,7 +134,8 @@ def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, fallbacks: Fal
     translated = compat.job_in_own_names(body)
     changed = dict(translated.body)
     project = changed.pop("project", None)
-    if project is not None and project not in (job.project_id, shown.project_uuid, shown.project):
+    project_keys = (job.project_id, str(job.project_id), shown.project_uuid, shown.project)
+    if project is not None and project not in project_keys:
         name = translated.caller_names.get("project", "project")
         problem = FieldProblem(f"/{name}", "can't change", hint="create the job there instead")
         raise ValidationError("a job stays in its project", problems=(problem,))
@@ -158,7 +159,8 @@ def patched(job: Job | Draft, patch: dict[str, Any], fallbacks: Fallbacks) -> di
     retry = body.get("retry")
     if isinstance(retry, dict) and "max" not in retry:
         # Otherwise, a wait alone would switch off the retries that the job has by default.
-        of_kind = kind_of(job.definition.action).retry
+        kind_name = _kind_name(body.get("action"))
+        of_kind = next((kind.retry for kind in KINDS if kind.name == kind_name), None)
         usual_max = fallbacks.retry_max if of_kind is None else of_kind.max
         body["retry"] = retry | {"max": min(usual_max, MAX_RETRIES)}
     return body
@@ -229,9 +231,18 @@ def _other_problems(
         placeholders["start_at"] = "1970-01-02T00:00:00Z"
     try:
         draft = _draft(placeholders | valid_fields, caller_names, pointer)
-    except ValidationError:
+    except ValidationError as error:
+        # Durations, types and times are read in turn, and a problem stops the later steps.
+        reported = {problem.pointer for problem in problems}
+        further = tuple(problem for problem in error.problems if problem.pointer not in reported)
+        if further:
+            yield from further
+            yield from _other_problems(body, caller_names, pointer, problems + further)
         return
-    for problem in own_problems(draft.definition):
+    definition = draft.definition
+    if refused & {"schedule", "override"}:  # some fields require a schedule
+        definition = msgspec.structs.replace(definition, schedule="@daily")
+    for problem in own_problems(definition):
         yield draft.at(problem)
     _, invalid = read_schedule(draft.definition, "", 0)
     if invalid is not None:
@@ -271,7 +282,10 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
 
     def inside(at: str, value: Any, names: tuple[str, ...]) -> Any:
         if isinstance(value, list):
-            return [inside(f"{at}/{index}", member, names) for index, member in enumerate(value)]
+            return [in_table(f"{at}/{index}", member, names) for index, member in enumerate(value)]
+        return in_table(at, value, names)
+
+    def in_table(at: str, value: Any, names: tuple[str, ...]) -> Any:
         if not isinstance(value, dict):
             return value
         return {
@@ -280,9 +294,10 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
         }
 
     converted = dict(body)
-    for name in _DURATIONS.keys() & body.keys():
+    for name, value in body.items():
+        if name not in _DURATIONS:
+            continue
         at = f"{pointer}/{name}"
-        value = body[name]
         names = _DURATIONS[name]
         converted[name] = inside(at, value, names) if names else seconds(at, value)
     if problems:
@@ -292,7 +307,12 @@ def _in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
 
 
 def _is_external(action: Any) -> bool:
-    return isinstance(action, dict) and action.get("kind") == "external"
+    return _kind_name(action) == "external"
+
+
+def _kind_name(action: Any) -> object:
+    """Return the ``kind`` of an action that isn't validated yet; None if it has none."""
+    return action.get("kind") if isinstance(action, dict) else None
 
 
 def _without_shown(body: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:

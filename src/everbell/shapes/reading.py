@@ -21,7 +21,7 @@ _ABSENT = re.compile(r"Object missing required field `(.*)`\Z", re.DOTALL)
 _EXPECTED = re.compile(r"Expected `([^`]*)`")
 _BOUND = re.compile(r"Expected `(\w+)` (of length )?(<=|>=|<|>) (\S+)")
 _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+|\.\.\.)\]")
-_KINDS = "http, command, script, container, python or queue"
+_KINDS = "http, command, script, container, python, queue, external or notify"
 _EXAMPLES = {
     "action": 'such as {"kind": "http", "url": "https://example.com/callback"}',
     "name": "a human-readable name",

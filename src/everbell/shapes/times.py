@@ -38,7 +38,11 @@ def _minute_text(minute: int) -> str:
 
 def iso_in(at_us: int, zone: str) -> str:
     """Return the instant as local time with its offset."""
-    return (_EPOCH + timedelta(microseconds=at_us)).astimezone(zone_or_utc(zone)).isoformat()
+    instant = _EPOCH + timedelta(microseconds=at_us)
+    try:
+        return instant.astimezone(zone_or_utc(zone)).isoformat()
+    except OverflowError:  # the local time is after the year 9999
+        return instant.isoformat()
 
 
 def zone_or_utc(name: str | None) -> ZoneInfo:

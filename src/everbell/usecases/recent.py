@@ -48,6 +48,7 @@ class _Entry:
     started_s: float = 0.0
     ended_s: float = 0.0
     fresh_until_s: float = float("-inf")
+    has_changed_since_start: bool = False
     task: asyncio.Task[None] | None = None
 
 
@@ -78,8 +79,11 @@ class Recent:
             if oldest.task is not None:
                 oldest.task.cancel()
         is_expired = entry.value is not None and now_s - entry.ended_s > max_age_s
-        if entry.task is None and (is_expired or now_s >= entry.fresh_until_s):
+        is_outdated = entry.has_changed_since_start and entry.cost_s <= WAIT_S
+        if entry.task is None and (is_expired or is_outdated or now_s >= entry.fresh_until_s):
             entry.started_s = now_s
+            entry.fresh_until_s = float("-inf")  # so that a failed computation is repeated
+            entry.has_changed_since_start = False
             entry.task = asyncio.get_running_loop().create_task(
                 self._refresh(entry, clock, compute)
             )
@@ -97,8 +101,7 @@ class Recent:
     def expire(self) -> None:
         """Compute quick results again when they are next wanted, because something has changed."""
         for entry in self._entries.values():
-            if entry.cost_s <= WAIT_S:
-                entry.fresh_until_s = float("-inf")
+            entry.has_changed_since_start = True
 
     async def _refresh(
         self, entry: _Entry, clock: Clock, compute: Callable[[Pause], Awaitable[Any]]

@@ -389,3 +389,10 @@ def test_an_export_warns_of_names_that_look_like_ids(ways):
     assert ways.cli("export") == 0
     assert "names of projects as ids first: 2024" in ways.cli.err
     assert "another job may start: 999 after j" in ways.cli.err
+
+
+def test_a_change_may_name_the_project_by_its_id_as_text(ways):
+    create(ways, "api", smallest_job("http"))
+    project_id = ways.jobs("api")["j"].project_id
+    assert patch(ways, "api", {"project": str(project_id)}).status == 200
+    assert patch(ways, "api", {"project": str(project_id + 1)}).status == 422
