@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -54,6 +55,21 @@ def local_zone() -> str:
         return ZoneInfo(zone).key if zone else "UTC"
     except (KeyError, OSError, ValueError):
         return "UTC"
+
+
+def differs_from_clock(zone: str, localtime: Path, now_us: int) -> bool:
+    """Return whether a zone is known to have other times than a zone file in the coming year."""
+    try:
+        with localtime.open("rb") as file:
+            clock = ZoneInfo.from_file(file)
+    except (OSError, ValueError):
+        return False
+    now = datetime.fromtimestamp(now_us / 1e6, UTC)
+    instants = (now + timedelta(weeks=week) for week in range(52))
+    return any(
+        at.astimezone(clock).utcoffset() != at.astimezone(ZoneInfo(zone)).utcoffset()
+        for at in instants
+    )
 
 
 def _system_zone() -> str:

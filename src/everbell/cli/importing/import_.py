@@ -139,6 +139,8 @@ def crontab(
     import never changes the jobs of another crontab. In a cluster, and on the machine of an agent,
     they run on this machine.
     """
+    if watch and file != "-" and Path(file).is_dir():
+        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
     if files.is_spool(Path(file)):
         return _import_spool(file)
     zone = tz or local_zone()
@@ -264,8 +266,6 @@ def _watch(
 
     if prune:
         raise UsageError("--watch and --prune can't be combined")
-    if file != "-" and Path(file).is_dir():
-        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
     if not tables[0].entries:
         _check_empty(file, tables, prune=False)
     api = connect(state(), changes=not dry_run)

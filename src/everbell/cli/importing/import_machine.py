@@ -35,7 +35,7 @@ from everbell.cli.output import count, print_answer, print_json, some
 from everbell.client.errors import ClientError
 from everbell.compat.crontab import Choices, files
 from everbell.compat.crontab.installed import KnownCron, installed_cron
-from everbell.core.importing import local_zone
+from everbell.core.importing import differs_from_clock, local_zone
 from everbell.domain.errors import ConflictError
 from everbell.telemetry.clock import SystemClock
 
@@ -122,6 +122,7 @@ def _moving() -> Iterator[None]:
 def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     zone = local_zone()
     dry_run = options["dry_run"]
+    _check_zone(zone, is_moving=options["move"] and not dry_run)
     cron = options["dialect"] or installed_cron()
     inventory = Sources(options["include"], options["exclude"], zone, SystemClock().now_us(), cron)
     crontabs = [table.crontab for table in inventory.tables]
@@ -155,6 +156,7 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     if state().form == "table":
         _show(rows, inventory, answer)
     findings += notices.show(plan, inventory, policies, answer.get("notes", ()))
+    _warn_about_holds(api, plan, options["project"] or "default")
     watcher = Watcher(api, plan.nodes, host, options["project"])
     has_moved = any(original.is_on(moves.server()) for original in record.load())
     loose = _announce(api, watcher, options) if rows or has_moved else []
@@ -185,11 +187,33 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     return None if is_whole else EXIT_FAILED
 
 
+def _check_zone(zone: str, *, is_moving: bool) -> None:
+    """Warn if jobs would run at other hours than their originals; a move may raise UsageError."""
+    if not differs_from_clock(zone, record.ROOT / "etc/localtime", SystemClock().now_us()):
+        return
+    message = f"the jobs would have their times in {zone}, but /etc/localtime has another zone"
+    hint = "run this command with the zone of cron and systemd in TZ, such as TZ=Europe/Berlin"
+    # In a container, cron may have the same TZ as this command, and then ignores that file.
+    if is_moving and os.environ.get("TZ", "").removeprefix(":") != zone:
+        raise UsageError(message, hint=hint)
+    say(f"warning: {message}\n  hint: {hint}")
+
+
 def _warn_about_resource_limits() -> None:
     if paths := sources.files_with_limits():
         names = plain(", ".join(map(str, paths)))
         say(f"warning: jobs get the node's resource limits, not those in {names}")
         say("  hint: put `ulimit` in front of a command that depends on one")
+
+
+def _warn_about_holds(api: Api, plan: Plan, project: str) -> None:
+    if not plan.batches:
+        return
+    for hold in api.call("holds_list")["data"]:
+        is_of_project = hold["scope"] == "project" and hold["target"] == project
+        if hold["scope"] == "all" or is_of_project:
+            say(f"warning: hold {hold['id']} pauses these jobs, so after a move they run nowhere")
+            say(f"  hint: `everbell hold release {hold['id']}` ends it")
 
 
 def _announce(api: Api, watcher: Watcher, options: Mapping[str, Any]) -> list[record.Original]:

@@ -84,12 +84,11 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
     if project:
         request["project"] = project
     answer = send(api, request, places)
+    warn_about_repeats(bodies, stored, owner)
     if state().form != "table":
         print_json({**answer, "data": {**answer["data"], "findings": findings}})
         return None
     importing.show_jobs(answer, bodies, fields=True)
-    _warn_about_former_parts(bodies, stored, owner)
-    _warn_about_renamed(bodies, stored, owner)
     if answer["data"]["applied"] and answer["data"]["added"]:
         for command in disable_commands(list(imports)):
             say(f"next: stop the timers, or they run twice: {command}")
@@ -360,7 +359,17 @@ def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) ->
         # They come from a person, or from a `SuccessExitStatus=` that has been removed.
         shown = ", ".join(map(str, codes))
         note(f"`{body['name']}` keeps the exit codes {shown} as success; see its `expect.codes`")
+    if job.get("timeout") and "timeout" not in body:
+        note(f"`{body['name']}` keeps its timeout, although its service has none")
     return with_additions(body, without_defaults(job, JobIn))
+
+
+def warn_about_repeats(
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+) -> None:
+    """Warn about stored jobs that may do the same work as the jobs of these timers."""
+    _warn_about_former_parts(bodies, stored, owner)
+    _warn_about_renamed(bodies, stored, owner)
 
 
 def _warn_about_former_parts(

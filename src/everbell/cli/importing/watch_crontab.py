@@ -14,8 +14,9 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.files.apply import send, summary
 from everbell.cli.messages import UsageError, say
-from everbell.compat.crontab import Crontab, Entry, Owner
+from everbell.compat.crontab import Crontab, Entry, Owner, daemons
 from everbell.compat.crontab.export import command_line
+from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.names import digest
 from everbell.domain.machines.machines import AT_BOOT
 
@@ -45,6 +46,12 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
         start = lines[entry.line - 1][: entry.command_at]
         lines[entry.line - 1] = start + _with_ping(entry, str(urls[name]), crontab.source.dialect)
     click.echo("\n".join(lines).encode("utf-8", "surrogateescape"))
+    if crontab.source.dialect == "cron" and installed_cron() == "debian":
+        printed = "\n".join([*lines, ""])
+        # A ping makes a command longer, and Debian's cron limits its length.
+        if why := daemons.ignored_text("debian", printed, system=crontab.source.system):
+            say(f"warning: cron will ignore the whole printed crontab, because {why}")
+            say("  hint: fix that line first; a long command can go into a script")
     say("next: install the printed crontab, as with `crontab FILE`, and keep the original")
 
 

@@ -56,7 +56,9 @@ def machine_crontab(jobs: Sequence[Job], machine: Machine, user: str | None) -> 
             defaults["HOME"] = machine.homes[job_user]
         line, wanted = _as_line(job, machine, job_user, defaults, variables)
         why = (
-            export.refusal(line) or _refusal(job_user, wanted) or _misread(line, machine.installed)
+            export.refusal(line)
+            or _refusal(job_user, wanted)
+            or _misread(line, wanted, machine.installed)
         )
         if why:
             lines += ["", f"# omitted: {export.plain(job['name'])}: {export.plain(why)}"]
@@ -127,7 +129,12 @@ def _as_line(
     return line, wanted
 
 
-def _misread(job: Job, cron: Cron) -> str:
+def _misread(job: Job, variables: Mapping[str, str], cron: Cron) -> str:
+    if cron == "busybox":
+        if why := meanings.of_busybox_days(export.schedule_of(job).split()):
+            return why
+        if ignored := variables.keys() - {"MAILTO", "SHELL", "PATH"}:
+            return f"BusyBox doesn't set its variable {min(ignored)}"
     command, stdin = export.command_of(job["action"])
     size = len(export.command_line(command, stdin).encode(errors="replace"))
     if cron == "debian" and size > daemons.MAX_COMMAND:

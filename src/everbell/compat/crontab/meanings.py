@@ -70,7 +70,7 @@ def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[s
     if flags and (cron, flags[1]) != ("cronie", "-n"):
         yield f"this cron doesn't know `{flags[1]}`, so the command doesn't run"
     if cron == "busybox":
-        yield _of_busybox_days(start.split())
+        yield of_busybox_days(start.split())
     elif days := TO_SUNDAY.search(start):
         yield f"cron may read `{days[0]}` as no day at all; `{days[1]}-7` includes Sunday"
     zones = {zone.removeprefix("Etc/") for zone in (entry.timezone, source.timezone)}
@@ -80,7 +80,8 @@ def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[s
         yield "this cron ignores RANDOM_DELAY, and a job would obey it"
 
 
-def _of_busybox_days(fields: list[str]) -> str:
+def of_busybox_days(fields: list[str]) -> str:
+    """Return how BusyBox misreads the days of these time fields; "" = it doesn't."""
     if len(fields) < 5:
         return ""
     day = fields[2]

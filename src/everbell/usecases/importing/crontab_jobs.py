@@ -89,6 +89,9 @@ def fit(  # noqa: PLR0913  (the options of an import)
         # A job keeps what a crontab can't set, such as a timeout.
         if job := jobs.get(line["name"]):
             bodies[index] = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
+            if job.get("jitter") and "jitter" not in line:
+                text = f"`{line['name']}` keeps its jitter, although its line has no random delay"
+                remarks.append(Remark("note", text))
         set_mail_tag(bodies[index])
     remarks += _other_jobs(bodies, jobs, owner, prune=prune)
     has_stored_line = any(body["name"] in jobs for body in bodies)
@@ -230,6 +233,7 @@ def _other_jobs(
     """Warn about the crontab's jobs that have no line, and others that run a line's command."""
     names = {body["name"] for body in bodies}
     lines = {_command_key(body): body["name"] for body in bodies}
+    former_owners = {jobs[name]["owner"] for name in names if name in jobs}
     for name, job in jobs.items():
         if name in names or not job["enabled"]:
             continue
@@ -237,6 +241,9 @@ def _other_jobs(
             if twin := lines.get(_command_key(job)):
                 text = f"`{twin}` has the same command as the job `{name}`; both run it"
                 yield Remark("warning", text)
+            elif job["owner"] in former_owners:
+                text = f"`{name}` is not taken over from {job['owner']}, and still runs"
+                yield Remark("warning", text, "if its line was changed or removed, delete the job")
         elif not prune and TAG not in job["tags"]:
             text = f"`{name}` has no line any more, but still runs"
             yield Remark("warning", text, option="--prune removes it")

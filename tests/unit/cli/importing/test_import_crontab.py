@@ -12,6 +12,7 @@ from everbell.compat.crontab import Source, parse_crontab
 from everbell.compat.crontab.files import decoded
 from everbell.domain.schedule import parse_schedule
 from everbell.executors.notify import mail
+from support.fake_machine import PROGRAMS
 
 pytestmark = pytest.mark.slow
 
@@ -211,3 +212,41 @@ def test_a_foreign_file_in_a_directory_is_named(ready):
 def test_a_job_that_runs_the_command_without_a_shell_is_named(ready):
     assert ready("job", "create", "old", "--cron", "@daily", "--", "date", "-u") == 0
     assert "same command as the job `old`" in imported(ready, "@daily date -u\n")[1]
+
+
+def install_cron(root, cron):
+    (root / "usr/sbin").mkdir(parents=True)
+    (root / "usr/sbin/cron").write_text(PROGRAMS[cron])
+
+
+def test_taking_over_names_the_jobs_that_stay_with_the_old_path(ready):
+    imported(ready, "0 1 * * * true\n0 2 * * * sync\n")
+    Path("new").write_text("0 1 * * * true\n")
+    assert ready("import", "crontab", "new", "--take-over") == 0
+    assert "`sync` is not taken over" in ready.err
+
+
+def test_watching_never_joins_the_crontabs_of_users(ready):
+    Path("cron/crontabs").mkdir(parents=True)
+    for user in ("root", "daemon"):
+        Path("cron/crontabs", user).write_text("0 1 * * * true\n")
+    assert ready("import", "crontab", "cron/crontabs", "--watch") == 2
+    assert not ready.out
+
+
+def test_watching_warns_about_a_line_that_becomes_too_long(ready, cron_root):
+    install_cron(cron_root, "debian")
+    _, printed = imported(ready, f"0 1 * * * true\n0 1 * * * echo {'x' * 950}\n", "--watch")
+    assert "line 2 has a command that is too long" in printed
+
+
+def test_an_export_omits_days_and_variables_that_busybox_misreads(ready, cron_root):
+    imported(ready, "0 1 * * 0 echo a\n0 1 * * 7 echo b\nDB=shop\n0 1 * * * echo c\n")
+    install_cron(cron_root, "busybox")
+    assert ready("export", "--crontab", "--user", pwd.getpwuid(os.getuid()).pw_name) == 0
+    assert [line for line in ready.out.splitlines() if line[:1] == "0"] == ["0 1 * * 0 echo a"]
+
+
+def test_a_delay_that_outlasts_its_variable_is_named(ready):
+    imported(ready, "RANDOM_DELAY=30\n0 1 * * * true\n")
+    assert "keeps its jitter" in imported(ready, "RANDOM_DELAY=0\n0 1 * * * true\n")[1]

@@ -400,3 +400,10 @@ def test_exit_codes_that_the_service_no_longer_accepts_are_reported(ready):
     imported(ready)
     units()
     assert "`dump` keeps the exit codes 0, 1 as success" in imported(ready)[1]
+
+
+def test_a_timeout_that_outlasts_its_setting_is_named(ready):
+    units(service=f"{TRUE}\nTimeoutStartSec=1h")
+    imported(ready)
+    units(service=f"{TRUE}\nTimeoutStartSec=infinity")
+    assert "keeps its timeout" in imported(ready)[1]

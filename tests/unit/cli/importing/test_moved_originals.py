@@ -282,3 +282,65 @@ def test_a_further_change_makes_the_failure_of_the_check_new_again(machine, monk
     check_as_the_job()
     check_as_the_job()
     assert resolved == [uuid]
+
+
+def test_a_new_file_never_gets_the_moved_job_of_another_file(machine):
+    line = "0 1 * * * root echo dump\n"
+    first = machine.write("etc/cron.d/a", f"DB=a\n{line}")
+    machine("import", "crontab", str(first.parent))
+    machine(*MOVE)
+    machine.write("etc/cron.d/b", f"DB=b\n{line}")
+    machine(*MOVE)
+    assert {job["action"]["env"].get("DB") for job in machine.jobs().values()} >= {"a", "b"}
+
+
+def test_a_move_finds_the_jobs_of_an_import_that_named_the_user(machine):
+    file = machine.write(f"{SPOOL}/root", LINE)
+    machine("import", "crontab", str(file), "--user", "root")
+    machine(*MOVE)
+    assert set(machine.jobs()) == {"echo-dump-all", WATCHER}
+
+
+def test_a_timer_stays_if_its_renamed_job_is_in_another_project(machine):
+    machine("project", "create", "shop")
+    machine.timer("report")
+    machine(*MOVE, "--project", "shop")
+    machine("job", "edit", "report", "--name", "sales", "--project", "shop")
+    machine.timer("report")
+    assert "another project" in machine(*MOVE)
+    assert set(machine.jobs()) == {"sales", WATCHER}
+
+
+def test_the_plan_names_imported_jobs_that_would_repeat_a_timer(machine):
+    machine.timer("report")
+    machine.timer("dump", "OnCalendar=1:10\nOnCalendar=2:20")
+    machine("import", "systemd")
+    machine("job", "edit", "report", "--name", "sales")
+    machine.write(f"{UNITS}/dump.timer", "[Timer]\nOnCalendar=2:20\n")
+    said = machine(*PLAN)
+    assert "`sales` has the same command and schedule as `report`" in said
+    assert "`dump-2` still runs" in said
+
+
+def test_a_move_compares_its_zone_with_the_clock_of_the_machine(machine, monkeypatch):
+    monkeypatch.setattr("everbell.core.importing.ETC", machine.root / "etc")
+    monkeypatch.delenv("TZ", raising=False)
+    machine.timer("report")
+    shutil.copy("/usr/share/zoneinfo/Asia/Tokyo", machine.root / "etc/localtime")
+    assert machine.cli(*MOVE) == 2
+    assert not machine.jobs()
+    monkeypatch.setenv("TZ", "America/Lima")
+    assert "/etc/localtime" in machine(*PLAN)
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
+    assert "/etc/localtime" not in machine(*MOVE)
+    assert machine.jobs()["report"]["timezone"] == "Asia/Tokyo"
+
+
+def test_the_plan_says_that_a_hold_will_stop_the_moved_work(machine):
+    machine.timer("report")
+    machine("project", "create", "shop")
+    machine("hold", "project", "shop")
+    assert "hold 1 " not in machine(*PLAN)
+    assert "hold 1 " in machine(*PLAN, "--project", "shop")
+    machine("hold", "all")
+    assert "hold 2 " in machine(*PLAN)

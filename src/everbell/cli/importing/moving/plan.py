@@ -107,14 +107,24 @@ class Plan:
         for body in batch.bodies:
             self._jobs[body["name"]] = {"enabled": True, "tags": [], **body, "owner": batch.owner}
 
-    def _elsewhere(self, owner: str) -> dict[str, str]:
+    def _elsewhere(self, owner: str, key: str = "name") -> dict[str, str]:
         """Return why each job that an owner has in another project must not be imported here."""
         jobs = importing.stored_jobs(self._api, None, {"owner": owner})
         why = "was imported into another project; add"
         return {
-            job["name"]: why + project_flag(job["project"], names_default=True)
+            job[key]: why + project_flag(job["project"], names_default=True)
             for job in jobs
             if job["id"] not in self._ids
+        }
+
+    def _moved_elsewhere(self, owner: str) -> dict[str, str]:
+        """Return why each original stays whose moved job, under any name, is in another project."""
+        reasons = self._elsewhere(owner, key="uuid")
+        return {
+            original.name: reasons[job.uuid]
+            for original in record.load()
+            for job in original.jobs
+            if job.uuid in reasons
         }
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
@@ -134,9 +144,12 @@ class Plan:
         )
         batch = Batch(owner, [], [], [])
         elsewhere = self._elsewhere(owner)
+        moved_elsewhere = self._moved_elsewhere(owner)
         for timer, bodies in fitted.items():
             name = bodies[0]["name"]
             why = "" if name in self._jobs else elsewhere.get(name, "")
+            if not earlier[timer]:
+                why = why or moved_elsewhere.get(import_systemd.label(timer), "")
             why = why or sources.takes_secret(timer.units.user, timers[timer].bodies)
             if why:
                 self._inventory.stays[import_systemd.label(timer)] = why
@@ -154,6 +167,7 @@ class Plan:
             batch.places.extend([original.name] * len(bodies))
             batch.originals.append(original)
         if batch.bodies:
+            import_systemd.warn_about_repeats(batch.bodies, self._jobs, owner)
             self._add(batch)
 
     def _by_owner(self, tables: Sequence[Table]) -> Iterator[tuple[Owner, list[Table]]]:
@@ -184,7 +198,10 @@ class Plan:
             self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
         names = [name for table in tables for name in self._earlier.names_of(table)]
         recorded_names = {index: name for index, name in enumerate(names) if name}
-        switched_off = [job for table in tables for job in self._earlier.in_state(table, "off")]
+        # The owner may be a directory, with further files that have nothing to import.
+        reserved = crontab_steps.jobs_of_marked_lines(list(self._jobs.values()), owner)
+        for table in tables:
+            reserved.update(map(self._earlier.name, self._earlier.in_state(table, "off")))
         fitted = crontab_steps.fit_quietly(
             bodies,
             list(self._jobs.values()),
@@ -192,7 +209,7 @@ class Plan:
             take_over=False,
             is_here=True,
             recorded_names=recorded_names,
-            reserved={self._earlier.name(job) for job in switched_off},
+            reserved=reserved,
         )
         self.remarks += fitted.remarks
         self.alerts |= {alert["name"]: alert for alert in fitted.alerts}
@@ -242,8 +259,11 @@ class Plan:
 
     def _of_copies(self, owner: Owner, bodies: Sequence[Body]) -> list[str]:
         """Return the jobs that these lines have from a copy, as from ``crontab -l > FILE``."""
-        lines = {_line(body) for body in bodies}
-        lines -= {_line(job) for job in self._jobs.values() if job["owner"] == str(owner)}
+        owned = {_line(job) for job in self._jobs.values() if job["owner"] == str(owner)}
+        new_bodies = [body for body in bodies if _line(body) not in owned]
+        lines = {_line(body) for body in new_bodies}
+        # `--user` stores even the node's own user, and `--as-node` stores none.
+        logins = {_line_with_login(body) for body in new_bodies}
         names = []
         for name, job in self._jobs.items():
             job_owner = Owner.parse(job["owner"])
@@ -251,13 +271,20 @@ class Plan:
                 continue
             path = job_owner.path
             is_copy = not sources.is_crons(path) or Path(path) == Path(owner.path)
-            if is_copy and _line(job) in lines and "copy_of" not in job:
+            has_line = _line(job) in lines or _line_with_login(job) in logins
+            if is_copy and has_line and "copy_of" not in job:
                 names.append(name)
         return names
 
 
 def _line(job: Mapping[str, Any]) -> str:
     return repr([job.get("schedule"), job["action"].get("argv"), job["action"].get("user") or ""])
+
+
+def _line_with_login(job: Mapping[str, Any]) -> str:
+    action = job["action"]
+    login = action.get("user") or action.get("env", {}).get("LOGNAME")
+    return repr([job.get("schedule"), action.get("argv"), login])
 
 
 def _waiting(batch: Batch) -> list[Body]:
