@@ -282,6 +282,9 @@ class Bench:
         now = Moment(self.clock.now_us(), int(self.clock.monotonic() * US))
         asyncio.get_running_loop().call_soon(self.inflight.on_polled, now)
 
+    def on_retry_keeps_limits(self) -> None:
+        return
+
     def on_refused(self) -> None:
         return
 

@@ -78,9 +78,13 @@ class ChangeWatcher(Service):
         """Return whether the last poll is recent. It isn't after the process was suspended."""
         return self.clock.monotonic() - self._polled_s <= FRESH_S
 
-    def verify_soon(self) -> None:
+    def verify_at_next_poll(self) -> None:
         """Check the claims at the next poll, even if no other process has written."""
         self._must_verify = True
+
+    def verify_soon(self) -> None:
+        """Poll now, and check the claims."""
+        self.verify_at_next_poll()
         self.wake()
 
     def distrust(self) -> None:

@@ -97,11 +97,12 @@ class Claims:
             claims = [(run.key, run.token) for run in unstarted]
             valid_keys = set(await self._store.still_claimed(claims))
             self._inflight.drop([run for run in unstarted if run.key not in valid_keys])
-        await self._check_jobs_of_due_runs()
         if self._inflight.running or unstarted:
             cancelled = await self._store.cancel_flags(self._events.node_id)
             self.cancel(cancelled)
             await self._kill(cancelled)
+        # Last, because a cancelled run that is returned would stay in the queue during a hold.
+        await self._check_jobs_of_due_runs()
 
     async def _check_jobs_of_due_runs(self) -> None:
         """Drop the due runs of deleted jobs, and return those of held or disabled jobs.
@@ -187,7 +188,8 @@ class Claims:
         """Cancel a job's unfinished runs up to the slot ``until_us``, except the newest of them.
 
         Runs that were requested for a specific time aren't cancelled. They take turns instead.
-        Return False if a run is locked, so that the call must be repeated. Raises StoreError.
+        Return False if the call must be repeated: a run is locked, a request may have been lost,
+        or there may be more runs than ``limit``. Raises StoreError.
         """
         without_requested_times = RunFilter(
             job_id=job_id,
@@ -197,6 +199,7 @@ class Claims:
             now_us=_BEFORE_ALL_RUNS_US,
         )
         newest_first = await self._store.list_runs(without_requested_times, limit)
+        is_complete = len(newest_first) < limit
         for run in newest_first[1:]:
             try:
                 await self._store.request_cancel(run.key, self._clock.now_us(), "replaced")
@@ -207,8 +210,9 @@ class Claims:
                 return False
             except StoreUnknownOutcome:
                 self.lost.expect()
+                is_complete = False
             self.cancel([run.key], "replaced")
-        return True
+        return is_complete
 
     # Runs that wait again -----------------------------------------------------------------------
 
@@ -244,7 +248,7 @@ class Claims:
         elif waits_in_database:
             inflight.give_up([retry])
         elif self._has_shared_limits(retry):
-            self._events.on_unverified()  # a hold that began during the attempt may pause it
+            self._events.on_retry_keeps_limits()
 
     def _has_shared_limits(self, run: Run) -> bool:
         cached = self._catalog.latest(run.key.job_id)

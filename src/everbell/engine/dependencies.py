@@ -107,6 +107,10 @@ class RunEvents(Protocol):
         """Poll for changes now: due runs wait for it."""
         ...
 
+    def on_retry_keeps_limits(self) -> None:
+        """Check the claims: a hold that began during an attempt may pause its retry."""
+        ...
+
     def on_refused(self) -> None:
         """Start nothing before the next poll: the database refused the start of a run."""
         ...

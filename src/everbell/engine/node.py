@@ -507,6 +507,10 @@ class NodeEngine:
         """Due runs may have been cancelled or held since the last poll: poll for changes now."""
         self.watcher.wake()
 
+    def on_retry_keeps_limits(self) -> None:
+        """A retry waits with shared limits: check whether an earlier hold pauses it."""
+        self.watcher.verify_at_next_poll()
+
     def on_refused(self) -> None:
         """The database has refused the start of a run: start no run until the next poll."""
         self.watcher.distrust()
@@ -588,7 +592,7 @@ class NodeEngine:
         clock_problem = clock.problem or clock.difference() or clock.unconfirmed()
         if clock_problem:
             warnings["clock"] = clock_problem
-        elif heartbeat.drained:
+        if heartbeat.drained and not clock.problem:  # a wrong clock drains the node too
             warnings["drained"] = heartbeat.drained
         if heartbeat.newer_schema:
             warnings["schema"] = heartbeat.newer_schema

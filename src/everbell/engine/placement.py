@@ -167,7 +167,8 @@ class Placement(Service):
             return
         old_shards = _shards(self.share)
         new_shards = _shards(share)
-        received = new_shards - old_shards
+        # A node without a share may have just started, and so have measured nothing.
+        received = new_shards if self.share is None else new_shards - old_shards
         if received and share is not None:
             stored_loads = await self._store.shard_loads()
             stored_uses = await self._store.shard_uses()

@@ -23,7 +23,7 @@ from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.database.stored import is_readable
-from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict
+from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict, StoreError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
@@ -54,7 +54,7 @@ class _SearchBudget:
 
     - The node has started, or has a new id after being declared dead.
     - The run loop has found a due job that this node can't plan.
-    - A search has found a quarantined job that this node still can't plan.
+    - A search has failed, or has found a quarantined job that this node still can't plan.
     """
 
     def __init__(self) -> None:
@@ -157,7 +157,11 @@ class Quarantine(Service):
         self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
         # A quarantined job never comes due, so only a search finds it.
         if self._is_scheduler and self._searches.take():
-            await self._end_quarantines()
+            try:
+                await self._end_quarantines()
+            except StoreError:
+                self._searches.renew()
+                raise
         self._retry_at_s = self.clock.monotonic() + max(RETRY_S, self.period_s)
 
     async def _store_notes(self, unplanned: list[_Unplanned]) -> None:

@@ -31,14 +31,14 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.domain.database.stored import is_readable
-from everbell.domain.errors import StoreUnknownOutcome
+from everbell.domain.errors import NotFoundError, StoreUnknownOutcome
 from everbell.domain.job import US, Job, Record
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import pause_s
 from everbell.domain.ledger.planner import Plan
 from everbell.domain.pipelines.needs import NEEDS
-from everbell.domain.run import NewRun, Outcome, Run, RunKey
+from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.due_jobs import DueJobReader
 from everbell.engine.inflight import Attempt
@@ -59,6 +59,8 @@ log = logging.getLogger(__name__)
 
 ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
 """A share without shards. Only the jobs that are bound to machines are in every share."""
+REPLACED_MAX = 1000
+"""How many runs of a job one pass reads to replace them. The next pass continues."""
 
 
 class Mode(Enum):
@@ -171,8 +173,8 @@ class RunLoop(Service):
         """Whether due work was left after the last pass. A run that ends may make room for it."""
         self._begun_us = 0
         """When the current pass began."""
-        self._replaced_until_us: dict[int, int] = {}
-        """By job id, up to which slot the policy ``replace`` still has to cancel older runs."""
+        self._replaced_until_us: dict[RunKey, int] = {}
+        """By queued slot, up to which time the policy ``replace`` still has to cancel runs."""
 
     def poll_now(self) -> None:
         """Look for work at once, including queued runs that no other node offered."""
@@ -325,7 +327,11 @@ class RunLoop(Service):
         ``replacing_ids``: the jobs whose decision replaces their older runs, if it is stored.
         """
         decisions = await with_listed_marks(self._store, self._catalog, decisions, self._begun_us)
-        answers = await self._store.decide(node_id, decisions, self.clock.now_us())
+        try:
+            answers = await self._store.decide(node_id, decisions, self.clock.now_us())
+        except StoreUnknownOutcome:
+            self._note_replaced(decisions, replacing_ids)  # they may have been stored
+            raise
         if self._observer is not None:
             self._observer.decided(decisions, answers)
         claimed: list[Run] = []
@@ -339,7 +345,7 @@ class RunLoop(Service):
                 self._planner.avoid_ranges(decision.job_id)
                 has_overlaps = True
         if replacing_ids:
-            self._note_replaced(decision for decision in stored if decision.job_id in replacing_ids)
+            self._note_replaced(stored, replacing_ids)
         self._loads.decided(stored)
         self._needs.on_decided(stored)
         self._accept(node_id, claimed)
@@ -353,18 +359,31 @@ class RunLoop(Service):
             self._announce_queued(queued)
         return has_overlaps or bool(stored)
 
-    def _note_replaced(self, decisions: Iterable[Decision]) -> None:
+    def _note_replaced(self, decisions: Iterable[Decision], replacing_ids: set[int]) -> None:
         """Note which runs these decisions replace. Later ones stay, as after ``run-instead``."""
         now_us = self.clock.now_us()
         for decision in decisions:
+            if decision.job_id not in replacing_ids:
+                continue
+            slot_us = max(mark.slot_us for mark in decision.marks if mark.state == "queued")
             # The clock may have gone back since the slot was planned.
-            self._replaced_until_us[decision.job_id] = max(now_us, decision.marks[-1].slot_us)
+            self._replaced_until_us[RunKey(slot_us, decision.job_id)] = max(now_us, slot_us)
 
     async def _cancel_replaced(self) -> None:
         """Cancel the replaced runs. After a lock or an outage, the next pass continues."""
-        for job_id, until_us in list(self._replaced_until_us.items()):
-            if await self._claims.cancel_older_runs(job_id, self._batch_size, until_us):
-                del self._replaced_until_us[job_id]
+        for key, until_us in list(self._replaced_until_us.items()):
+            if await self._cancel_replaced_by(key, until_us):
+                del self._replaced_until_us[key]
+
+    async def _cancel_replaced_by(self, key: RunKey, until_us: int) -> bool:
+        """Cancel the runs that a slot replaces; return False if that must be repeated."""
+        try:
+            slot = await self._store.get_run(key)
+        except NotFoundError:
+            return True  # its decision wasn't stored, or its job was deleted
+        if slot.state not in UNFINISHED:
+            return True
+        return await self._claims.cancel_older_runs(key.job_id, REPLACED_MAX, until_us)
 
     def _announce_queued(self, queued: list[RunKey]) -> None:
         """Wake the agents and nodes that may take the slots which this node has queued."""

@@ -1,8 +1,11 @@
 """Whole nodes on virtual time: runs that have ended, but whose results are still being stored."""
 
+from functools import partial
+
 import pytest
 
-from everbell.domain.errors import StoreUnavailable
+from everbell.config.schema import Engine
+from everbell.domain.errors import StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.job import US
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
@@ -115,3 +118,47 @@ def test_a_slot_that_a_hold_has_just_stopped_replaces_nothing():
         assert [row.state for row in await small.rows(job)] == ["running", "queued"]
 
     story(tell)
+
+
+def test_a_small_batch_size_does_not_limit_what_is_replaced(monkeypatch):
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        await passes(12)
+        assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
+
+    monkeypatch.setattr("support.small_cluster.Engine", partial(Engine, batch_size=1))
+    story(tell)
+
+
+def test_a_slot_replaces_a_run_although_the_reply_to_its_decision_was_lost():
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        store = small.cluster.lives[0].store
+        decide = store.decide
+
+        async def decide_without_reply(*args):
+            await decide(*args)
+            raise StoreUnknownOutcome("lost")
+
+        store.decide = decide_without_reply
+        await passes(12)
+        assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
+
+    story(tell)
+
+
+def test_a_run_on_another_node_is_replaced_although_the_first_request_was_lost():
+    async def tell(small):
+        job = await job_with_a_run_to_replace(small)
+        store = small.cluster.lives[0].store
+        request_cancel = store.request_cancel
+
+        async def get_lost(*_):
+            store.request_cancel = request_cancel
+            raise StoreUnknownOutcome("lost")
+
+        store.request_cancel = get_lost
+        await passes(15)
+        assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
+
+    story(tell, roles=(("scheduler",), ("worker",)))

@@ -43,3 +43,30 @@ def test_without_the_option_a_hold_warns_about_its_pending_retries():
         assert ("a", "work", 2) in small.calls
 
     story(tell)
+
+
+def test_a_retry_frees_its_limit_at_once_if_the_hold_began_during_its_attempt():
+    async def tell(small):
+        small.script["a", "work"] = [(2, FAILED)]
+        await small.start(await small.job("a", retry=Retry(max=1, delay_s=60), limits=("db",)))
+        await passes(1)
+        await small.start(await small.job("b", limits=("db",)))
+        await holds.add(small.services, LOCAL, "job", "a", pause_retries=True)
+        await passes(4)
+        assert ("b", "work", 1) in small.calls
+
+    story(tell)
+
+
+def test_a_retry_that_is_cancelled_and_paused_between_two_polls_ends():
+    async def tell(small):
+        small.script["a", "work"] = [(0, FAILED)]
+        job = await small.job("a", retry=Retry(max=1, delay_s=60))
+        run = await small.start(job)
+        await passes(2)
+        await small.store.request_cancel(run.key, small.clock.now_us())
+        await holds.add(small.services, LOCAL, "job", "a", pause_retries=True)
+        [run] = await small.ended(job, seconds=15)
+        assert run.state == "cancelled"
+
+    story(tell)

@@ -379,3 +379,12 @@ def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles():
         assert "role worker" in warning
 
     small_cluster.story(tell, roles=(("api",),))
+
+
+async def test_the_first_share_of_a_node_starts_with_the_stored_loads(cluster):
+    await cluster.start("a")
+    await cluster.steps(2)
+    cluster.loads["a"].decided([decision(job_id, 60) for job_id in range(1, 21)])
+    await cluster.start("b")
+    await cluster.steps(3)
+    assert sum(cluster.loads["b"].weights().values()) == 10 * 60

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.database.stored import placeholder
+from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Definition, NotifyAction, Then
 from everbell.domain.schedule import parse, zones
 from everbell.engine.heartbeat import Identity
@@ -185,3 +186,23 @@ def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, mo
 
     monkeypatch.setattr("support.sim.cluster.Identity", with_host_label)
     story(tell, roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",)))
+
+
+def test_a_quarantine_ends_although_searches_for_it_have_failed(lacking):
+    async def unavailable(*_):
+        raise StoreUnavailable("down")
+
+    async def tell(small):
+        lacking.add(0)
+        await small.job("a", schedule="@every 5s", timezone=ZONE)
+        await passes(12)
+        store = small.cluster.lives[0].store
+        list_jobs = store.list_jobs
+        store.list_jobs = unavailable
+        await passes(12)
+        store.list_jobs = list_jobs
+        lacking.clear()
+        await passes(20)
+        assert small.calls
+
+    story(tell)

@@ -212,3 +212,15 @@ def test_a_clock_agrees_with_a_database_that_has_moved_to_its_machine():
         assert clock.agrees_with_database()
 
     virtually(tell())
+
+
+def test_an_unconfirmed_clock_does_not_hide_that_the_node_is_drained():
+    async def tell(small):
+        [node] = await small.store.list_nodes()
+        await small.store.drain(node.name, "maintenance", small.clock.now_us())
+        await passes(3)
+        engine = small.cluster.lives[0].engine
+        engine.clock.resume(certain_us=BASE_US - 3600 * US, newest_us=0)
+        assert engine.notices().keys() == {"clock", "drained"}
+
+    story(tell)
