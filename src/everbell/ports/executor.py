@@ -66,6 +66,10 @@ class AttemptRequest(Record, frozen=True):
     unfilled_addresses: Mapping[str, str] = msgspec.field(default_factory=dict)
 
 
+class AfterCut(bytes):
+    """Output, possibly empty, that follows a cut: the text before it may end inside a secret."""
+
+
 class OutputSink(Protocol):
     """Receives the output of an attempt while it runs.
 

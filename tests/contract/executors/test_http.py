@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractResolver
 
 from everbell.config.schema import Callbacks
+from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.errors import ConfigError, RefusedError, ValidationError
 from everbell.domain.job import HttpAction
 from everbell.executors.http.connections import INTERIM_MAX
@@ -394,3 +395,20 @@ async def test_words_for_a_server_without_tls(http):
     assert f"127.0.0.1:{port}" in outcome.error
     plain.close()
     await plain.wait_closed()
+
+
+@pytest.mark.parametrize("encoding", ["gzip", "identity"])
+async def test_a_response_that_is_cut_inside_a_secret_has_no_part_of_it(http, server, encoding):
+    body = b"x" * (BODY_LIMIT - 12) + b"swordfish-0123456789"
+
+    async def reply(request):
+        sent = gzip.compress(body) if encoding == "gzip" else body
+        return web.Response(body=sent, headers={"content-encoding": encoding})
+
+    server.reply = reply
+    sink = ListSink()
+    writer = RedactedWriter(sink, Redaction(["swordfish-0123456789"]))
+    for _ in ("check", "action"):
+        await go(http, HttpAction(url=server.url), writer)
+    writer.flush()
+    assert sink.text().count("x***") == 2

@@ -36,7 +36,8 @@ def secret_parts(url: str) -> set[str]:
 
     with_tokens = path_and_query
     if scheme.lower() in {"http", "https"}:
-        if not password and _TOKEN.fullmatch(user):  # as in the URL of a Git repository
+        # Git hosts and APIs take a token as the user, with no password or a placeholder.
+        if _TOKEN.fullmatch(user) and not _TOKEN.fullmatch(password):
             parts.add(user)
         as_sent = URL(f"http://host{path_and_query}").raw_path_qs
         for text in (path_and_query, unquote(path_and_query), as_sent):

@@ -15,10 +15,10 @@ import msgspec
 from everbell.core.attempts.output import has_invisible, readable
 from everbell.core.secrets.escapes import GROWTH_MAX
 from everbell.core.secrets.forms import secret_parts
-from everbell.core.secrets.search import Values
+from everbell.core.secrets.search import CutValues, Values
 from everbell.domain.reasons import CODES
 from everbell.domain.run import Outcome
-from everbell.ports.executor import CaptureSink, OutputSink
+from everbell.ports.executor import AfterCut, CaptureSink, OutputSink
 
 MASK = "***"
 LINE_MIN = 8
@@ -26,11 +26,6 @@ LINE_MIN = 8
 LINES_MAX = 256
 """This many lines of a run's secrets are hidden wherever they are; each costs a pass over the
 output. Further lines are hidden where they are a whole line."""
-PART_MIN = 6
-PART_MAX = 1024
-"""A text that was cut may end with the beginning of a secret. That beginning is hidden if it has
-at least ``PART_MIN`` bytes, or more than half of the secret. Only the first ``PART_MAX`` bytes of a
-secret are compared."""
 LINE_MAX = 64 * 1024
 """Longer lines of output are stored in parts."""
 RECHECKED_MAX = 8 * 1024
@@ -46,8 +41,6 @@ class Redaction:
     """
 
     def __init__(self, values: Iterable[str], urls: Iterable[str] = ()) -> None:
-        # The beginning of each one-line value, to recognize it at the end of a text that was cut.
-        self._beginnings: list[bytes] = []
         texts = {value.strip() for value in values}
         for url in (*texts, *urls):
             texts |= secret_parts(url)
@@ -63,17 +56,15 @@ class Redaction:
             if len(lines) > 1:
                 outer_lines |= {line for line in (lines[0], lines[-1]) if len(line) >= LINE_MIN}
                 inner_lines |= {line for line in lines[1:-1] if len(line) >= LINE_MIN}
-            else:
-                self._beginnings.append(value.encode()[:PART_MAX])
         longest_first = sorted(inner_lines, key=lambda line: (-len(line), line))
         forms.update(outer_lines, longest_first[:LINES_MAX])
         # These are hidden only where they are a whole line of the output.
         self._whole_lines = {line.encode() for line in longest_first[LINES_MAX:]}
         # These are hidden wherever they appear.
         self._values = Values(form.encode() for form in forms)
-        self._multiline_values = Values(
-            form.encode() for form in forms if "\n" in form or "\r" in form
-        )
+        multiline_forms = {form for form in forms if "\n" in form or "\r" in form}
+        self._multiline_values = Values(form.encode() for form in multiline_forms)
+        self._cut_values = CutValues(forms - multiline_forms)
         # The most bytes that a value can have in output.
         self.longest = GROWTH_MAX * self._values.longest
 
@@ -164,16 +155,9 @@ class Redaction:
 
     def _hide_partial_secret(self, data: bytes) -> bytes:
         """Hide the beginning of a value at the end of a text."""
-        for value in self._beginnings:
-            shortest = value[: min(PART_MIN, len(value) // 2 + 1)]
-            # Only the last bytes, fewer than the value has, can be a value that was cut.
-            earliest = max(len(data) - len(value) + 1, 0)
-            position = data.find(shortest, earliest)
-            while position >= 0:
-                if value.startswith(data[position:]):
-                    return data[:position] + MASK.encode()
-                position = data.find(shortest, position + 1)
-        return data
+        earliest = max(_after_last_line_end(data, len(data)), len(data) - self.longest)
+        start = self._cut_values.start_in(data[earliest:])
+        return data if start is None else data[: earliest + start] + MASK.encode()
 
 
 def _after_last_line_end(data: bytes, end: int) -> int:
@@ -200,6 +184,8 @@ class RedactedWriter:
             self._sink.write(stream, self._result(data))
             return
         held = self._held.setdefault(stream, bytearray())
+        if isinstance(data, AfterCut):
+            self._flush_stream(stream)
         line_end = _after_last_line_end(data, len(data))
         whole_bytes = len(held) + line_end if line_end else 0
         held += data
@@ -239,10 +225,14 @@ class RedactedWriter:
 
     def flush(self) -> None:
         """Pass on all that was kept back."""
-        for stream, held in self._held.items():
-            self._sink.write(stream, self._redaction.data(bytes(held), cut=True))
-            held.clear()
-        self._waiting_bytes.clear()
+        for stream in self._held:
+            self._flush_stream(stream)
+
+    def _flush_stream(self, stream: str) -> None:
+        held = self._held[stream]
+        self._sink.write(stream, self._redaction.data(bytes(held), cut=True))
+        held.clear()
+        self._waiting_bytes[stream] = 0
 
     def _result(self, data: bytes) -> bytes:
         """Hide the values in a JSON value, and keep it valid JSON."""

@@ -7,6 +7,7 @@ them. The search for the others starts from the escapes that the output really h
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -23,6 +24,10 @@ many escapes. Such output counts as secret altogether, which keeps the time line
 a value through."""
 _BYTES_PER_STEP = 1024
 """Comparing this many bytes at once takes about as long as one step."""
+_OPENING_LENGTH = 6
+"""A value that was cut is found if this many of its characters are left, or more than half."""
+_CUT_ESCAPE = re.compile(rb"(?:[\\%&][#A-Za-z0-9]{0,31}|\xef\xbf\xbd)\Z")
+"""What a cut leaves of an escape, or U+FFFD for the half of a character."""
 
 
 class Span(NamedTuple):
@@ -59,7 +64,7 @@ class Values:
 
     def spans(self, output: bytes) -> list[Span]:
         """Return where the values are, in order. Values that overlap share one span."""
-        candidates = self._candidates(output)
+        candidates = self.candidates(output)
         if not candidates:
             return []
         spans: list[Span] = []
@@ -86,7 +91,7 @@ class Values:
         starts = [tail_start + span.start for span in spans if span.end > len(tail)]
         return min(starts, default=None)
 
-    def _candidates(self, output: bytes) -> list[bytes]:
+    def candidates(self, output: bytes) -> list[bytes]:
         """Return the values that the output may contain."""
         if not self._values:
             return []
@@ -114,6 +119,32 @@ class Values:
             if anchor.text in output:
                 spans += search.spans(anchor)
         return spans
+
+
+class CutValues:
+    """Finds the beginning of a one-line value at the end of a line that was cut."""
+
+    def __init__(self, values: Iterable[str]) -> None:
+        self._by_opening: dict[bytes, list[bytes]] = {}
+        for value in values:
+            opening = value[: min(_OPENING_LENGTH, len(value) // 2 + 1)]
+            self._by_opening.setdefault(opening.encode(), []).append(value.encode())
+        self._openings = Values(self._by_opening)
+
+    def start_in(self, line: bytes) -> int | None:
+        """Return where the first value starts that the line's end has cut; None = none does."""
+        openings = self._openings.candidates(line)
+        if not openings:
+            return None
+        starts: list[int] = []
+        try:
+            for text in {line, _CUT_ESCAPE.sub(b"", line)}:
+                search = _Search(text, escapes_in(text), unfinished=True)
+                for opening in openings:
+                    starts += search.cut_starts(opening, self._by_opening[opening])
+        except _TooManyStepsError:
+            return 0
+        return min(starts, default=None)
 
 
 def _marks_of(marked: Iterable[int]) -> bytes:
@@ -160,6 +191,17 @@ class _Search:
             is_plain = end == start + len(value) and self._output.startswith(value, start)
             if end and not is_plain:
                 yield Span(start, end)
+
+    def cut_starts(self, opening: bytes, values: Iterable[bytes]) -> Iterator[int]:
+        """Yield where the values' whole opening is, if one of them continues past the output."""
+        size = len(self._output)
+        opening_marks = opening.translate(self._marks)
+        marks_by_value = {value: value.translate(self._marks) for value in values}
+        for start in self._starts(_anchor_of(opening, self._marks)):
+            has_opening = 0 < self._follow(opening, opening_marks, start) <= size
+            ends = (self._follow(value, marks, start) for value, marks in marks_by_value.items())
+            if has_opening and any(end > size for end in ends):
+                yield start
 
     def _starts(self, anchor: _Anchor) -> Iterator[int]:
         """Yield the positions at which a value may start: shortly before its anchor."""

@@ -34,7 +34,7 @@ from everbell.executors.http.error_messages import (
 from everbell.executors.http.proxy import proxy_for
 from everbell.executors.http.resolver import GuardedResolver, SystemResolver
 from everbell.ports.clock import Clock
-from everbell.ports.executor import LeaseInDoubt, OutputSink
+from everbell.ports.executor import AfterCut, LeaseInDoubt, OutputSink
 
 MAX_RETRY_AFTER_S = 86400.0
 RETRYABLE = frozenset({408, 425, 429})
@@ -296,5 +296,6 @@ async def _read_response(
                 sink.write("out", text.feed(data))
                 bytes_to_keep -= len(data)
     finally:
-        if rest := text.finish():
-            sink.write("out", rest)
+        rest = text.finish()
+        if rest or bytes_to_keep <= 0 or not content.at_eof():
+            sink.write("out", AfterCut(rest))
