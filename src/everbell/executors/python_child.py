@@ -26,6 +26,7 @@ from everbell.core.attempts.functions import (
     actual_error,
     error_text,
     imported,
+    message_of,
     refuse_unstarted,
 )
 from everbell.core.attempts.routes import Route, follow
@@ -68,9 +69,11 @@ def main() -> int:
     report = Report()
     try:
         result = _call(request)
-    except SystemExit:
-        raise  # its code becomes that of the process, and so of the run
-    except BaseException as raised:  # noqa: BLE001  (executor boundary: every error is reported)
+        if request.check:
+            result = bool(result)  # this raises for an array or a data frame
+    except BaseException as raised:  # the executor boundary: every error is reported
+        if isinstance(raised, SystemExit) and isinstance(raised.code, int | None):
+            raise  # its code becomes that of the process, and so of the run
         if isinstance(raised, Failure):
             _keep(raised.result, request.result_bytes, report)
         _note_error(actual_error(raised), report)
@@ -92,7 +95,8 @@ def _note_error(error: BaseException, report: Report) -> None:
     sys.stderr.write(text)
     report.error_type = type(error).__name__
     # Only the end is cut: a secret whose beginning is missing couldn't be recognized.
-    report.traceback = f"{error}\n{text}"[:TRACE_CHARS].encode("utf-8", "replace").decode()
+    shortened = f"{message_of(error)}\n{text}"[:TRACE_CHARS]
+    report.traceback = shortened.encode("utf-8", "replace").decode()
     report.error = error_text(error).encode("utf-8", "replace").decode()
 
 

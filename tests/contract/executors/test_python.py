@@ -93,6 +93,20 @@ def log_error():
     error = (ValueError, ValueError("no"), None)
     return logging.getLogRecordFactory()("shop", 40, "", 1, "failed", (), error).exc_text
 def wild(): raise asyncio.CancelledError
+class Table:
+    def __bool__(self): raise ValueError("the truth value is ambiguous")
+def table(): return Table()
+def give_up(): sys.exit("DATABASE_URL is not set")
+class Unreadable(Exception):
+    def __str__(self): return self.missing
+def unreadable(): raise Unreadable
+def skip_file(): raise Skip("only " + chr(0xDCE9))
+def repeat(secret): print((secret + " ") * 5000)
+async def hang_after_group():
+    try:
+        async with asyncio.TaskGroup() as group: group.create_task(abad())
+    except* ValueError: pass
+    await asyncio.sleep(60)
 """
 
 
@@ -398,3 +412,49 @@ async def test_functions_run_again_after_the_system_has_refused_threads(executor
                 await perform(executor, of("none"), timeout_s=10)
     outcome, _ = await perform(executor, of("none"))
     assert outcome.state == "succeeded"
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "error"),
+    [
+        ("table", "subprocess", "ValueError"),
+        ("give_up", "subprocess", "SystemExit"),
+        ("unreadable", "subprocess", "Unreadable"),
+        ("unreadable", "thread", "Unreadable"),
+    ],
+)
+async def test_a_check_without_an_answer_lets_the_job_run(executor, targets, mode, name, error):
+    check = of(name, mode=mode)
+    executor._functions.add(check.app, describe(check.function, getattr(targets, name), check=True))
+    outcome, sink = await perform_checked(executor, check)
+    assert outcome.state == "succeeded"
+    assert f"the check failed, so the job runs: {error}" in sink.text("err")
+
+
+async def test_the_reason_of_a_skip_may_name_a_file_that_is_not_utf8(executor):
+    outcome, _ = await perform(executor, of("skip_file", mode="subprocess"))
+    assert (outcome.state, outcome.reason) == ("skipped", "only ?")
+
+
+def test_an_annotation_may_be_any_text():
+    def purge(context, days):
+        pass
+
+    purge.__annotations__["days"] = "number of days"
+    assert describe("shop:purge", purge).wants_context == "context"
+
+
+async def test_a_flood_from_a_thread_is_not_cut_inside_a_secret(executor):
+    secret = "".join(map(str, range(300)))
+    sink = ListSink()
+    work = replace(assignment(of("repeat", args=(secret,))), secrets=(secret,))
+    await executor.run(work, asyncio.Event(), RedactedWriter(sink, Redaction([secret])))
+    assert set(sink.text("out").split()) == {"***"}
+
+
+async def test_a_function_times_out_after_a_task_of_its_group_has_failed(executor):
+    attempt = asyncio.create_task(perform(executor, of("hang_after_group"), timeout_s=0.1))
+    await asyncio.wait([attempt])
+    assert not attempt.cancelled()
+    outcome, _ = attempt.result()
+    assert outcome.state == "timed_out"

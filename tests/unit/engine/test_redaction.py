@@ -196,3 +196,35 @@ def test_the_refusal_of_a_long_program_name_does_not_cut_a_secret():
 def test_a_reference_is_not_taken_for_a_password():
     line = "sync --token ${secret.shop.api-v2}"
     assert without_secrets(line) == line
+
+
+@pytest.mark.parametrize(
+    ("value", "written"),
+    [
+        ("".join(map(str, range(1000))), "".join(map(str, range(700)))),
+        (KEY, "MIIEpAIBAAKC"),
+        ("wJa/lrXUtn/FEMI", "wJa\\/lrXUtn\\/FE"),
+        ("wJa/lrXUtn/FEMI", "wJa%2FlrXUtn%2"),
+        ("passwörter-123", "passw\\u00f6rter"),
+        ("swordfish&chips", "swordfish&chi"),
+    ],
+    ids=["long", "lines", "json", "inside an escape", "unicode", "like an escape"],
+)
+def test_each_form_of_a_value_is_hidden_where_a_text_was_cut(value, written):
+    redaction = Redaction([value])
+    assert redaction.text(f"first\nbad key {written}") == "first\nbad key ***"
+    assert redaction.text(f"{written}! and more") == f"{written}! and more"
+
+
+def test_a_token_in_front_of_a_placeholder_password_is_hidden():
+    url = "https://ghp_0123456789abcdefghij:x-oauth-basic@git.example/shop"
+    assert kept([url], b"bad ghp_0123456789abcdefghij\n") == b"bad ***\n"
+
+
+def test_the_applications_own_contexts_in_an_event_have_no_secrets():
+    trace = {"trace_id": "00abc12300", "data": {"key": "abc123"}}
+    event = {"contexts": {"trace": trace, "shop": {"trace": "key abc123"}}}
+    assert _without_secrets(event, Redaction(["abc123"]).text)["contexts"] == {
+        "trace": {"trace_id": "00abc12300", "data": {"key": "***"}},
+        "shop": {"trace": "key ***"},
+    }

@@ -16,6 +16,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from everbell.core.attempts.functions import message_of
 from everbell.core.libraries import loaded_module
 from everbell.domain.job import Job, PythonAction
 from everbell.domain.run import Outcome, Run
@@ -23,7 +24,8 @@ from everbell.ports.observer import LOG_HIDES
 
 log = logging.getLogger(__name__)
 
-_IDENTIFIERS = {"event_id", "timestamp", "start_timestamp", "level", "type", "trace"}
+_TRACE_IDS = {"trace_id", "span_id", "parent_span_id", "dynamic_sampling_context"}
+_IDENTIFIERS = {"event_id", "timestamp", "start_timestamp", "level", "type", *_TRACE_IDS}
 """Parts of Sentry's events that must stay valid, even if a short secret happens to be in one."""
 _FREE_FORM = {"extra", "data", "tags", "params"}
 """Parts in which the application chooses the keys, so that none of them is an identifier."""
@@ -72,7 +74,7 @@ def _error_to_report(outcome: Outcome, job_name: str) -> BaseException:
     if hide is None:
         return error
     trace = "".join(traceback.format_exception(error)) if error.__traceback__ else ""
-    return substitute(type(error).__name__, hide(f"{error}\n{trace}".rstrip()))
+    return substitute(type(error).__name__, hide(f"{message_of(error)}\n{trace}".rstrip()))
 
 
 @contextlib.contextmanager
@@ -105,6 +107,13 @@ def _without_secrets(
         cleaned = {}
         for key, inner in value.items():
             if key == "vars":
+                continue
+            if key == "contexts" and isinstance(inner, dict) and not is_free_form:
+                # The application can add any context beside that of the trace.
+                cleaned[key] = {
+                    name: _without_secrets(context, hide, depth - 1, is_free_form=name != "trace")
+                    for name, context in inner.items()
+                }
                 continue
             if key in _IDENTIFIERS and not is_free_form:
                 cleaned[key] = inner

@@ -152,7 +152,7 @@ def _context_name(call: Callable[..., Any]) -> str:
         return ""
     try:
         hints = get_type_hints(call)
-    except (NameError, TypeError, AttributeError):
+    except (NameError, TypeError, AttributeError, SyntaxError):
         # Another parameter may have a type that is imported only for type checkers.
         variables = getattr(call, "__globals__", {})
         hints = {
@@ -305,7 +305,8 @@ class Skip(Exception):
 
     def __init__(self, reason: str = "nothing_to_do") -> None:
         super().__init__(reason)
-        self.reason = str(reason)  # callers also pass the exception that they have caught
+        text = str(reason)  # callers also pass the exception that they have caught
+        self.reason = text.encode(errors="replace").decode()  # a file's name may not be UTF-8
 
 
 class Failure(Exception):
@@ -323,8 +324,16 @@ def actual_error(raised: BaseException) -> BaseException:
     return raised
 
 
+def message_of(error: BaseException) -> str:
+    """Return the message of an exception; empty if its ``__str__`` fails."""
+    try:
+        return str(error)
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return ""
+
+
 def error_text(error: BaseException) -> str:
     """Return type and message of an exception, at most ``MAX_ERROR`` characters."""
-    text = str(error)
+    text = message_of(error)
     name = type(error).__name__
     return f"{name}: {text}"[:MAX_ERROR] if text else name

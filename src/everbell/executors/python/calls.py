@@ -159,14 +159,17 @@ async def on_loop(call: Call) -> Result:
 async def _guarded(call: Call, begun: Awaitable[Any], task: asyncio.Task[Any]) -> Result:
     """Wait for a started function, within its time limit."""
     own_cancels = 0
+    cancelling = task.cancelling()
 
     def interrupt() -> None:
-        nonlocal own_cancels
+        nonlocal own_cancels, cancelling
+        if not own_cancels:
+            # Before Python 3.13, a TaskGroup whose task has failed leaves a cancellation counted.
+            cancelling = task.cancelling()
         own_cancels += 1
         task.cancel()
 
     guard = _Guard(call, interrupt, interrupt)
-    cancelling = task.cancelling()
     ended: Ended
     try:
         ended = Ended(await begun)

@@ -151,7 +151,8 @@ class PythonExecutor:
             self._hooked = True
         HOOKS.include_loguru()
         limits = self._settings.execution
-        limit = None if work.is_searched else 2 * limits.output_bytes
+        # Dropping output here could cut a secret, which the sink then wouldn't recognize.
+        limit = None if work.is_searched or work.secrets else 2 * limits.output_bytes
         capture = Capture(sink, asyncio.get_running_loop(), limit)
         stop: list[str] = []
         # The node keeps a job's values for all its runs, so the function gets copies to change.
