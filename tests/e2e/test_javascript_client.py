@@ -484,6 +484,13 @@ def test_a_stream_resumes_where_it_was_interrupted(server: Server) -> None:
     assert said_by(server, follow)["name"] == "Unauthenticated"
 
 
+@pytest.mark.parametrize("stream", ["runs.follow('1')", "overview.events()"])
+@pytest.mark.parametrize(("code", "name"), [("forbidden", "Forbidden"), ("not_found", "NotFound")])
+def test_an_error_event_keeps_its_class(server: Server, stream: str, code: str, name: str) -> None:
+    server.script = [events(("error", {"code": code, "detail": "so it is"}, ""))]
+    assert said_by(server, f"await client.{stream}.next()", "{ retries: 0 }")["name"] == name
+
+
 def test_the_secret_is_not_printed() -> None:
     program = """
 const client = new api.Everbell({ url: 'http://h', apiKey: 'key-1', apiSecret: 'secret-1' })
@@ -555,3 +562,20 @@ def test_against_a_node(new_node: Callable[..., NodeProcess]) -> None:
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == ["page 1", "page 2", "page 3", "succeeded", "manual try"]
     assert [p["name"] for p in node.call("GET", "/projects")[1]["data"]] == ["default"]
+
+
+def test_a_record_is_not_taken_for_its_namesake(new_node: Callable[..., NodeProcess]) -> None:
+    program = """
+const client = new api.Everbell()
+const action = { kind: 'command', argv: ['true'] }
+const job = await client.jobs.create({ name: 'report', action })
+await client.jobs.create({ name: String(job.id), action })
+await client.jobs.run(job, { at: '2h' })
+const runs = await client.runs.list({ job, project: job.project }).first()
+await client.jobs.delete(job, { project: job.project })
+const jobs = await client.jobs.list().first()
+console.log(JSON.stringify([runs.items.map(run => run.job), jobs.items.map(kept => kept.name)]))
+"""
+    node = new_node()
+    node.start()
+    assert json.loads(node_runs(program, **environment(node))) == [["report"], ["1"]]
