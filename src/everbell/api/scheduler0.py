@@ -83,6 +83,7 @@ async def _respond(route: requests.Route, call: Call) -> Response:
         compute=call.services.offload.run,
         max_batch=settings.api.max_batch,
         default_retries=min(settings.execution.retry_max, MAX_RETRIES),
+        retry_delay_s=settings.execution.retry_delay,
         key=call.request.path_params.get("id", ""),
         query=call.request.query_params,
         page=call.page(),

@@ -234,3 +234,36 @@ async def test_a_job_that_is_sent_back_keeps_the_retries_of_the_server(memory_wo
     path = "/jobs/" + await created(await client.post("/jobs", job))
     await client.put(path, (await client.get(path)).data)
     assert (await world.local.get(path)).data["retry"]["max"] == 2
+
+
+@pytest.mark.parametrize("first", [{"callbackUrl": "http://a.example/", "status": "inactive"}, {}])
+async def test_a_one_time_job_that_could_not_run_yet_runs_late(memory_world, client, first):
+    job = {"startDate": "2026-02-02T02:40:00Z"}
+    path = "/jobs/" + await created(await client.post("/jobs", job | first))
+    memory_world.clock.us += 60 * 1_000_000
+    await client.put(path, job | {"callbackUrl": "http://a.example/", "status": "active"})
+    assert (await memory_world.local.get(path)).data["next_run"] == "2026-02-02T02:41:01Z"
+
+
+@pytest.mark.parametrize(
+    ("executor_fields", "job_fields"),
+    [({}, {}), ({}, {"retryMax": 3}), ({"webhookRetries": 3}, {})],
+)
+async def test_retries_keep_the_delay_of_the_server(memory_world, executor_fields, job_fields):
+    world = dataclasses.replace(memory_world, execution=Execution(retry_max=2, retry_delay=7200))
+    client = await world.client(scopes=["admin"])
+    client.headers["x-account-id"] = "2"
+    executor = await created(await client.post("/executors", HOOK | executor_fields))
+    job = {"spec": "@hourly", "executorId": executor["id"], **job_fields}
+    path = "/jobs/" + await created(await client.post("/jobs", job))
+    await client.put(path, (await client.get(path)).data)
+    assert (await world.local.get(path)).data["retry"]["delay"] == 7200
+
+
+@pytest.mark.parametrize("creator", ["ann", ""])
+async def test_the_audit_log_names_who_made_a_change(memory_world, client, creator):
+    people = {"createdBy": creator, "modifiedBy": "bob", "deletedBy": ""}
+    executor = await created(await client.post("/executors", HOOK))
+    await client.put(f"/executors/{executor['id']}", {"name": "other", **people})
+    [entry] = (await memory_world.local.get("/audit?limit=1")).data
+    assert entry["who"] == "app (bob)"

@@ -95,6 +95,14 @@ def _executor_fields(request: ClientRequest, old: Record) -> Record:
     return {name: value for name, value in fields.items() if value is not None}
 
 
+def _with_delay(request: ClientRequest, fields: Record) -> Record:
+    """Add the server's delay to a job's first retries, because clients set only their number."""
+    retry = fields.get("retry", {} if "retryMax" in fields else None)
+    if not isinstance(retry, dict):
+        return fields
+    return fields | {"retry": {"delay": request.retry_delay_s} | retry}
+
+
 def webhook(url: Any, method: Any = "POST", headers: Record | None = None) -> Record:
     """Return an action that calls a webhook as Scheduler0 does: with a list of jobs."""
     fields = {"url": url, "method": method, "headers": headers or {}, "format": "scheduler0"}
@@ -140,7 +148,7 @@ def _replacing(old: Record, new: Record) -> Record:
 async def create_executor(request: ClientRequest) -> Record:
     """Create an executor."""
     body = _executor_fields(request, {}) | {"enabled": False, "tags": [EXECUTOR]}
-    response = await request.own("POST /jobs", body=body)
+    response = await request.own("POST /jobs", body=_with_delay(request, body))
     executor = _executor(request, response["data"])
     if secret := request.field("webhookSecret"):
         executor["webhookSecret"] = secret
@@ -164,6 +172,8 @@ async def change_executor(request: ClientRequest) -> Record:
     """Change an executor, and then the jobs that use it."""
     executor = await _get_executor(request, request.key)
     fields = _executor_fields(request, executor["action"])
+    if not executor["retry"]:
+        fields = _with_delay(request, fields)
     fields["action"] = _replacing(executor["action"], fields["action"])
     response = await request.own("PATCH /jobs/{id}", executor["id"], body=fields)
     changed = response["data"]
@@ -371,7 +381,7 @@ def _new_job(request: ClientRequest, index: int, sent_job: Any, executors: Recor
     if not isinstance(sent_job, dict):
         return sent_job  # Everbell's own API reports the problem
     executor = executors.get(str(sent_job.get("executorId") or ""))
-    fields = _fields(sent_job)
+    fields = _with_delay(request, _fields(sent_job))
     if executor is not None:
         name = executor["name"]
         action_fields = _using(executor)
@@ -450,8 +460,12 @@ async def change_job(request: ClientRequest) -> Record:
     callback_url = request.field("callbackUrl")
     job = await _get_job(request)
     patch = await request.compute(_fields, request.body)
+    if not job["retry"]:
+        patch = _with_delay(request, patch)
     shown_job = _job(request, job)
-    if _keeps_time(shown_job, patch, request.now_us):
+    # A job that was disabled until now still has its run to do, even if its time has passed.
+    may_have_run = job["enabled"] or job["last_run"] is not None
+    if may_have_run and _keeps_time(shown_job, patch, request.now_us):
         del patch["startDate"]
     elif "spec" in patch or "startDate" in patch:
         merged = shown_job | patch

@@ -17,8 +17,8 @@ NOT_SUPPORTED = (
     "Everbell has no accounts, features, local executors or prompts; use its command line to back"
     " up and restore"
 )
-PEOPLE = ("createdBy", "modifiedBy", "deletedBy", "archivedBy")
-"""Fields that say who makes a request."""
+PEOPLE = ("deletedBy", "archivedBy", "modifiedBy", "createdBy")
+"""Fields that say who makes a request. The latest step is first: clients send whole records."""
 LIST = ("limit", "offset", "orderBy", "orderByDirection")
 """The query of lists."""
 
@@ -41,8 +41,8 @@ class ClientRequest(NamedTuple):
     ``list_runs`` returns runs that the client may see, latest first. ``now_us`` and ``unique``, a
     random text, are the same again if a request is repeated with its idempotency key. ``server`` is
     the name and the address of this node. ``compute`` calls a function off the event loop.
-    ``max_batch`` is the maximum number of jobs in one request. ``default_retries`` applies to jobs
-    that have no ``retry``.
+    ``max_batch`` is the maximum number of jobs in one request. ``default_retries`` and
+    ``retry_delay_s`` apply to jobs that have no ``retry``.
     """
 
     own: OwnApi
@@ -50,6 +50,7 @@ class ClientRequest(NamedTuple):
     compute: Callable[..., Awaitable[Any]]
     max_batch: int
     default_retries: int
+    retry_delay_s: float
     key: str
     query: Mapping[str, str]
     page: Page
@@ -101,7 +102,7 @@ def person(body: Any) -> str:
         return ""
     for field in PEOPLE:
         name = record.get(field)
-        if isinstance(name, str) and name.isprintable():
+        if isinstance(name, str) and name and name.isprintable():
             return name[:100]
     return ""
 
