@@ -23,7 +23,7 @@ Render = Callable[[str], Awaitable[tuple[bytes, str]]]
 
 
 class _Accepted(NamedTuple):
-    """The caller with a key, and when (monotonic) the database last confirmed that key."""
+    """The caller with a key, and when (monotonic) that key was last used."""
 
     actor: Actor
     at_s: float
@@ -70,9 +70,15 @@ class _Login:
         if request.scope.get(LOCAL_FLAG) is True:
             return await identify(self._services, request)
         digest = hash_secret(self._services.secret_key, repr(given_credential(request)))
+        now_s = self._services.clock.monotonic()
+        self._accepted = {
+            key: other for key, other in self._accepted.items() if now_s - other.at_s < IN_USE_S
+        }
         accepted = self._accepted.get(digest)
-        if accepted is not None and self._is_database_down():
-            return accepted.actor
+        if accepted is not None:
+            self._accepted[digest] = _Accepted(accepted.actor, now_s)
+            if self._is_database_down():
+                return accepted.actor
         try:
             actor = await identify(self._services, request)
         except AuthenticationError:
@@ -82,9 +88,5 @@ class _Login:
             if accepted is None:
                 raise
             return accepted.actor
-        now_s = self._services.clock.monotonic()
-        self._accepted = {
-            key: other for key, other in self._accepted.items() if now_s - other.at_s < IN_USE_S
-        }
         self._accepted[digest] = _Accepted(actor, now_s)
         return actor

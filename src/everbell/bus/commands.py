@@ -140,11 +140,10 @@ class Commands:
     async def _answer_own(self, message: dict[str, Any], client: Connection) -> dict[str, Any]:
         """Execute a command of a client with a credential, and return the response of the API."""
         try:
-            if "api_key" in message or "api_secret" in message:
-                client.login = {
-                    "x-api-key": str(message.pop("api_key", "")),
-                    "x-secret-key": str(message.pop("api_secret", "")),
-                }
+            key = message.pop("api_key", None)
+            secret = message.pop("api_secret", None)
+            if key is not None or secret is not None:
+                client.login = {"x-api-key": str(key or ""), "x-secret-key": str(secret or "")}
             if not client.login:
                 hint = "send `api_key` and `api_secret` with the first command"
                 raise AuthenticationError("this connection has no credential yet", hint=hint)

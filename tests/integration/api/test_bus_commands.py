@@ -89,3 +89,9 @@ async def test_null_is_neither_an_idempotency_key_nor_a_name(memory_world, ask):
         await ask({"cmd": "run", "job": "None", "idempotency_key": None, **login})
     assert len((await memory_world.local.get("/runs")).data) == 2
     assert "doesn't name a job" in await ask({"cmd": "run", "job": None, **login})
+
+
+async def test_null_is_not_a_credential(memory_world, ask):
+    await memory_world.job()
+    command = {"cmd": "status", "job": "nightly", "api_key": None, "api_secret": None}
+    assert "no credential yet" in await ask(command)
