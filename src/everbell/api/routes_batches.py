@@ -5,14 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, after_queueing, answer
 from everbell.api.routes_jobs import FILTERS, FINISHED_BEFORE, job_filter
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.usecases import views
-from everbell.usecases.jobs import batches, finished
+from everbell.usecases.jobs import batches, finished, job_warnings
 
 _RESULTS = list[BatchResultOut]
 
@@ -24,7 +24,15 @@ async def run_many(call: Call) -> Response:
     outcomes = await batches.perform(
         call.services, call.actor, "run", body.jobs, reason=body.reason
     )
-    return answer([_shown(outcome) for outcome in outcomes])
+    started_jobs = {
+        outcome.job.id: outcome.job for outcome in outcomes if outcome.job and outcome.made
+    }
+    for job in started_jobs.values():
+        with after_queueing():
+            notes = await job_warnings.of_manual_run(call.services, call.actor, job)
+        for note in notes:
+            call.services.warn(f"`{job.name}`: {note}")
+    return answer([_shown(outcome) for outcome in outcomes], **call.notes)
 
 
 @Endpoint("POST /batch/changes", "jobs_change_many", "write", body=ChangeManyIn, answer=_RESULTS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from typing import Any
 
 import msgspec
 from starlette.responses import Response
@@ -146,7 +147,9 @@ async def _change(call: Call, body: ProjectIn | ProjectPatch) -> Response:
         description=body.description,
         expected_us=await _expected(call),
     )
-    return _project_answer(changed)
+    if body.name:
+        call.warnings.extend(name_warnings(changed.name))
+    return _project_answer(changed, **call.notes)
 
 
 @Endpoint("DELETE /projects/{id}", "projects_delete", "write", errors=(409,), headers=("if-match",))
@@ -182,8 +185,8 @@ async def rotate_signing_secret(call: Call) -> Response:
     return answer(secret, **call.notes)
 
 
-def _project_answer(project: Project) -> Response:
-    return answer(views.project(project), headers={"etag": _tag(project)})
+def _project_answer(project: Project, **extra: Any) -> Response:
+    return answer(views.project(project), headers={"etag": _tag(project)}, **extra)
 
 
 def _tag(project: Project) -> str:

@@ -9,7 +9,17 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, some_of
+from everbell.api.call import (
+    LIMIT,
+    NAMED,
+    PROJECT,
+    Call,
+    Endpoint,
+    Param,
+    after_queueing,
+    answer,
+    some_of,
+)
 from everbell.api.routes_jobs import project_ids
 from everbell.api.stream import follow, plain
 from everbell.domain.cluster.formats import Since
@@ -270,10 +280,13 @@ async def retry_run(call: Call) -> Response:
     body = await call.body(RunRetryIn, optional=True)
     if body.downstream:
         run, started, has_more = await runs.retry_downstream(services, call.actor, call.key)
-        downstream = await views.downstream(services, started, more=has_more)
+        with after_queueing():
+            downstream = await views.downstream(services, started, more=has_more)
     else:
         run = await runs.retry(services, call.actor, call.key)
-    shown = replace(views.run(run, await _job(call, run)), downstream=downstream or UNSET)
+    with after_queueing():
+        job = await _job(call, run)
+    shown = replace(views.run(run, job), downstream=downstream or UNSET)
     return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **call.notes)
 
 

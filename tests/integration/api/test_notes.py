@@ -23,3 +23,9 @@ async def test_a_note_is_never_a_code(world, note):
         assert not has_waited(run)
         assert "started by its start URL" not in summarize(run, job.definition).text
     assert await world.store.waiting_runs(0, 10) == []
+
+
+async def test_a_project_that_is_renamed_like_an_id_has_a_note(memory_world):
+    await memory_world.local.post("/projects", {"name": "ops"})
+    renamed = await memory_world.local.patch("/projects/ops", {"name": "2025"})
+    assert "looks like an id" in renamed.text

@@ -3,10 +3,15 @@
 import dataclasses
 import json
 
+import pytest
+
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
+from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
+from everbell.ports.run_filter import RunFilter
 from everbell.ports.store import Finish, OutputChunk
+from everbell.usecases.jobs import job_warnings, jobs
 from support.asgi import AsgiClient
 from support.contracts.making import node
 
@@ -373,3 +378,35 @@ async def test_follow_resumes_within_a_character(world):
     resumed = await world.local.get(path, headers={"last-event-id": position})
     _, _, second = events(resumed.body)[0]
     assert first["text"] + second["text"] == "grün"
+
+
+async def test_a_batch_has_the_warnings_of_single_requests(world):
+    await world.job(name="extract")
+    await world.job(needs={"jobs": ["extract"]})
+    single = await world.local.post("/jobs/nightly/runs")
+    batch = await world.local.post("/batch/runs", {"jobs": ["nightly"]})
+    [note] = single.json()["notes"]
+    assert batch.json().get("notes") == [f"`nightly`: {note}"]
+
+
+@pytest.mark.parametrize("step", ["batch", "warnings", "retry"])
+async def test_an_outage_after_a_run_was_queued_invites_no_repeat(world, monkeypatch, step):
+    run = await started(world, await world.job())
+    await end(world, run)
+    await world.job(name="second")
+    module, name, path, body = {
+        "batch": (jobs, "find", "/batch/runs", {"jobs": ["nightly", "second"]}),
+        "warnings": (job_warnings, "of_manual_run", "/batch/runs", {"jobs": ["nightly"]}),
+        "retry": (jobs, "by_ids", f"/runs/{run.id}/retry", None),
+    }[step]
+    read = getattr(module, name)
+
+    async def read_until_queued(*args):
+        if await world.store.list_runs(RunFilter(states=("queued",), future=None), 1):
+            raise StoreUnavailable("the database is down")
+        return await read(*args)
+
+    monkeypatch.setattr(module, name, read_until_queued)
+    response = await world.local.post(path, body)
+    # Clients repeat any request after `store_unavailable`.
+    assert response.json().get("code") == "store_unknown_outcome"

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, NamedTuple, get_args
 
-from everbell.domain.errors import ConflictError, LimitError, UserError
+from everbell.domain.errors import (
+    ConflictError,
+    LimitError,
+    StoreError,
+    StoreUnknownOutcome,
+    UserError,
+)
 from everbell.domain.job import Job
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.run import Run
@@ -72,6 +78,14 @@ async def perform(
             results.append(results_by_id[job.id])
         except UserError as error:
             results.append(Result(key, job, error=error))
+        except StoreError as error:
+            if not results_by_id:
+                raise
+            # After other errors of the store, clients would send the earlier jobs again.
+            message = f"only a part of the request was done: {error.message}"
+            raise StoreUnknownOutcome(
+                message, hint="check the jobs before you repeat it"
+            ) from error
     return results
 
 
