@@ -49,9 +49,8 @@ def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
         say(f"`{name}` is not running")
     # One of them starts as soon as there is room, which would look as if cancelling had failed.
     if set(_waiting(api, job, limit=len(run_ids) + 1)) - set(run_ids):
-        command = f"everbell run cancel --job {quote(name)} --state queued" + project_flag(
-            job["project"]
-        )
+        in_project = project_flag(job["project"])
+        command = f"everbell run cancel --job {quote(name)} --state queued{in_project}"
         note(f"`{name}` has waiting runs; to cancel those: {command}")
     return run_ids
 

@@ -48,9 +48,9 @@ class _Graph(NamedTuple):
         if stored_job.id == self.changed:
             # The key is its id, its uuid or its old name.
             return next(iter(self.new.values()))
-        return self.new.get(stored_job.name) or self.renamed.get(
-            stored_job.name, stored_job.definition
-        )
+        if stored_job.name in self.new:
+            return self.new[stored_job.name]
+        return self.renamed.get(stored_job.name, stored_job.definition)
 
 
 async def refuse_cycles(
