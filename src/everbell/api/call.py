@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -15,13 +15,7 @@ from starlette.responses import Response
 
 from everbell import __version__
 from everbell.domain.digits import whole_number
-from everbell.domain.errors import (
-    FieldProblem,
-    StoreError,
-    StoreUnknownOutcome,
-    UserError,
-    ValidationError,
-)
+from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.records import ReleaseChoice, Scope
 from everbell.domain.times import parse_time
 from everbell.ports.store import Page
@@ -345,16 +339,6 @@ def no_content(notes: Sequence[str] = ()) -> Response:
     """Return 204. It has no body, so notes are in a header, percent-encoded."""
     headers = {"x-everbell-note": quote("; ".join(notes), safe=" ()`,:;")} if notes else None
     return Response(status_code=204, headers=headers)
-
-
-@contextmanager
-def after_queueing() -> Iterator[None]:
-    """Raise StoreUnknownOutcome if the store fails, so that clients don't queue runs again."""
-    try:
-        yield
-    except StoreError as error:
-        hint = "check the runs before you repeat the request"
-        raise StoreUnknownOutcome(error.message, hint=hint) from error
 
 
 def etag(version: int) -> dict[str, str]:

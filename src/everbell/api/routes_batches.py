@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, after_queueing, answer
+from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.api.routes_jobs import FILTERS, FINISHED_BEFORE, job_filter
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
@@ -13,6 +13,7 @@ from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.usecases import views
 from everbell.usecases.jobs import batches, finished, job_warnings
+from everbell.usecases.runs.repeats import after_storing
 
 _RESULTS = list[BatchResultOut]
 
@@ -28,7 +29,7 @@ async def run_many(call: Call) -> Response:
         outcome.job.id: outcome.job for outcome in outcomes if outcome.job and outcome.made
     }
     for job in started_jobs.values():
-        with after_queueing():
+        with after_storing():
             notes = await job_warnings.of_manual_run(call.services, call.actor, job)
         for note in notes:
             call.services.warn(f"`{job.name}`: {note}")

@@ -16,7 +16,6 @@ from everbell.api.call import (
     Call,
     Endpoint,
     Param,
-    after_queueing,
     answer,
     some_of,
 )
@@ -38,6 +37,7 @@ from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import future_runs, output_lines, runs
+from everbell.usecases.runs.repeats import after_storing
 
 MAX_OFFSET = 1 << 60
 MAX_LINES = 1000
@@ -280,11 +280,11 @@ async def retry_run(call: Call) -> Response:
     body = await call.body(RunRetryIn, optional=True)
     if body.downstream:
         run, started, has_more = await runs.retry_downstream(services, call.actor, call.key)
-        with after_queueing():
+        with after_storing():
             downstream = await views.downstream(services, started, more=has_more)
     else:
         run = await runs.retry(services, call.actor, call.key)
-    with after_queueing():
+    with after_storing():
         job = await _job(call, run)
     shown = replace(views.run(run, job), downstream=downstream or UNSET)
     return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **call.notes)

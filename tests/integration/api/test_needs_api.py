@@ -2,6 +2,8 @@
 
 import pytest
 
+from everbell.domain.errors import StoreUnavailable
+from everbell.ports.store import RunFilter
 from support.contracts.making import end
 from support.diamond import HOURLY, failed_diamond, job_body
 
@@ -164,3 +166,23 @@ async def test_a_repaired_slot_gets_no_advice_to_repair_it(world):
     retries = await store.take_queued("n1", now_us, 2)
     await store.finish([end(it, started_us=now_us, finished_us=now_us) for it in retries], now_us)
     assert (await world.local.get("/jobs/report/why")).data["hint"] == ""
+
+
+async def test_a_downstream_retry_is_completed_after_an_outage(world, monkeypatch):
+    ids = await failed_diamond(world, gives_up=True)
+    path = f"/runs/{ids['stock']}/retry"
+    retries = RunFilter(triggers=("retry",), future=None)
+    enqueue = type(world.store).enqueue
+
+    async def enqueue_once(*args):
+        if await world.store.list_runs(retries, 1):
+            raise StoreUnavailable("the database is down")
+        return await enqueue(*args)
+
+    with monkeypatch.context() as outage:
+        outage.setattr(type(world.store), "enqueue", enqueue_once)
+        response = await world.local.post(path, {"downstream": True})
+    assert response.json()["code"] == "store_unavailable"
+    await world.local.post(path, {"downstream": True})
+    job_ids = [run.key.job_id for run in await world.store.list_runs(retries, 10)]
+    assert len(job_ids) == len(set(job_ids)) == 2

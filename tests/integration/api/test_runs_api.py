@@ -410,3 +410,20 @@ async def test_an_outage_after_a_run_was_queued_invites_no_repeat(world, monkeyp
     response = await world.local.post(path, body)
     # Clients repeat any request after `store_unavailable`.
     assert response.json().get("code") == "store_unknown_outcome"
+
+
+@pytest.mark.parametrize("action", ["run-instead", "skip-next"])
+async def test_an_outage_after_a_slot_was_skipped_costs_no_second_slot(world, monkeypatch, action):
+    await world.job(schedule="@daily")
+
+    async def fail(*_):
+        raise StoreUnavailable("the database is down")
+
+    with monkeypatch.context() as outage:
+        outage.setattr(type(world.store), "get_run", fail)
+        response = await world.local.post(f"/jobs/nightly/{action}")
+    if response.json()["code"] == "store_unavailable":  # as clients do
+        await world.local.post(f"/jobs/nightly/{action}")
+    skipped = await world.store.list_runs(RunFilter(states=("skipped",), future=None), 10)
+    assert len(skipped) == 1
+    assert response.json()["code"] == "store_unknown_outcome"

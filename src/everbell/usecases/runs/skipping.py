@@ -25,6 +25,7 @@ from everbell.ports.store import RunFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, VersionMismatch
 from everbell.usecases.jobs import jobs
+from everbell.usecases.runs.repeats import after_storing
 
 AHEAD_MAX = 1_000
 """How many runs of a job can be skipped in advance."""
@@ -117,9 +118,11 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     )
     services.hints.changed(Change(jobs=(job.id,)))
     run = None
-    if instead_key is not None:
-        run = await services.store.get_run(instead_key)
-    return Skipped(stored, await services.store.get_run(key), run)
+    with after_storing():  # a repeated request would skip the following slot too
+        row = await services.store.get_run(key)
+        if instead_key is not None:
+            run = await services.store.get_run(instead_key)
+    return Skipped(stored, row, run)
 
 
 def _planned(job: Job) -> tuple[Schedule, int]:
