@@ -213,7 +213,7 @@ def _warn_about_holds(api: Api, plan: Plan, project: str) -> None:
         is_of_project = hold["scope"] == "project" and hold["target"] == project
         if hold["scope"] == "all" or is_of_project:
             say(f"warning: hold {hold['id']} pauses these jobs, so after a move they run nowhere")
-            say(f"  hint: `everbell hold release {hold['id']}` ends it")
+            say(f"  hint: `everbell hold release {hold['id']} --missed skip` ends it")
 
 
 def _announce(api: Api, watcher: Watcher, options: Mapping[str, Any]) -> list[record.Original]:
