@@ -218,6 +218,26 @@ class QueueContract:
         ended = await store.get_run(run.key)
         assert (ended.state, ended.reason, ended.finished_us) == ("skipped", "disabled", NOW + 5)
 
+    async def test_a_returned_claim_ends_no_other_run_of_a_disabled_job(self, store: Store) -> None:
+        job = await add_job(store)
+        run = await claimed(store, job)
+        await store.change_job(replace(job, enabled=False, next_slot_us=None), 1, NOW)
+        other = await store.enqueue(new_run(job, "chain", trigger="chain"), NOW)
+        await store.hand_back([run, other], NOW)  # the other run isn't claimed
+        assert (await store.get_run(run.key)).state == "skipped"
+        assert await store.get_run(other.key) == other
+
+    async def test_a_recovered_claim_ends_no_other_run_of_a_disabled_job(
+        self, store: Store
+    ) -> None:
+        job = await add_job(store)
+        run = await claimed(store, job)
+        await store.change_job(replace(job, enabled=False, next_slot_us=None), 1, NOW)
+        other = await store.enqueue(new_run(job, "chain", trigger="chain"), NOW)
+        await store.recover([Verdict(run, "queued", "", has_only_waited=True)], NOW)
+        assert (await store.get_run(run.key)).state == "skipped"
+        assert await store.get_run(other.key) == other
+
     async def test_a_started_run_continues_when_its_job_is_disabled(self, store: Store) -> None:
         job = await add_job(store)
         run = await claimed(store, job)

@@ -17,7 +17,6 @@ from everbell.ports.store import Verdict
 from everbell.stores import conditions, rows
 from everbell.stores.history import get_run
 from everbell.stores.rows import key_of
-from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.claims import follow
 from everbell.stores.sqlite.failures import list_failures
 from everbell.stores.sqlite.ledger import HAS_KEY, IS_ACTIVE, keep_attempt
@@ -34,14 +33,24 @@ _QUEUED_AGAIN = """
 """
 # For a JSON list of (slot, job, trigger, attempt, token, reason). An overloaded node returns
 # thousands of runs. They share statements, because the writer waits for the GIL after each one.
-_HAND_BACK = f"""
-    UPDATE runs SET {_QUEUED_AGAIN}, reason = claim ->> 5
+_FROM_CLAIMS = f"""
     FROM (SELECT value AS claim FROM json_each(?))
     WHERE ({rows.KEY}) = (claim ->> 0, claim ->> 1, claim ->> 2)
     AND attempt = claim ->> 3 AND token = claim ->> 4
     AND +{IS_ACTIVE}  -- `+`: by key, not by the partial index
 """
-_SKIP_OF_DISABLED = marks.skip_statement("SELECT value AS job FROM json_each(?2)", now="?1")
+_HAND_BACK = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = claim ->> 5 {_FROM_CLAIMS}"
+_SKIP = """
+    UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = ?,
+        node = '', claimed_us = NULL, started_us = NULL
+"""
+_NEVER_STARTS = """
+    (SELECT enabled FROM jobs WHERE id = job_id) = 0
+    -- Later attempts and manual runs start even if their job is disabled.
+    AND attempt = 1 AND cause <> 'manual'
+"""
+_SKIP_CLAIMS_OF_DISABLED = f"{_SKIP} {_FROM_CLAIMS} AND {_NEVER_STARTS}"
+_SKIP_IF_DISABLED = f"{_SKIP} WHERE {HAS_KEY} AND {_NEVER_STARTS}"
 _QUEUE_SAME_ATTEMPT = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = ? WHERE {HAS_KEY}"
 # It clears `waited_for`, because the run now waits for another node.
 _QUEUE_NEXT_ATTEMPT = f"""
@@ -94,8 +103,8 @@ def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
     """See RunStore.hand_back. SQLite locks no rows, so there is never a run to try again."""
     claims = rows.json_list((*key_of(run), run.attempt, run.token, run.reason) for run in runs)
+    sql.execute(_SKIP_CLAIMS_OF_DISABLED, (now_us, claims))
     sql.execute(_HAND_BACK, (claims,))
-    sql.execute(_SKIP_OF_DISABLED, (now_us, rows.json_list({run.key.job_id for run in runs})))
     return []
 
 
@@ -144,7 +153,7 @@ def _store_verdict(sql: apsw.Cursor, verdict: Verdict, run: Run, now_us: int) ->
         follow(sql, verdict.then, now_us)
     elif verdict.has_only_waited:
         sql.execute(_QUEUE_SAME_ATTEMPT, (reason, verdict.waited_for, *key_of(run)))
-        marks.skip_of_disabled(sql, run.key.job_id, now_us)
+        sql.execute(_SKIP_IF_DISABLED, (now_us, *key_of(run)))
     else:
         keep_attempt(sql, replace(run, state="lost", finished_us=now_us, code=None, error=reason))
         sql.execute(_QUEUE_NEXT_ATTEMPT, (reason, *key_of(run)))
