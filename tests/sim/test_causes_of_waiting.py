@@ -228,6 +228,25 @@ def test_a_run_that_leaves_a_silent_agent_says_so():
     play(story)
 
 
+def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_cause():
+    async def story(world):
+        await projects.create(world.services, LOCAL, "own")
+        await world.request(await world.job("filler", OK, "own"))  # uses up the rate for 20 s
+        job = await world.job("job", OK, "own", schedule=SLOT)
+        await world.clock.sleep(15)
+        [run] = await world.ledger(job)
+        assert run.waited_for == Wait.RATE.code
+
+        world.load.is_high = True
+        await world.clock.sleep(20)
+        world.recover()
+        await world.clock.sleep(10)
+        [run] = await world.ledger(job)
+        assert (run.state, run.waited_for) == ("succeeded", Wait.CPU.code)
+
+    play(story, LIMITS[Wait.RATE].settings | LIMITS[Wait.CPU].settings)
+
+
 def test_every_cause_has_a_test():
     elsewhere = {Wait.RETRY_AFTER}  # in test_same_policies.py
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)

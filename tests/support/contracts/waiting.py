@@ -150,6 +150,14 @@ class WaitingContract:
             await store.finish([Finish(late, "failed", started_us, NOW)], NOW)
             assert (await store.get_run(run.key)).waited_for == "workers"
 
+    async def test_a_result_stores_the_latest_cause_of_waiting(self, store):
+        for name, started_us in (("ordinary", NOW), ("without a start", None)):
+            run = await claimed(store, await add_job(store, name))
+            await store.set_waited_for([replace(run, waited_for="rate")])
+            late = replace(run, waited_for="workers")
+            await store.finish([Finish(late, "failed", started_us, NOW)], NOW)
+            assert (await store.get_run(run.key)).waited_for == "workers"
+
     async def test_many_overdue_held_runs_hide_no_other_run_from_a_poll(self, store):
         held, other = [await add_job(store, name, cursor=None) for name in ("held", "other")]
         await store.add_hold(hold("job", held.id))
