@@ -82,8 +82,11 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 
 test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
 	@DEEP=yes sh scripts/setup-programs.sh
-	EFFORT=$(EFFORT) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) --timeout 3600 $(DEEP) $(ARGS)
-	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS))
+	@# Both steps run, so that a failure of the first doesn't hide one of the second.
+	status=0; \
+	EFFORT=$(EFFORT) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) --timeout 3600 $(DEEP) $(ARGS) || status=$$?; \
+	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS) || status=$$?;) \
+	exit $$status
 
 test-image: setup ## build the container image, and run jobs in and beside it on Docker and Podman
 	@sh scripts/test-image.sh
