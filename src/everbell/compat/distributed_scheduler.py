@@ -24,7 +24,7 @@ FLAGS = {
     "REDISHOST": ("redis.addr", "Redis: host"),
     "PROCESS_STORE": ("redis.process_store", "set of live nodes"),
     "JOB_STORE": ("redis.job_store", "runs that wait for a worker"),
-    "JOB_PROCESSED": ("redis.job_processed", "runs that a worker has taken"),
+    "JOB_PROCESSED": ("redis.job_processed", "runs that a worker node has taken"),
     "CHANNEL": ("redis.channel", "notifications between nodes"),
 }
 """Each flag with our setting and its meaning."""

@@ -231,9 +231,9 @@ class Redis(Record, frozen=True):
     process_store: RedisName = "everbell:processes"
     """Key of the set of live nodes; details of each are under `KEY:NAME`."""
     job_store: RedisName = "everbell:jobs"
-    """Key of the stream of runs that wait for a worker."""
+    """Key of the stream of runs that wait for a worker node."""
     job_processed: RedisName = "everbell:processed"
-    """Consumer group of that stream: runs that a worker has taken."""
+    """Consumer group of that stream: runs that a worker node has taken."""
     channel: RedisName = "everbell:channel"
     """Channel for notifications between nodes."""
     sweep: Seconds = 2.0
