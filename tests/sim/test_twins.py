@@ -43,15 +43,15 @@ DIFFERENCES = {
     "cluster.md": (
         # No work is due within a lease after an outage has begun.
         (
-            "The last worker is killed",
+            "The last worker node is killed",
             "Planning stops at once.",
-            "Slots are queued or skipped until the worker's lease has ended.",
+            "Slots are queued or skipped until that node's lease has ended.",
         ),
         # Twin.on_timed_hold waits until the nodes trust their clock.
         (
-            "All workers were down",
-            "The nodes doubt their clock for up to ten minutes, so a timed hold may end late.",
-            "The scheduler knows the time.",
+            "All worker nodes were down",
+            "A timed hold may end up to ten minutes late, while the nodes confirm the time.",
+            "A timed hold ends on time.",
         ),
     ),
 }
