@@ -111,6 +111,15 @@ class SharingContract:
         assert await store.recover([lost], NOW) == 1
         assert [it.key.job_id for it in await store.take_queued("n1", NOW, 10)] == [second.id]
 
+    async def test_a_disabled_follower_ends_no_other_run_of_its_job(self, store: Store) -> None:
+        first, off = await add_jobs(store, new_job("a"), new_job("b"))
+        await store.change_job(replace(off, enabled=False), 1, NOW)
+        other = await store.enqueue(replace(follower(off), key=RunKey(NOW, off.id, "other")), NOW)
+        run = await claimed(store, first)
+        await store.finish([replace(end(run), then=(follower(off),))], NOW)
+        assert (await store.get_run(follower(off).key)).state == "skipped"
+        assert await store.get_run(other.key) == other
+
     async def test_followers_that_are_gone_or_disabled_start_nothing(self, store: Store) -> None:
         first, off, gone = await add_jobs(store, new_job("a"), new_job("b"), new_job("c"))
         await store.change_job(replace(off, enabled=False), 1, NOW)

@@ -109,4 +109,5 @@ async def store(
 def _compact(statement: str) -> str:
     """Remove indentation and comment lines, because rqlite replicates the text of each write."""
     lines = [line.strip() for line in statement.splitlines()]
-    return " ".join(line for line in lines if line and not line.startswith("--"))
+    # With spaces, a comment at the end of a line would hide the rest of the statement.
+    return "\n".join(line for line in lines if line and not line.startswith("--"))

@@ -166,7 +166,12 @@ _QUEUE_FOLLOWERS = f"""
     AND EXISTS (SELECT 1 FROM jobs WHERE id = job)
     ON CONFLICT DO NOTHING
 """
-_SKIP_DISABLED_FOLLOWERS = marks.skip_statement(f"SELECT job FROM {_FOLLOWERS}")
+_SKIP_DISABLED_FOLLOWERS = f"""
+    UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = :now
+    WHERE (slot_us, job_id, trigger_id) IN (SELECT slot, job, trigger FROM {_FOLLOWERS})
+    AND +state = 'queued'  -- `+`: by key, not by a partial index
+    AND {marks.NEVER_STARTS}
+"""
 _KEEP_ATTEMPTS = f"""
     REPLACE INTO attempts (
         slot_us, job_id, trigger_id, attempt, token, node,

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import apsw
 
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
+from everbell.domain.run import RunKey
 from everbell.stores.sql import named
 from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.shared import execute
@@ -35,25 +36,25 @@ _QUEUE = """
 """
 _EXTEND_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
 
-
-def skip_statement(job_ids: str, now: str = ":now") -> str:
-    """Return the statement of ``skip_of_disabled``.
-
-    ``job_ids`` is a query with the column ``job``, and ``now`` is an SQL expression.
-    """
-    return f"""
-        UPDATE runs INDEXED BY runs_waiting
-        SET state = 'skipped', reason = 'disabled', finished_us = {now}
-        WHERE job_id IN (
-            SELECT job FROM ({job_ids}) WHERE (SELECT enabled FROM jobs WHERE id = job) = 0
-        )
-        AND state = 'queued'
-        -- Later attempts and manual runs stay queued.
-        AND attempt = 1 AND cause <> 'manual'
-    """
-
-
-_SKIP_OF_DISABLED = skip_statement(job_ids="SELECT ?2 AS job", now="?1")
+NEVER_STARTS = """
+    (SELECT enabled FROM jobs WHERE id = job_id) = 0
+    -- Later attempts and manual runs start even if their job is disabled.
+    AND attempt = 1 AND cause <> 'manual'
+"""
+"""Whether a run that hasn't started is skipped, because its job is disabled."""
+_SKIP_OF_DISABLED = f"""
+    UPDATE runs INDEXED BY runs_waiting
+    SET state = 'skipped', reason = 'disabled', finished_us = ?
+    -- The runs of an enabled job aren't even read.
+    WHERE job_id IN (SELECT id FROM jobs WHERE id = ? AND enabled = 0)
+    AND state = 'queued' AND {NEVER_STARTS}
+"""
+_SKIP_IF_DISABLED = f"""
+    UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = ?
+    WHERE slot_us = ? AND job_id = ? AND trigger_id = ?
+    AND +state = 'queued'  -- `+`: by key, not by a partial index
+    AND {NEVER_STARTS}
+"""
 
 
 class JobOfSlot(NamedTuple):
@@ -111,6 +112,11 @@ def overlap(sql: apsw.Cursor, job_id: int, marks: Iterable[SlotDecision]) -> boo
     return any(
         sql.execute(_HAS_ROW_IN_RANGE, (job_id, mark.slot_us, mark.until_us)).get for mark in ranges
     )
+
+
+def skip_if_disabled(sql: apsw.Cursor, key: RunKey, now_us: int) -> None:
+    """End one queued run if it will never start, because its job is disabled."""
+    sql.execute(_SKIP_IF_DISABLED, (now_us, key.slot_us, key.job_id, key.trigger_id))
 
 
 def skip_of_disabled(sql: apsw.Cursor, job_id: int, now_us: int) -> None:
