@@ -80,7 +80,8 @@ def _as_run(request: waiting.Request) -> dict[str, Any]:
         attempt=1,
         count=1,
     )
-    return msgspec.to_builtins(run)
+    # Through JSON, so that it has lists instead of tuples, like an answer of the API.
+    return msgspec.json.decode(msgspec.json.encode(run))
 
 
 def _note_unreadable(error: Error) -> None:

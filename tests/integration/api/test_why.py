@@ -174,3 +174,21 @@ async def test_a_run_says_what_it_waits_for(world):
     assert await why(run) == "cancelled before its start"
     (listed, *_) = (await world.local.get(f"/runs?job={job['id']}&state=cancelled")).data
     assert listed["why"] == "cancelled before its start"
+
+
+async def test_a_run_that_is_claimed_meanwhile_does_not_wait_for_itself(world, monkeypatch):
+    body = {"name": "report", "action": {"kind": "command", "argv": ["true"]}}
+    job = (await world.local.post("/jobs", body)).data
+    run = (await world.local.post(f"/jobs/{job['id']}/runs")).data
+    await world.store.heartbeat(node(lease=world.clock.us + MINUTE))
+    list_holds = world.store.list_holds
+    claimed = []
+
+    async def claim_first():
+        claimed.extend(await world.store.take_queued("n1", world.clock.us, 1))
+        return await list_holds()
+
+    monkeypatch.setattr(world.store, "list_holds", claim_first)
+    shown = (await world.local.get(f"/runs/{run['id']}")).data
+    assert [claim.id for claim in claimed] == [run["id"]]
+    assert (shown["state"], shown["why"]) == ("queued", "")

@@ -121,6 +121,7 @@ def test_requests_are_listed_as_runs(tasks, everbell):
     assert listed("--state", "queued", "--until", "1h") == []
     assert "1 future run; add --future" in everbell("run", "list")
     assert re.search(r"STATE +queued.*<b>", everbell("run", "get", later.id), re.DOTALL)
+    assert "NEEDS" not in everbell("run", "get", later.id)
     assert "has not started" in everbell("run", "logs", later.id, code=6)
 
 

@@ -225,6 +225,8 @@ async def _runs_in_the_way(store: Store, run: Run, job: Job, now_us: int) -> lis
         return []  # a test message doesn't wait for the alert's other messages
     where = RunFilter(job_id=job.id, future=None).only_with_place()
     others = await store.list_runs(where, limit + PLACES_READ)
+    # A node may have claimed the run since the caller read it.
+    others = [other for other in others if other.key != run.key]
     if run.attempt > 1:
         others = [other for other in others if other.state in ACTIVE and other.due_us <= now_us]
     # A slot that is claimed ahead of its time may have ended before anyone has read this.
