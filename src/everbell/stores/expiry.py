@@ -137,13 +137,12 @@ WITHOUT_RULE = {
 async def _delete_expired(sql: Sql, table: str, before_us: int, limit: int) -> int:
     """Delete up to ``limit`` expired rows of a table, oldest first; return how many."""
     rule = rules(sql.dialect)[table]
-    # Each member of an rqlite cluster runs the statement, and all must delete the same rows.
-    order = f"{rule.age}, {rule.key}" if sql.dialect.is_sqlite else rule.age
+    # The key breaks ties, because all members of an rqlite cluster must delete the same rows.
     delete = f"""
         DELETE FROM {table} WHERE ({rule.key}) IN (
             SELECT {rule.key} FROM {table}
             WHERE {rule.age} < $1 AND {rule.is_unused}
-            ORDER BY {order} LIMIT $2
+            ORDER BY {rule.age}, {rule.key} LIMIT $2
         )
     """
     return await sql.change(delete, before_us, limit)

@@ -131,6 +131,19 @@ async def test_a_range_keeps_only_its_own_day_until_its_last_slot_expires(
     assert [day for day in await days(con) if day < today] == []
 
 
+async def test_later_output_of_a_day_that_a_range_keeps_expires_too(store, con):
+    job = await add_job(store)
+    today = await con.fetchval(TODAY)
+    first = mark((today - 9) * DAY_US, "missed")
+    marks = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
+    await store.decide("n1", [decision(job, marks=marks)], NOW)
+    await store.purge((today - 3) * DAY_US, 10)
+    run = await ended(store, await add_job(store, "other"), first.slot_us)
+    await store.purge((today - 2) * DAY_US, 10)
+    assert await store.attempts(run.key) == []
+    assert await store.read_output(run.key, 1, 0, 9) == []
+
+
 async def test_what_is_far_off_shares_a_partition_until_its_day_is_near(
     store: PostgresStore, con: Any
 ) -> None:

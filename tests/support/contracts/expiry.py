@@ -237,6 +237,12 @@ class ExpiryContract:
     def _small_batches(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(retention, "PURGE_MAX", BATCH)
 
+    async def test_equally_old_rows_are_deleted_in_the_order_of_keys(self, store: Store) -> None:
+        for key in ("b", "a"):
+            await store.remember("scope", key, b"", NOW)
+        await store.purge(NOW + 1, 1)
+        assert [key for _, key, _ in await store.recall(["scope"])] == ["b"]
+
     @pytest.mark.parametrize("seed", range(EFFORT))
     async def test_exactly_the_expired_rows_are_deleted(self, store: Store, seed: int) -> None:
         filler = Filler(store, seed)
@@ -253,7 +259,8 @@ class ExpiryContract:
         assert [row for row in by_settings if not await row.is_stored()] == []
 
         await run_retention(store, HISTORY_DAYS, AUDIT_DAYS)
-        assert [row for row in filler.rows if await row.is_stored() == row.has_expired] == []
+        wrong = [row for row in filler.rows if await row.is_stored() == row.has_expired]
+        assert not wrong, wrong
 
     @pytest.mark.parametrize(
         "fill",

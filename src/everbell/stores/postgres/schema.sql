@@ -316,6 +316,9 @@ BEGIN
         RETURN;
     END IF;
     IF old.parent = 'ended_runs' THEN
+        -- A range keeps only this table of its day. Later output of that day has no partition.
+        DELETE FROM output_rest WHERE slot_us >= old.from_us AND slot_us < old.to_us;
+        DELETE FROM attempts_rest WHERE slot_us >= old.from_us AND slot_us < old.to_us;
         -- Counting many millions of rows would take too long.
         IF pg_table_size(old.name::regclass) < 268435456 THEN
             EXECUTE format('SELECT count(*) FROM %I', old.name) INTO gone;
