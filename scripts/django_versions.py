@@ -24,6 +24,7 @@ IMPORTERS = "--ignore=tests/integration/django/test_importing.py"
 TESTS = ("tests/unit/django", "tests/integration/django", IMPORTERS)
 TOOLS = (
     "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-django", "pytest-timeout", "hypothesis",
+    "pytest-xdist",
 )  # fmt: skip
 
 

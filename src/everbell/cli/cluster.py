@@ -161,7 +161,7 @@ def remove(name: str) -> None:
     """Remove a node that no longer exists, by its id, or all nodes with this name."""
     api = connect(state(), changes=True)
     nodes = api.call("nodes_list")["data"]
-    named = [node for node in nodes if name in {node["name"], node["id"]}]
+    named = [member for member in nodes if name in {member["name"], member["id"]}]
     api.call("nodes_remove", name)
     agent = next((node["name"] for node in named if "agent" in node["roles"]), None)
     if agent is None:

@@ -375,9 +375,11 @@ def hold(it: Hold, target: str | None = None) -> HoldOut:
 
 async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
     """Show holds with the names of their jobs and projects."""
-    job_ids = sorted({hold.target_id for hold in found if hold.scope == "job"})
+    job_ids = sorted({record.target_id for record in found if record.scope == "job"})
     stored = await services.store.get_jobs(job_ids) if job_ids else []
-    owners = await by_ids(services, {hold.target_id for hold in found if hold.scope == "project"})
+    owners = await by_ids(
+        services, {record.target_id for record in found if record.scope == "project"}
+    )
     names = {("job", job.id): job.name for job in stored}
     names |= {("project", project.id): project.name for project in owners.values()}
     return [hold(record, names.get((record.scope, record.target_id))) for record in found]

@@ -68,7 +68,7 @@ async def list_failed(visit: Visit) -> Response:
     except UserError as error:
         visit.refuse(error)
     owners = await jobs.by_ids(services, actor, [work.key.job_id for work in listed])
-    by_id = {job.id: job for job in owners}
+    by_id = {owner.id: owner for owner in owners}
     days = services.settings.engine.history_days
     return await page(
         visit,

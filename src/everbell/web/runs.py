@@ -51,7 +51,7 @@ async def list_runs(visit: Visit) -> Response:
     except UserError as error:
         visit.refuse(error)
     owners = await jobs.by_ids(services, actor, [run.key.job_id for run in matches.runs])
-    by_id = {job.id: job for job in owners}
+    by_id = {owner.id: owner for owner in owners}
     causes = await causes_of_waits(services, matches.runs)
     return await page(
         visit,

@@ -142,7 +142,7 @@ async def tag_jobs(visit: Visit) -> Response:
         return _done(visit, "changed", results)
 
     fields = [Field("tags", "Add tags", hint="Separate them with commas.")]
-    if used := sorted({tag for job in selected_jobs for tag in job.definition.tags}):
+    if used := sorted({name for job in selected_jobs for name in job.definition.tags}):
         fields.append(
             Field("remove", "Remove tags", "checks", options={name: name for name in used})
         )

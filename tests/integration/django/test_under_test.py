@@ -172,7 +172,8 @@ class Project:
         env = {
             **os.environ,
             "DJANGO_SETTINGS_MODULE": "settings",
-            "PYTHONPATH": python_path(self.home),
+            # The environments of other Django versions find Everbell only through this variable.
+            "PYTHONPATH": python_path(self.home, os.environ["PYTHONPATH"]),
             "TMPDIR": str(self.temporary),
         }
         command = [sys.executable, *words]

@@ -167,7 +167,7 @@ def list_(limit: int, **query: Any) -> None:
         answer = jobs_with_future(api, query, limit)
     else:
         answer = api.pages("jobs_list", query, limit)
-    zones = {job["timezone"] for job in answer["data"]}
+    zones = {row["timezone"] for row in answer["data"]}
     zone = zones.pop() if len(zones) == 1 else local_zone()
     print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda job: _in_zone(_status(job), zone))
 

@@ -101,7 +101,7 @@ def fit(  # noqa: PLR0913  (the options of an import)
         remarks += _missing_programs(bodies)
     remarks += _long_names(bodies, jobs)
     alerts = {alert["name"]: alert for body in bodies if (alert := alert_body(body))}
-    missing = [alert for name, alert in alerts.items() if name not in jobs]
+    missing = [wanted_alert for name, wanted_alert in alerts.items() if name not in jobs]
     return Fitted(bodies, missing, changes_owner, joined_remarks(remarks))
 
 

@@ -120,7 +120,7 @@ def check_together(services: Services, pairs: Sequence[tuple[Draft, Job | None]]
     if len(errors) == 1:
         raise errors[0]
     if errors:
-        raise _refusal([problem for error in errors for problem in error.problems], None)
+        raise _refusal([problem for refusal in errors for problem in refusal.problems], None)
 
 
 def _refusal(problems: list[FieldProblem], schedule: ScheduleError | None) -> UserError:
