@@ -1,5 +1,6 @@
 """Why a job ran, or not, over the API."""
 
+import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import PythonAction
@@ -176,8 +177,10 @@ async def test_a_run_says_what_it_waits_for(world):
     assert listed["why"] == "cancelled before its start"
 
 
-async def test_a_run_that_is_claimed_meanwhile_does_not_wait_for_itself(world, monkeypatch):
-    body = {"name": "report", "action": {"kind": "command", "argv": ["true"]}}
+@pytest.mark.parametrize("limits", [[], ["db"]])
+async def test_a_run_that_is_claimed_meanwhile_does_not_wait_for_itself(world, monkeypatch, limits):
+    await world.local.put("/limits/db", {"most": 1})
+    body = {"name": "report", "limits": limits, "action": {"kind": "command", "argv": ["true"]}}
     job = (await world.local.post("/jobs", body)).data
     run = (await world.local.post(f"/jobs/{job['id']}/runs")).data
     await world.store.heartbeat(node(lease=world.clock.us + MINUTE))

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, cast
 
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.ledger.why import (
     blocked_text,
@@ -186,9 +187,22 @@ def _or_stored(run: Run, obstacle: Explanation) -> Explanation:
 async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return what keeps a due run from starting now; the text is empty if nothing is known."""
     if run.state == "queued":
-        return await _obstacle_in_queue(store, run, job, now_us)
+        obstacle = await _obstacle_in_queue(store, run, job, now_us)
+        needs_place = obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
+        # If a node has claimed the run since the caller read it, the run itself has that place.
+        if needs_place and await _has_left_queue(store, run.key):
+            return Explanation("")
+        return obstacle
     wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
     return Explanation("" if wait is None else wait.waiting_text, wait)
+
+
+async def _has_left_queue(store: Store, key: RunKey) -> bool:
+    try:
+        run = await store.get_run(key)
+    except NotFoundError:
+        return True
+    return run.state != "queued"
 
 
 async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
@@ -225,8 +239,6 @@ async def _runs_in_the_way(store: Store, run: Run, job: Job, now_us: int) -> lis
         return []  # a test message doesn't wait for the alert's other messages
     where = RunFilter(job_id=job.id, future=None).only_with_place()
     others = await store.list_runs(where, limit + PLACES_READ)
-    # A node may have claimed the run since the caller read it.
-    others = [other for other in others if other.key != run.key]
     if run.attempt > 1:
         others = [other for other in others if other.state in ACTIVE and other.due_us <= now_us]
     # A slot that is claimed ahead of its time may have ended before anyone has read this.
