@@ -316,7 +316,8 @@ BEGIN
         RETURN;
     END IF;
     IF old.parent = 'ended_runs' THEN
-        -- A range keeps only this table of its day. Later output of that day has no partition.
+        -- A range of slots can keep this partition after those of the day's output and attempts
+        -- were dropped. Rows that came later are in the default partitions.
         DELETE FROM output_rest WHERE slot_us >= old.from_us AND slot_us < old.to_us;
         DELETE FROM attempts_rest WHERE slot_us >= old.from_us AND slot_us < old.to_us;
         -- Counting many millions of rows would take too long.

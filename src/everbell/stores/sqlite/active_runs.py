@@ -98,6 +98,7 @@ def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
     """See RunStore.hand_back. SQLite locks no rows, so there is never a run to try again."""
     claims = rows.json_list((*key_of(run), run.attempt, run.token, run.reason) for run in runs)
+    # This comes first, because both statements find only runs that are still claimed.
     sql.execute(_SKIP_CLAIMS_OF_DISABLED, (now_us, claims))
     sql.execute(_HAND_BACK, (claims,))
     return []
