@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Misfire, NotifyAction, Retry
+from everbell.domain.job import US, Misfire, NotifyAction, Retry, Then
 from everbell.domain.run import Outcome
 from everbell.engine.agents.results import AgentResults
 from everbell.ports.store import RunFilter
@@ -186,3 +186,46 @@ async def test_output_beyond_the_budget_of_a_project_marks_the_run_as_truncated(
     run = await it.after(15)
     assert len(await it.output()) < run.output_bytes
     assert run.truncated
+
+
+@pytest.mark.parametrize("next_start", ["follower", "retry"])
+@pytest.mark.parametrize("step", ["forward", "back"])
+@story
+async def test_a_step_of_the_clock_while_a_result_is_stored_postpones_nothing(
+    it, monkeypatch, step, next_start
+):
+    async def set_clock(ahead_s):
+        it.cluster.jump[0] = ahead_s * US
+        await asyncio.sleep(5)  # a new node follows its machine's clock within four seconds
+
+    store_reports = AgentResults.store
+    store_ends = AgentResults._store_ends
+
+    async def step_forward_first(results, reports, *more):
+        if any(report.result for _, report in reports):
+            monkeypatch.undo()
+            await set_clock(3600)
+        return await store_reports(results, reports, *more)
+
+    async def step_back_first(results, finishes):
+        if finishes:
+            monkeypatch.undo()
+            await set_clock(0)
+        return await store_ends(results, finishes)
+
+    it.duration_s = 20
+    if next_start == "retry":
+        it.outcome = Outcome(state="failed", code=1)
+        await it.run_once(retry=Retry(max=1, delay_s=60))
+    else:
+        await add_job(it.store, "report", cursor=None, run_on="host=a0")
+        await it.run_once(then=(Then(job="report", delay_s=60),))
+    if step == "forward":
+        monkeypatch.setattr(AgentResults, "store", step_forward_first)
+    else:
+        await set_clock(3600)
+        monkeypatch.setattr(AgentResults, "_store_ends", step_back_first)
+    await asyncio.sleep(35)
+    await set_clock(0)
+    await asyncio.sleep(120)
+    assert it.starts == ([1, 2] if next_start == "retry" else [1, 1])

@@ -110,13 +110,13 @@ class Dispatcher:
 
     async def _sync(self, agent: Agent, message: Sync, address: str) -> Orders:
         # 1. Renew the session.
-        sent_us = self._clock.now_us()
+        sent_s = self._clock.monotonic()
         session = await self._sessions.renew(agent, message, address)
         if session is None:
             return Orders(is_over=True)
 
         # 2. Store its reports.
-        runs = await self._store_reports(session, message, sent_us)
+        runs = await self._store_reports(session, message, sent_s)
         if message.is_leaving and not runs.active:
             await self._sessions.leave(session)
             return Orders(is_over=True)
@@ -154,7 +154,7 @@ class Dispatcher:
             fresh_s=self._fresh_s,
         )
 
-    async def _store_reports(self, session: Node, message: Sync, sent_us: int) -> _SessionRuns:
+    async def _store_reports(self, session: Node, message: Sync, sent_s: float) -> _SessionRuns:
         """Store the output and the results in a sync, and compare its runs with the database.
 
         An agent can only affect the runs that the database shows as active on its session.
@@ -167,7 +167,7 @@ class Dispatcher:
         valid = [(own_runs[key], report) for key, report in reports.items() if key in own_runs]
         stale = [report for key, report in reports.items() if key not in own_runs]
 
-        stored = await self._results.store(valid, sent_us)
+        stored = await self._results.store(valid, sent_s)
         await self._results.end_lingering(session.id, message.runs)
 
         active = []

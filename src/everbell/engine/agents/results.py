@@ -22,10 +22,10 @@ from everbell.domain.run import NewRun, Outcome, Run, RunKey
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.needs import WaitingRuns
+from everbell.engine.node_clock import NodeClock
 from everbell.engine.result_writer import ResultWriter, storable_result
 from everbell.engine.successors import Successors
 from everbell.ports.agents import Report, Result
-from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, Finished, OutputChunk
 
 NOTE_BYTES = 256
@@ -55,7 +55,7 @@ class AgentResults:
 
     def __init__(
         self,
-        clock: Clock,
+        clock: NodeClock,
         settings: Settings,
         dependencies: NodeDependencies,
         *,
@@ -80,8 +80,8 @@ class AgentResults:
         """Return how many bytes of output a run that starts now may keep."""
         return self._max_bytes if self._budget is None else self._budget.limit(project_id)
 
-    async def store(self, reports: Sequence[tuple[Run, Report]], sent_us: int) -> StoredReports:
-        """Store reports that were sent at ``sent_us``. Raises StoreError."""
+    async def store(self, reports: Sequence[tuple[Run, Report]], sent_s: float) -> StoredReports:
+        """Store reports that were sent at ``sent_s`` (monotonic). Raises StoreError."""
         chunks: list[OutputChunk] = []
         for run, report in reports:
             chunks += await self._new_output(run, report)
@@ -96,7 +96,7 @@ class AgentResults:
             if report.result.state == "returned":
                 returned.append(run)
             else:
-                finishes.append(await self._finish(run, report.result, sent_us))
+                finishes.append(await self._finish(run, report.result, sent_s))
 
         stored = StoredReports(ended=set(), retries={}, busy=set())
         if returned:
@@ -137,7 +137,11 @@ class AgentResults:
     async def _store_ends(self, finishes: Sequence[Finish]) -> list[Finished]:
         """Store the ends of attempts, and start what waits for them."""
         finishes = [storable_result(finish) for finish in finishes]
-        answers = await self._writer.finish(finishes, self._clock.now_us()) if finishes else []
+        try:
+            answers = await self._writer.finish(finishes, self._clock.now_us()) if finishes else []
+        finally:  # they may be stored although the reply was lost
+            # The clock may have been corrected meanwhile, without knowing of these ends.
+            self._clock.on_stored_time(max((finish.finished_us for finish in finishes), default=0))
         if self._observer is not None:
             pairs = zip(finishes, answers, strict=True)
             answered = [(finish, answer) for finish, answer in pairs if answer.outcome != "busy"]
@@ -204,13 +208,16 @@ class AgentResults:
         is_over_budget = result.output_bytes > self.output_limit(run.project_id)
         return is_over_budget and await self._stored_output_bytes(run) < result.output_bytes
 
-    async def _finish(self, run: Run, result: Result, sent_us: int) -> Finish:
+    async def _finish(self, run: Run, result: Result, sent_s: float) -> Finish:
         """Return what is stored about a result, with its times by this node's clock."""
         now_us = self._clock.now_us()
         assert result.state != "returned"
         # The agent only reports durations. The times must be between the stored start and now.
         earliest_us = min(run.started_us or run.claimed_us or now_us, now_us)
-        reported_end_us = sent_us - int(result.ago_s * US)
+        # The end and what follows it count from the same `now_us`, even if the clock has just been
+        # set. A correction of the clock finds a wrong follower or retry by this end.
+        ago_s = result.ago_s + self._clock.monotonic() - sent_s
+        reported_end_us = now_us - int(ago_s * US)
         finished_us = min(max(reported_end_us, earliest_us), now_us)
         started_us = max(finished_us - int(result.took_s * US), earliest_us)
         outcome = Outcome(
