@@ -17,7 +17,7 @@ from everbell.bootstrap.embedded import embedded
 from everbell.config.fields import Field, all_fields, read_value
 from everbell.config.loader import load_settings
 from everbell.config.secrets import Secrets
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.domain.job import CommandAction, HttpAction, Job
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
@@ -90,8 +90,25 @@ def with_valid_lease(values: dict[str, float]) -> dict[str, float]:
 
 
 async def has_result(services: Services, job: Job) -> bool:
-    stored = await services.store.list_runs(RunFilter(job_id=job.id), 10)
+    stored = await until_available(services.store.list_runs, RunFilter(job_id=job.id), 10)
     return any(run.state in FINAL or run.attempt > 1 for run in stored)
+
+
+async def until_available(call, *arguments):
+    """Repeat a call that is refused: the lowest ``database.busy_timeout`` waits for no lock."""
+    async with asyncio.timeout(60):
+        while True:
+            try:
+                return await call(*arguments)
+            except StoreUnavailable:
+                await asyncio.sleep(0.01)
+
+
+async def get(client: AsgiClient, path: str):
+    answer = await client.request("GET", f"/api/v1{path}")
+    if answer.status == 503:
+        raise StoreUnavailable(answer.text)
+    return answer
 
 
 async def refuse(_: web.BaseRequest) -> web.Response:
@@ -133,19 +150,19 @@ async def test_a_node_works_at_the_limits_of_its_settings(
         )
         started = []
         for number, action in enumerate(actions):
-            owner = await services.store.add_project(project(f"project{number}"))
+            owner = await until_available(services.store.add_project, project(f"project{number}"))
             new = new_job("job", owner.id, cursor=None, action=action)
-            [job] = await services.store.add_jobs([new], services.clock.now_us())
-            await runs.trigger(services, job)
+            [job] = await until_available(services.store.add_jobs, [new], services.clock.now_us())
+            await until_available(runs.trigger, services, job)
             started.append(job)
         async with asyncio.timeout(60):
             for job in started if starts_runs else ():
                 while not (node.engine.failed.is_set() or await has_result(services, job)):
                     await asyncio.sleep(0.01)
-        await node.engine.retention.step()
+        await until_available(node.engine.retention.step)
         client = AsgiClient(node.api, local=True)
         for path in ("/verify", "/runs", "/failed-work", f"/jobs/{job.id}/why"):
-            answer = await client.request("GET", f"/api/v1{path}")
+            answer = await until_available(get, client, path)
             assert answer.status in {200, 429, 431}, answer.text  # the API's limits may apply
         assert not node.engine.failed.is_set(), node.engine.failure
     assert not node.engine.failed.is_set(), node.engine.failure
