@@ -69,6 +69,9 @@ def needs_come_first(history: History) -> Iterator[Violation]:
             slots = [needed_us]
             if latest is not None and ids[name] in catches_up:
                 slots += _in_place_of(latest, rows[count:])
+                if latest.key.slot_us < slot_us and slot_us > history.end_wall_us:
+                    # The clock was ahead, and its correction has deleted the missed slots.
+                    slots += [row.key.slot_us for row in rows[count:]]
             if not any((ids[name], it) in succeeded for it in slots):
                 detail = f"{event.key.id} on {event.node}: slot {needed_us} of {name}"
                 yield Violation(promise="1", kind="start before its needs", detail=detail)
