@@ -229,3 +229,19 @@ async def test_a_step_of_the_clock_while_a_result_is_stored_postpones_nothing(
     await set_clock(0)
     await asyncio.sleep(120)
     assert it.starts == ([1, 2] if next_start == "retry" else [1, 1])
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+@pytest.mark.parametrize("is_running", [False, True])
+@story
+async def test_only_a_cancelled_attempt_that_had_started_is_followed(it, is_running, is_silent):
+    follower = await add_job(it.store, "clean-up", cursor=None, run_on="host=a1")
+    it.duration_s = 500 if is_running else 1
+    it.outcome = Outcome(state="failed", code=1)
+    await it.run_once(retry=Retry(max=1, delay_s=5), then=(Then(job="clean-up", on="always"),))
+    assert (await it.after(2)).state == ("running" if is_running else "claimed")
+    it.agent.link.is_cut = is_silent
+    await it.store.request_cancel(it.key, it.services.clock.now_us())
+    run = await it.after(200)
+    assert (run.state, run.started_us is not None) == ("cancelled", is_running)
+    assert bool(await it.store.list_runs(RunFilter(job_id=follower.id), 9)) == is_running

@@ -131,7 +131,10 @@ class AgentResults:
         """End a run that no agent reports on. A locked one stays as it is. Raises StoreError."""
         now_us = self._clock.now_us()
         settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped="")
-        then = await self._successors.find(run, job, settlement, now_us)
+        then: tuple[NewRun, ...] = ()
+        is_cancelled_before_start = outcome.state == "cancelled" and run.state != "running"
+        if not is_cancelled_before_start:
+            then = await self._successors.find(run, job, settlement, now_us)
         await self._store_ends([result_of(run, outcome, settlement, then, now_us)])
 
     async def _store_ends(self, finishes: Sequence[Finish]) -> list[Finished]:
