@@ -23,6 +23,12 @@ from support.web_servers import WebServer
 PRELOADED_WORKERS = 8
 WORKERS = 12
 FLASK = """
+import gc
+
+# Python's default. With the tests' threshold, the first collection in a worker touches so many
+# objects of the master that it copies several MB of shared memory.
+gc.set_threshold(700)
+
 from flask import Flask
 
 web = Flask(__name__)
