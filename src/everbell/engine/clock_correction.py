@@ -73,6 +73,8 @@ class ClockCorrection(Service):
     async def step(self) -> float:
         """Check whether the clock was set back; if so, correct one batch of jobs."""
         self.clock.observe()
+        if self.clock.is_behind_database():
+            return self._pause_s  # to this node, the correct times of all others look ahead
         times_set_back = self.clock.times_set_back
         if times_set_back == self._handled_set_backs:
             if self._lease_ends_s:

@@ -84,6 +84,8 @@ class NodeClock:
         self._slow_beats = 0
         # When the database's clock was seen to jump away from the node's; None = it wasn't.
         self._database_off_since_s: float | None = None
+        # The database's time in its latest reply; None = it has no clock of its own.
+        self._database_time: _Instant | None = None
 
     def now_us(self) -> int:
         """Return the node's time (us). It doesn't jump when the machine's clock is set."""
@@ -222,6 +224,16 @@ class NodeClock:
         """Return whether the clock agrees with the database's. Otherwise it can't check leases."""
         return self.is_compared and not self.problem
 
+    def is_behind_database(self) -> bool:
+        """Return whether the database's present is in this node's future.
+
+        Unlike ``problem``, this is known as soon as the node follows a step of its clock.
+        """
+        if self._database_time is None:
+            return False
+        behind_us = self._database_time.after(self.monotonic()) - self.now_us()
+        return behind_us > max(AHEAD_US, self._max_offset_s * US)
+
     def lag_us(self) -> int:
         """Return what to add (us) to a wrong clock to get the database's time; 0 = it is right."""
         return round(self.offset_s * US) if self.problem and self.offset_s is not None else 0
@@ -238,7 +250,9 @@ class NodeClock:
             self.offset_s = None if store_us is None else 0.0
             self.is_compared = True
             self.problem = ""  # a failover may have moved the database to this machine
+            self._database_time = None
             return
+        self._database_time = _Instant(store_us, at_s)
 
         # The database read its clock during the request. Assume that it did so in the middle.
         lasted_s = at_s - begun_s

@@ -40,6 +40,10 @@ def run_parts(flush=None):
     }
 
 
+def corrected_clock():
+    return Mock(times_set_back=1, now_us=lambda: RIGHT, is_behind_database=lambda: False)
+
+
 def missed(until_us):
     return SlotDecision(
         slot_us=NOW,
@@ -76,7 +80,7 @@ async def test_a_job_is_not_taken_back_behind_what_another_node_decided_by_the_r
     store = Store()
     job = await add_job(store, schedule="@every 1s")
     await store.decide("n", [decision(job, marks=(missed(LATER),), next_us=LATER + SEC)], LATER)
-    clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
+    clock = corrected_clock()
     correction = ClockCorrection(clock, store, **run_parts(), heartbeat_s=2, lease_s=6)
     await correction.step()
     assert (await store.get_job(job.id)).next_slot_us == RIGHT
@@ -87,7 +91,7 @@ async def test_runs_that_an_unfinished_request_queues_by_the_wrong_time_are_corr
     job = await add_job(store, schedule="@every 1s")
     follower = new_run(job, "then1", trigger="chain", due=LATER)
     flush = partial(store.enqueue, follower, LATER)
-    clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
+    clock = corrected_clock()
     correction = ClockCorrection(clock, store, **run_parts(flush), heartbeat_s=2, lease_s=6)
     await correction.step()
     assert (await store.get_run(follower.key)).due_us == RIGHT
@@ -96,7 +100,7 @@ async def test_runs_that_an_unfinished_request_queues_by_the_wrong_time_are_corr
 @pytest.mark.parametrize("operation", ["decide", "take_queued"])
 async def test_claims_are_returned_only_after_those_on_their_way_have_arrived(operation):
     parts = run_parts()
-    clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
+    clock = corrected_clock()
     correction = ClockCorrection(clock, MemoryStore(), **parts, heartbeat_s=2, lease_s=6)
     async with parts["deciding"] if operation == "decide" else parts["claims"].claiming:
         step = asyncio.create_task(correction.step())
@@ -108,7 +112,7 @@ async def test_claims_are_returned_only_after_those_on_their_way_have_arrived(op
 
 async def test_a_lease_that_is_ahead_ends_only_if_its_node_stops_renewing_it():
     store = MemoryStore()
-    clock = Mock(times_set_back=1, now_us=lambda: RIGHT)
+    clock = corrected_clock()
     correction = ClockCorrection(clock, store, **run_parts(), heartbeat_s=2, lease_s=6)
     await store.heartbeat(node("silent", lease=LATER + 6 * SEC, heartbeat_us=LATER))
     for second, dead in ((1, []), (4, []), (7, ["silent"]), (10, [])):

@@ -43,6 +43,25 @@ def test_a_node_with_a_wrong_clock_does_not_disturb_the_others(off_s):
     story(tell, nodes=1)
 
 
+@pytest.mark.parametrize("wrong_since", ["its start", "a step"])
+def test_a_node_that_is_behind_the_database_sets_no_job_back(wrong_since, monkeypatch):
+    monkeypatch.setattr("everbell.engine.node_clock.CONFIRM_S", 10)
+
+    async def tell(small):
+        small.cluster.crash(small.cluster.lives[0], "to start with clocks")
+        job = await small.job("j", schedule="@every 10s")
+        _, wrong, _ = with_clock(small, -3600 if wrong_since == "its start" else 0)
+        await passes(3)
+        wrong.clock.skew_us = -3600 * US
+        await passes(30)
+        assert wrong.engine.heartbeat.drained.startswith("clock: off by")
+        [stored] = await small.store.get_jobs([job.id])
+        assert stored.created_us == job.created_us
+        assert min(row.key.slot_us for row in await small.rows(job)) >= job.created_us
+
+    story(tell, nodes=1)
+
+
 def test_a_hold_lasts_for_the_requested_time():
     async def tell(small):
         with_clock(small, 3600)
