@@ -71,6 +71,10 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
         put_off = Wait.RETRY_AFTER if is_put_off(run) else None
         return Explanation(await _start_text(store, run, job), put_off)
     obstacle = await _obstacle(store, run, job, now_us)
+    needs_place = run.state == "queued" and obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
+    # If a node has claimed the run since the caller read it, the run itself has that place.
+    if needs_place and await _has_left_queue(store, run.key):
+        obstacle = Explanation("")
     return _with_time_of_retry(run, _or_stored(run, obstacle))
 
 
@@ -187,12 +191,7 @@ def _or_stored(run: Run, obstacle: Explanation) -> Explanation:
 async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return what keeps a due run from starting now; the text is empty if nothing is known."""
     if run.state == "queued":
-        obstacle = await _obstacle_in_queue(store, run, job, now_us)
-        needs_place = obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
-        # If a node has claimed the run since the caller read it, the run itself has that place.
-        if needs_place and await _has_left_queue(store, run.key):
-            return Explanation("")
-        return obstacle
+        return await _obstacle_in_queue(store, run, job, now_us)
     wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
     return Explanation("" if wait is None else wait.waiting_text, wait)
 
