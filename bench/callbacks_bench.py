@@ -1,7 +1,7 @@
 """Lateness and CPU time of 1,000 callbacks that are due each second, against bare aiohttp.
 
 The node is a real process that stores every run on SQLite. The bare client sends the same number of
-signed bodies with ``asyncio.gather`` over 100 connections, and records nothing. The target notes
+bodies with ``asyncio.gather`` over 100 connections; it signs and records nothing. The target notes
 how long after its slot each request arrives. Results are the medians of the rounds.
 """
 

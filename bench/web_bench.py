@@ -25,8 +25,8 @@ WORKERS = 12
 FLASK = """
 import gc
 
-# Python's default. With the tests' threshold, the first collection in a worker touches so many
-# objects of the master that it copies several MB of shared memory.
+# The default of Python 3.11. With the tests' threshold, a worker's first collection touches so
+# many objects of the master that it copies several MB of shared memory.
 gc.set_threshold(700)
 
 from flask import Flask

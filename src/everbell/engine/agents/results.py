@@ -217,8 +217,8 @@ class AgentResults:
         assert result.state != "returned"
         # The agent only reports durations. The times must be between the stored start and now.
         earliest_us = min(run.started_us or run.claimed_us or now_us, now_us)
-        # The end and what follows it count from the same `now_us`, even if the clock has just been
-        # set. A correction of the clock finds a wrong follower or retry by this end.
+        # The clock may just have been set, so it is read only once for the end and what follows:
+        # a correction of the clock finds a wrong follower or retry only if this end is ahead too.
         ago_s = result.ago_s + self._clock.monotonic() - sent_s
         reported_end_us = now_us - int(ago_s * US)
         finished_us = min(max(reported_end_us, earliest_us), now_us)

@@ -109,5 +109,5 @@ async def store(
 def _compact(statement: str) -> str:
     """Remove indentation and comment lines, because rqlite replicates the text of each write."""
     lines = [line.strip() for line in statement.splitlines()]
-    # Each line keeps its end, or a comment there would hide what follows.
+    # Each line ends with a newline, or a comment at its end would hide what follows.
     return "".join(f"{line}\n" for line in lines if line and not line.startswith("--"))
