@@ -73,17 +73,17 @@ class ClockCorrection(Service):
     async def step(self) -> float:
         """Check whether the clock was set back; if so, correct one batch of jobs."""
         self.clock.observe()
-        if self.clock.is_behind_database():
-            return self._pause_s  # to this node, the correct times of all others look ahead
         times_set_back = self.clock.times_set_back
         if times_set_back == self._handled_set_backs:
-            if self._lease_ends_s:
+            if self._lease_ends_s and self._may_correct_others():
                 await self._watch_leases()
             return self._pause_s
         async with self._deciding, self._claims.claiming:
             pass  # claims by the wrong time have arrived now, however slow the database is
         now_us = self.clock.now_us()
         await self._claims.return_early(now_us)
+        if not self._may_correct_others():
+            return self._pause_s
         # Results that are still to be stored may queue runs for wrong times.
         await self._finisher.flush()
         has_found_jobs = await self._rewind_batch(now_us)
@@ -99,6 +99,10 @@ class ClockCorrection(Service):
         self._corrected_jobs = 0
         self._poll_now()
         return self._pause_s
+
+    def _may_correct_others(self) -> bool:
+        """Return False if this node's clock is probably behind, so that right times look ahead."""
+        return not self.clock.is_behind_database() or self.clock.is_synchronized()
 
     async def _rewind_batch(self, now_us: int) -> bool:
         """Rewind some of the jobs that are ahead; return False if there are none."""

@@ -162,3 +162,21 @@ def test_a_retry_keeps_its_delay_if_the_correction_takes_several_steps():
         return [run.due_us for run in bench.inflight.select("waiting")]
 
     assert virtually(story()) == [BASE_US + 9 * US]
+
+
+@pytest.mark.parametrize("has_ntp", [False, True])
+async def test_a_node_behind_the_database_returns_claims_but_corrects_only_with_ntp(has_ntp):
+    store = MemoryStore()
+    job = await add_job(store, cursor=None)
+    earlier_us = job.created_us - 3600 * SEC
+    clock = Mock(
+        times_set_back=1,
+        now_us=lambda: earlier_us,
+        is_behind_database=lambda: True,
+        is_synchronized=lambda: has_ntp,
+    )
+    parts = run_parts()
+    await ClockCorrection(clock, store, **parts, heartbeat_s=2, lease_s=6).step()
+    parts["claims"].return_early.assert_awaited_once_with(earlier_us)
+    [stored] = await store.get_jobs([job.id])
+    assert (stored.created_us < job.created_us) == has_ntp
