@@ -81,11 +81,16 @@ _KEEPS_LIMIT = f"""
 """
 
 
+def _runs_of_limited_job(condition: str) -> str:
+    """Return the expression for how many runs ``r`` of the job in ``job_limits u`` match."""
+    # Not a join: with outdated statistics, PostgreSQL would compare every job with every run.
+    return f"(SELECT count(*) FROM runs r WHERE r.job_id = u.job_id AND {condition})"
+
+
 def _runs_of_limit(condition: str) -> str:
     return f"""(
-        SELECT count(*) FROM job_limits u CROSS JOIN runs r
-        WHERE u.project_id = l.project_id AND u.name = l.name
-        AND r.job_id = u.job_id AND {condition}
+        SELECT CAST(coalesce(sum({_runs_of_limited_job(condition)}), 0) AS bigint)
+        FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name
     )"""
 
 
@@ -101,16 +106,15 @@ def executing_of_limit(now: str) -> str:
 
 FULL_LIMITS = f"""
     SELECT project_id, name FROM (
-        SELECT u.project_id, u.name FROM runs r CROSS JOIN job_limits u
+        SELECT u.project_id, u.name, 1 AS taken FROM runs r CROSS JOIN job_limits u
         WHERE {_IS_ACTIVE} AND u.job_id = r.job_id
         UNION ALL
         -- This part starts from the limits, because an outage can leave very many retries.
-        SELECT u.project_id, u.name FROM job_limits u CROSS JOIN runs r
-        WHERE r.job_id = u.job_id AND {_KEEPS_LIMIT}
+        SELECT u.project_id, u.name, {_runs_of_limited_job(_KEEPS_LIMIT)} FROM job_limits u
         UNION ALL
-        {waiting.USED_LIMITS}
+        SELECT used.*, 1 FROM ({waiting.USED_LIMITS}) used
     ) l
-    GROUP BY project_id, name HAVING count(*) >= {MAXIMUM}
+    GROUP BY project_id, name HAVING sum(taken) >= {MAXIMUM}
 """
 """All limits without a free place. It reads no run that waits for its first attempt."""
 

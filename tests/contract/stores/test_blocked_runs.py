@@ -264,8 +264,9 @@ async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, 
 
 
 @pytest.mark.server
-async def test_each_job_is_read_once_although_the_statistics_say_that_there_are_none(
-    url: str, con: Any
+@pytest.mark.parametrize(("cause", "reads_max"), [("quarantine", 2), ("retries_above_a_limit", 10)])
+async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_there_are_none(
+    url: str, con: Any, cause: str, reads_max: int
 ) -> None:
     job_count = 500
     store = await PostgresStore.open(url, connections=1)
@@ -276,7 +277,7 @@ async def test_each_job_is_read_once_although_the_statistics_say_that_there_are_
         return await con.fetchval(query, "jobs")
 
     try:
-        await add_blocked(store, CAUSES["quarantine"], job_count, job_count)
+        await add_blocked(store, CAUSES[cause], job_count, job_count)
         await execute(
             store,
             "SET LOCAL session_replication_role = replica",  # so that no reference is checked
@@ -286,7 +287,7 @@ async def test_each_job_is_read_once_although_the_statistics_say_that_there_are_
             *(f"INSERT INTO {name} TABLE old_{name}" for name in ("jobs", "runs")),
         )
         before = await job_rows_read()
-        assert await store.take_queued("n1", NOW, 50) == []
-        assert job_count <= await job_rows_read() - before <= 2 * job_count
+        assert len(await store.take_queued("n1", NOW, 50)) == CAUSES[cause].startable_count
+        assert job_count <= await job_rows_read() - before <= reads_max * job_count
     finally:
         await store.close()

@@ -96,10 +96,11 @@ BEGIN
                 AND r.state IN ('claimed', 'running')
             WHERE u.project_id = l.project_id AND u.name = l.name
                 AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
-        + (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
+        -- Not a join: with outdated statistics, it would compare every job with every retry.
+        + (SELECT coalesce(sum((SELECT count(*) FROM runs r WHERE r.job_id = u.job_id
                 AND r.state = 'queued' AND r.attempt > 1
-            WHERE is_first AND u.project_id = l.project_id AND u.name = l.name
-                AND (SELECT may_start_3(j, r) FROM jobs j WHERE j.id = r.job_id))
+                AND (SELECT may_start_3(j, r) FROM jobs j WHERE j.id = r.job_id))), 0)
+            FROM job_limits u WHERE is_first AND u.project_id = l.project_id AND u.name = l.name)
         + (SELECT count(*) FROM lingering g
             JOIN lingering_limits k USING (slot_us, job_id, trigger_id, attempt)
             WHERE g.project_id = l.project_id AND k.name = l.name
