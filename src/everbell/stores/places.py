@@ -77,19 +77,14 @@ MAXIMUM = """coalesce(
 """How many runs the limit allows at once; 1 if no maximum was set."""
 # A hold that pauses the retries of one job must not stop the other jobs of the limit.
 _KEEPS_LIMIT = f"""
-    {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = r.job_id)
+    {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
 """
 
 
-def _runs_of_limited_job(condition: str) -> str:
-    """Return the expression for how many runs ``r`` of the job in ``job_limits u`` match."""
-    # Not a join: with outdated statistics, PostgreSQL would compare every job with every run.
-    return f"(SELECT count(*) FROM runs r WHERE r.job_id = u.job_id AND {condition})"
-
-
 def _runs_of_limit(condition: str) -> str:
+    # Not a join: with outdated statistics, PostgreSQL would compare every job with every run.
     return f"""(
-        SELECT CAST(coalesce(sum({_runs_of_limited_job(condition)}), 0) AS bigint)
+        SELECT CAST(coalesce(sum({_runs_of_job("u.job_id", condition)}), 0) AS bigint)
         FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name
     )"""
 
@@ -110,7 +105,7 @@ FULL_LIMITS = f"""
         WHERE {_IS_ACTIVE} AND u.job_id = r.job_id
         UNION ALL
         -- This part starts from the limits, because an outage can leave very many retries.
-        SELECT u.project_id, u.name, {_runs_of_limited_job(_KEEPS_LIMIT)} FROM job_limits u
+        SELECT u.project_id, u.name, {_runs_of_job("u.job_id", _KEEPS_LIMIT)} FROM job_limits u
         UNION ALL
         SELECT used.*, 1 FROM ({waiting.USED_LIMITS}) used
     ) l
