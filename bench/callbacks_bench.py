@@ -1,8 +1,8 @@
 """Lateness and CPU time of 1,000 callbacks that are due each second, against bare aiohttp.
 
 The node is a real process that stores every run on SQLite. The bare client sends the same number of
-bodies with ``asyncio.gather`` over 100 connections; it signs and records nothing. The target notes
-how long after its slot each request arrives. Results are the medians of the rounds.
+bodies with ``asyncio.gather`` over 100 connections, but neither signs nor records. The target
+notes how long after its slot each request arrives. Results are the medians of the rounds.
 """
 
 from __future__ import annotations
