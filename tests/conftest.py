@@ -17,7 +17,10 @@ from support.effort import EFFORT
 from support.offline import loopback_only
 from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
+from support.requirements import PROGRAM_PATH
 from support.rqlite_cluster import RqliteCluster
+
+pytest_plugins = ["support.suites"]
 
 gc.set_threshold(50_000)  # with the default, the collector takes a tenth of the time
 loopback_only.install()
@@ -36,6 +39,7 @@ settings.load_profile("own")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 # No test calls a public server, and each process would parse the certificates of all authorities.
 os.environ["SSL_CERT_FILE"] = os.devnull
+os.environ["PATH"] = PROGRAM_PATH
 os.environ.pop("SUDO_USER", None)  # it would appear in the audit log
 # Commands in an empty directory must not find the service of the machine that runs the tests.
 service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")
@@ -83,7 +87,7 @@ def sqlite_file(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[PostgresServer]:
-    """A private PostgreSQL; without the programs the tests fail, they are never skipped."""
+    """A private PostgreSQL."""
     server = PostgresServer()
     yield server
     server.close()
@@ -91,7 +95,7 @@ def postgres_server() -> Iterator[PostgresServer]:
 
 @pytest.fixture(scope="session")
 def rqlite_cluster() -> Iterator[RqliteCluster]:
-    """A single rqlite node; tests that use it empty it. Without the program the tests fail."""
+    """A single rqlite node; tests that use it empty it."""
     cluster = RqliteCluster()
     yield cluster
     cluster.close()
@@ -107,7 +111,7 @@ def rqlite_three() -> Iterator[RqliteCluster]:
 
 @pytest.fixture(scope="session")
 def redis_server() -> Iterator[RedisServer]:
-    """A private Redis; who uses it empties it. Without the program the tests fail."""
+    """A private Redis; who uses it empties it."""
     server = RedisServer()
     yield server
     server.close()

@@ -26,5 +26,6 @@ def test_ruff_is_clean(what: tuple[str, ...]) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.slow
+@pytest.mark.system
 def test_types_are_strict() -> None:
     run(str(BIN / "mypy"))

@@ -15,9 +15,12 @@ from support.postgres_server import PostgresServer
 from support.rqlite_cluster import RqliteCluster, statistics_script
 
 # The whole suite on three nodes takes a minute of CPU time, so only `make test-deep` runs that.
-# It also runs all tests with statistics; `test_rqlite_statistics` has those for `make test`.
-NAMES = ["postgres", "rqlite", *(["rqlite_three", "rqlite_analyzed"] if EFFORT > 1 else [])]
-SERVERS = [pytest.param(name, marks=pytest.mark.server) for name in NAMES]
+# It also runs all tests with statistics; `test_rqlite_statistics` has a few for every run.
+RQLITE = ["rqlite", *(["rqlite_three", "rqlite_analyzed"] if EFFORT > 1 else [])]
+SERVERS = [
+    pytest.param("postgres", marks=pytest.mark.requires("postgres")),
+    *(pytest.param(name, marks=pytest.mark.requires("rqlite")) for name in RQLITE),
+]
 FILE = pytest.param("sqlite", marks=pytest.mark.slow)
 
 

@@ -17,7 +17,7 @@ from support.cli import everbell
 from support.fake_machine import MOVE, SPOOL, fake_machine
 from support.nodes import NodeProcess, until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root moves and uninstalls")
+pytestmark = pytest.mark.requires("root")
 UNINSTALL = ("service", "uninstall", "--delete-data", "--yes")
 [RELEASE_1_4] = [release for release in releases.RELEASES if release.commit.startswith("011b1ba1")]
 UNPRIVILEGED = """

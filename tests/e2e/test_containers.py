@@ -1,7 +1,6 @@
 """Jobs in the containers of a real engine, which all these tests share."""
 
 import asyncio
-import os
 
 import pytest
 from msgspec.structs import replace
@@ -27,8 +26,6 @@ STUBBORN = (
 
 @pytest.fixture(scope="module")
 def engine():
-    if os.geteuid() != 0:
-        pytest.skip("only root can start an engine")
     started = ContainerEngine()
     try:
         started.add("box")

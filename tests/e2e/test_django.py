@@ -17,7 +17,7 @@ from support.nodes import until
 from support.offline.loopback_only import python_path
 from support.postgres_server import PostgresServer
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.server, pytest.mark.timeout(480)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(480)]
 
 JOBS = 20
 SETTINGS = f"""

@@ -9,7 +9,7 @@ from support.nodes import NodeProcess, until
 from support.postgres_server import PostgresServer
 from support.web_servers import rows
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.server]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 CONFIG = '[server]\nport = {{port}}\n[database]\nurl = "{url}"\n'
 TICK = {"name": "tick", "schedule": "@every 1s", "action": {"kind": "command", "argv": ["true"]}}

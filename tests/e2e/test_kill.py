@@ -12,7 +12,7 @@ import pytest
 
 from support.nodes import FAST_NODE, NodeProcess, until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.timeout(300), pytest.mark.basic]
 
 APPEND = 'printf "%s %s %s\\n" "$EVERBELL_RUN_ID" "$EVERBELL_ATTEMPT" "$EVERBELL_TOKEN" >> "$0"'
 FINAL = {"succeeded", "failed", "timed_out", "cancelled", "skipped", "missed", "lost"}

@@ -15,7 +15,7 @@ from support.free_ports import free_port
 from support.nodes import until
 from support.pages import ROOT
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server]
+pytestmark = [pytest.mark.e2e]
 
 
 def test_all_replicas_start_together_with_the_variables_of_the_guide(postgres_server, tmp_path):

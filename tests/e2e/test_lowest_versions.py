@@ -23,6 +23,7 @@ from support.nodes import STEADY_NODE, until
 from support.offline.loopback_only import python_path
 from support.pages import ROOT
 from support.redis_server import RedisServer
+from support.requirements import require
 
 PYTHON = Path(sys.prefix) / "lowest/bin/python"
 NEWEST_PYTHON = Path(sys.prefix) / "newest/bin/python"
@@ -92,7 +93,7 @@ SCHEDULED_JOBS = {"check-project": {"command": "check", "schedule": "0 3 * * *"}
 
 
 def environment(directory, **more):
-    assert PYTHON.exists(), "the lowest versions are not installed; run `make test-setup`"
+    require("lowest-versions")
     path = python_path(ROOT / "src", ROOT / "tests", directory)
     return {**os.environ, "PYTHONPATH": path, **more}
 

@@ -40,7 +40,6 @@ def test_the_example_passes_its_own_test(tmp_path):
     assert "your digest" in (tmp_path / "outbox.txt").read_text()
 
 
-@pytest.mark.server
 def test_no_run_fails_is_lost_or_is_doubled(postgres_server, tmp_path):
     url = postgres_server.url(postgres_server.migrated_database())
     servers, reminders, is_over, balancer = [], [], threading.Event(), threading.Lock()

@@ -13,6 +13,7 @@ from everbell.domain.schedule import parse_schedule
 from support import real_cron
 from support.booted_machine import booted
 from support.nodes import until
+from support.requirements import require
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("systemd")]
 BUSYBOX = Path(sys.prefix) / "busybox/bin/busybox"
@@ -52,7 +53,7 @@ def crontab_of(cron, number):
 @pytest.fixture(scope="module")
 def machine():
     """A container in which both crons have run each case, as a user of its own."""
-    assert BUSYBOX.exists(), "`make test-setup` downloads BusyBox"
+    require("busybox")
     with booted() as machine:
         real_cron.unpack(machine)
         shutil.copy(BUSYBOX, machine.root / "srv/busybox")

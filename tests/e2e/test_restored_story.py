@@ -18,7 +18,7 @@ from support.contracts.making import claimed, definition, end, hold
 from support.effort import EFFORT
 from support.nodes import STEADY_NODE, NodeProcess, until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.server, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(300)]
 
 HOUR_US = 3600 * US
 SITUATIONS = ("idle", "late", "on a node", "on an agent", "claimed retry", "queued retry")

@@ -21,7 +21,7 @@ from support.nodes import NodeProcess, until
 from support.releases import PREVIOUS, ReleasedNode
 from support.rqlite_cluster import RqliteCluster
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
 DATABASES = ("sqlite", "postgres", "rqlite")
 SLOW_STEP_DATABASES = DATABASES if EFFORT > 1 else ("sqlite",)

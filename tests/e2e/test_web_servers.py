@@ -13,7 +13,7 @@ from support.effort import EFFORT
 from support.nodes import until
 from support.web_servers import WebServer, rows
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.server]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 TUTORIAL = Path(__file__).parents[2] / "docs/tutorial/python.md"
 GUNICORN = "gunicorn --workers {workers} --bind 127.0.0.1:{port} flask_web:web"

@@ -35,7 +35,6 @@ def test_a_poll_reads_only_the_index_of_overdue_held_runs(tmp_path):
     assert not steps["take_queued"]
 
 
-@pytest.mark.server
 def test_on_postgresql(tmp_path, postgres_server):
     def rows(name, amounts):
         activities = observe(tmp_path / name, amounts)

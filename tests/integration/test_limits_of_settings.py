@@ -60,7 +60,7 @@ MAY_START_NOTHING = {
 
 def case(place: str, side: str, values: dict[str, float], name: str) -> Any:
     starts_runs = MAY_START_NOTHING[side].isdisjoint(values)
-    marks = [pytest.mark.server] if place == "servers" else []
+    marks = [pytest.mark.requires("postgres", "redis-server")] if place == "servers" else []
     return pytest.param(place, values, starts_runs, id=f"{place}-{side}-{name}", marks=marks)
 
 

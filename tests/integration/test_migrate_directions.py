@@ -22,7 +22,7 @@ from support.contracts.making import NOW
 from support.moving import DAY, PAGE, fill, nothing, store_contents
 from support.rqlite_cluster import RqliteCluster
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.timeout(180)]
 FIRST = "sqlite:///everbell.db"
 
 

@@ -17,6 +17,7 @@ SOME = (
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.requires("cc", "postgres")
 def test_no_test_depends_on_the_date() -> None:
     words = ("+10y", "--", "-q", "-n", "0", "-p", "no:cacheprovider", "-k", "not load", *SOME)
     done = subprocess.run(

@@ -8,7 +8,7 @@ import pytest
 from support.cli import everbell
 from support.rqlite_cluster import RqliteCluster
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.requires("rqlite"), pytest.mark.timeout(120)]
 
 
 @pytest.mark.parametrize(

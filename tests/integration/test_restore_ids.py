@@ -13,7 +13,7 @@ from support.cli import everbell
 from support.postgres_server import programs
 from support.rqlite_cluster import RqliteCluster
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.timeout(240)]
 
 
 @pytest.fixture

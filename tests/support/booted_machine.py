@@ -8,9 +8,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-import pytest
-
 from support.nodes import until
+from support.requirements import require
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 PROGRAM = "/opt/everbell/bin/everbell"
@@ -121,8 +120,7 @@ def call(*words: str) -> None:
 @contextlib.contextmanager
 def booted():
     """Boot a container, and remove it afterwards."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can boot a container")
+    require("root", "systemd-nspawn")
     place = Path(tempfile.mkdtemp(prefix="everbell-machine-", dir="/dev/shm"))
     call("mount", "-t", "tmpfs", "tmpfs", str(place))
     made = Machine(place)

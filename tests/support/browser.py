@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from support import program
 from support.nodes import until
+from support.requirements import require
 
 FLAGS = (
     "--disable-background-networking",
@@ -26,9 +27,9 @@ def chromium(**options):
     """Start a browser with an empty profile."""
     from playwright.sync_api import sync_playwright
 
+    require("chromium-headless-shell")
     # The same engine as `chromium`, which spends most of its time on windows that no test sees.
     path = shutil.which("chromium-headless-shell")
-    assert path, "chromium-headless-shell is not installed: run `make test-setup`"
     with sync_playwright() as playwright:
         found = playwright.chromium.launch(
             executable_path=path, args=FLAGS + LIGHT, chromium_sandbox=os.geteuid() != 0, **options

@@ -1,12 +1,27 @@
-"""Creates certificates for servers and nodes under test with ``openssl``."""
+"""Creates certificates for servers and nodes under test."""
 
 from __future__ import annotations
 
-import subprocess
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-_KEY = ("ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
-"""The kind of keys: to make one of RSA takes a hundred times as long."""
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+_SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=True,
+    encipher_only=False,
+    decipher_only=False,
+)
+"""Since version 3.13, Python refuses an authority that doesn't state this."""
 
 
 def make_certificates(directory: Path, *, user: str = "node") -> None:
@@ -15,22 +30,47 @@ def make_certificates(directory: Path, *, user: str = "node") -> None:
     Each is a ``.pem`` next to its ``.key``. ``user``: the name in the node's certificate, which
     some servers use as the login.
     """
-    for name in ("ca", "other"):
-        _openssl(
-            directory, "req", "-x509", "-newkey", *_KEY, "-days", "2",
-            "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.pem",
-        )  # fmt: skip
-    for name, subject, host in (("server", "localhost", "localhost"), ("node", user, "node")):
-        (directory / f"{name}.ext").write_text(f"subjectAltName=DNS:{host}\n")
-        _openssl(
-            directory, "req", "-newkey", *_KEY, "-subj", f"/CN={subject}",
-            "-keyout", f"{name}.key", "-out", f"{name}.csr",
-        )  # fmt: skip
-        _openssl(
-            directory, "x509", "-req", "-in", f"{name}.csr", "-CA", "ca.pem", "-CAkey", "ca.key",
-            "-days", "2", "-extfile", f"{name}.ext", "-out", f"{name}.pem",
-        )  # fmt: skip
+    authority = _Subject("ca")
+    authority.write_as_authority(directory / "ca")
+    _Subject("other").write_as_authority(directory / "other")
+    _Subject("localhost").write_for_host(directory / "server", "localhost", authority)
+    _Subject(user).write_for_host(directory / "node", "node", authority)
 
 
-def _openssl(directory: Path, *words: str) -> None:
-    subprocess.run(["openssl", *words], cwd=directory, check=True, capture_output=True)
+class _Subject:
+    """A name and its new key."""
+
+    def __init__(self, name: str) -> None:
+        self.name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+        self.key = ec.generate_private_key(ec.SECP256R1())  # RSA takes a hundred times as long
+
+    def write_as_authority(self, stem: Path) -> None:
+        builder = x509.CertificateBuilder()
+        builder = builder.add_extension(x509.BasicConstraints(True, None), critical=True)
+        builder = builder.add_extension(_SIGNS_CERTIFICATES, critical=True)
+        self._write(stem, builder, issuer=self)
+
+    def write_for_host(self, stem: Path, host: str, issuer: _Subject) -> None:
+        hosts = x509.SubjectAlternativeName([x509.DNSName(host)])
+        self._write(stem, x509.CertificateBuilder().add_extension(hosts, critical=False), issuer)
+
+    def _write(self, stem: Path, builder: x509.CertificateBuilder, issuer: _Subject) -> None:
+        now = datetime.now(UTC)
+        key_id = x509.SubjectKeyIdentifier.from_public_key(self.key.public_key())
+        issuer_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key())
+        certificate = (
+            builder.subject_name(self.name)
+            .issuer_name(issuer.name)
+            .public_key(self.key.public_key())
+            .serial_number(x509.random_serial_number())
+            # OpenSSL reads a coarser clock, which can still be in the previous second.
+            .not_valid_before(now - timedelta(seconds=1))
+            .not_valid_after(now + timedelta(days=2))
+            .add_extension(key_id, critical=False)
+            .add_extension(issuer_key_id, critical=False)
+            .sign(issuer.key, SHA256())
+        )
+        stem.with_suffix(".pem").write_bytes(certificate.public_bytes(Encoding.PEM))
+        key = self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+        stem.with_suffix(".key").touch(0o600)
+        stem.with_suffix(".key").write_bytes(key)

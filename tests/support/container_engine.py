@@ -18,6 +18,7 @@ import tempfile
 from pathlib import Path
 
 from support.nodes import until
+from support.requirements import require
 
 UNPACKED = Path(__file__).resolve().parents[2] / ".venv/docker"
 IMAGE = "localhost/busybox:test"
@@ -41,7 +42,7 @@ class ContainerEngine:
     """A running engine with a BusyBox image. ``bridge``: containers may have networks."""
 
     def __init__(self, kind: str = "", *, bridge: bool = False) -> None:
-        assert UNPACKED.is_dir(), "run `make test-setup` as root"
+        require("root", "docker")
         self.kind = kind or os.environ.get("TEST_ENGINE", "docker")
         self.place = Path(tempfile.mkdtemp(prefix="engine-"))
         self.socket = str(self.place / "engine.sock")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from support.free_ports import free_port
 from support.nodes import until
+from support.requirements import require
 
 UNPACKED = Path(__file__).resolve().parents[2] / ".venv/haproxy"
 
@@ -17,7 +18,7 @@ UNPACKED = Path(__file__).resolve().parents[2] / ".venv/haproxy"
 @contextlib.contextmanager
 def haproxy(engine_socket: str, folder: Path, *rules: str, port: int = 0) -> Iterator[str]:
     """Yield the address of a proxy with these rules. Its end cuts all streams."""
-    assert UNPACKED.is_dir(), "run `make test-setup` as root"
+    require("haproxy")
     port = port or free_port()
     lines = [
         "listen engine",

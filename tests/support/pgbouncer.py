@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import socket
 import subprocess
@@ -12,13 +11,14 @@ from collections.abc import Iterator
 from support.free_ports import free_port
 from support.nodes import until
 from support.postgres_server import PostgresServer, server_user
+from support.requirements import PROGRAM_PATH, require
 
 
 @contextlib.contextmanager
 def pgbouncer(server: PostgresServer, *settings: str, database: str = "") -> Iterator[str]:
     """Yield the URL of a database, by default a new one, behind a pooler with these settings."""
-    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program, "PgBouncer is not installed; run `make test-setup`"
+    require("pgbouncer")
+    program = shutil.which("pgbouncer", path=PROGRAM_PATH)
     port, database = free_port(), database or server.new_database()
     config = server.directory / f"pgbouncer-{port}.ini"
     lines = (

@@ -20,6 +20,7 @@ import psutil
 
 from everbell.stores.postgres import PostgresStore
 from support.free_ports import free_port
+from support.requirements import postgres_programs, require
 
 _FAST = ("fsync=off", "full_page_writes=off", "synchronous_commit=off")
 """If the machine crashes, everything may be lost; if only the server crashes, nothing is."""
@@ -49,15 +50,9 @@ UPDATE counters SET value = 0;
 
 
 def programs() -> Path:
-    """Return the directory of the server's programs. Raises RuntimeError if there are none."""
-    places = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    found = shutil.which("pg_ctl")
-    places += [Path(found).resolve().parent] if found else []
-    for place in places:
-        if (place / "initdb").exists() and (place / "pg_ctl").exists():
-            return place
-    message = "PostgreSQL's server is not installed; run `make test-setup`"
-    raise RuntimeError(message)
+    """Return the directory of the server's programs."""
+    require("postgres")
+    return postgres_programs()
 
 
 def server_user() -> str | None:

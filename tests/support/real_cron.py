@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from support.requirements import require
+
 PACKAGES = Path(sys.prefix) / "cron"
 """Where scripts/setup-tests.sh downloads them."""
 TICK = "/srv/ticks/tick"
@@ -25,9 +27,8 @@ HOMES = {user: f"/home/{user}/.config/systemd/user" for user in ("ann", "bob")}
 
 def unpack(machine) -> None:
     """Put Debian's cron into a container."""
-    packages = sorted(PACKAGES.glob("*.deb"))
-    assert packages, "`make test-setup` downloads cron"
-    for package in packages:
+    require("cron")
+    for package in sorted(PACKAGES.glob("*.deb")):
         files = subprocess.check_output(["dpkg-deb", "--fsys-tarfile", package])
         tar = ["tar", "-x", "--keep-directory-symlink", "--no-overwrite-dir", "-C", machine.root]
         subprocess.run(tar, input=files, check=True)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from support.releases import ROOT
+from support.requirements import require
 
 # One write for each call, because the programs of a pipe run at the same time.
 _RECORDER = """#!/bin/dash
@@ -35,6 +36,7 @@ class Shells:
         for name in ("rec", "bait", "night-shift"):
             (self.bin / name).write_text(_RECORDER.replace("LOG", str(self._log)))
             (self.bin / name).chmod(0o755)
+        require("dash")
         self.paths = [shutil.which("dash"), shutil.which("bash")]
         # The set-up can unpack it only as root. Under the name `ash`, BusyBox is that shell.
         busybox = shutil.which("busybox") or ROOT / ".venv" / "busybox" / "bin" / "busybox"

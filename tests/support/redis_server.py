@@ -12,17 +12,15 @@ from pathlib import Path
 
 from support.certificates import make_certificates
 from support.free_ports import free_port
+from support.requirements import require
 
 START_S = 10.0
 
 
 def program() -> str:
-    """Return the server's program. Raises RuntimeError if there is none."""
-    found = shutil.which("redis-server")
-    if found is None:
-        message = "Redis is not installed; run `make test-setup`"
-        raise RuntimeError(message)
-    return found
+    """Return the server's program."""
+    require("redis-server")
+    return shutil.which("redis-server")
 
 
 class RedisServer:

@@ -197,10 +197,9 @@ async def test_a_command_reaches_nothing_of_another_project(request):
     assert not Path(f"/proc/{pid}").exists()
 
 
+@pytest.mark.requires("root")
 async def test_a_command_enters_its_directory_as_its_own_user(request, tmp_path):
     """Otherwise `cwd` would be a way past a closed directory such as /root or a home."""
-    if os.geteuid() != 0:
-        return
     closed = Path(tempfile.mkdtemp())  # mode 0700
     request.addfinalizer(lambda: shutil.rmtree(closed))
     inside = closed / "app"

@@ -10,7 +10,9 @@ def redis(redis_server):
     return redis_server
 
 
-@pytest.fixture(params=["memory", "redis"])
+@pytest.fixture(
+    params=["memory", pytest.param("redis", marks=pytest.mark.requires("redis-server"))]
+)
 async def rig(request):
     """Processes on one broker of each kind."""
     rig = MemoryRig()

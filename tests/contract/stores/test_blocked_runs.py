@@ -152,8 +152,12 @@ def on_each_database(names: list[str], usual_on_rqlite: Iterable[str] = ALWAYS_L
     """Parametrize ``store`` and ``name``. rqlite runs SQLite's code, so it usually gets fewer."""
     on_rqlite = names if EFFORT > 1 else sorted(usual_on_rqlite)
     cases = [("sqlite-inline", name) for name in names]
-    cases += [pytest.param("postgres", name, marks=pytest.mark.server) for name in names]
-    cases += [pytest.param("rqlite", name, marks=pytest.mark.server) for name in on_rqlite]
+    cases += [
+        pytest.param("postgres", name, marks=pytest.mark.requires("postgres")) for name in names
+    ]
+    cases += [
+        pytest.param("rqlite", name, marks=pytest.mark.requires("rqlite")) for name in on_rqlite
+    ]
     return pytest.mark.parametrize(("store", "name"), cases, indirect=["store"])
 
 
@@ -263,7 +267,6 @@ async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, 
     assert [run.key.job_id for run in await store.bound_queue(["host=a"], NOW)] == [free.id]
 
 
-@pytest.mark.server
 @pytest.mark.parametrize(("cause", "reads_max"), [("quarantine", 2), ("retries_above_a_limit", 10)])
 async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_there_are_none(
     url: str, con: Any, cause: str, reads_max: int

@@ -1,7 +1,6 @@
 """Each table of each database has a rule of expiry, or a reason for needing none."""
 
 import apsw
-import pytest
 
 from everbell.stores import expiry
 from everbell.stores.dialect import SQLITE
@@ -14,7 +13,6 @@ POSTGRES_TABLES = """
 SQLITE_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite_%'"
 
 
-@pytest.mark.server
 async def test_each_table_has_one_rule_or_one_reason(con, sqlite_file):
     tables = {name for (name,) in await con.fetch(POSTGRES_TABLES)}
     db = apsw.Connection(str(sqlite_file))

@@ -11,7 +11,7 @@ from everbell.stores.postgres.pool import Pool
 from support.pgbouncer import pgbouncer
 from support.postgres_server import PostgresServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.server]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("postgres")]
 
 
 async def port_reached(url):

@@ -1,10 +1,6 @@
 """The file that people read describes the database that nodes use."""
 
-import pytest
-
 from support.postgres_schema import FILE, dump, migrated
-
-pytestmark = pytest.mark.server
 
 
 def test_the_schema_file_equals_a_migrated_database(postgres_server):

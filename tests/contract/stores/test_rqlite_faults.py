@@ -28,7 +28,7 @@ from support.nodes import until
 from support.proof.disk import Disk
 from support.rqlite_cluster import PROGRAM, RqliteCluster
 
-pytestmark = pytest.mark.server
+pytestmark = pytest.mark.requires("rqlite")
 
 
 @contextlib.asynccontextmanager

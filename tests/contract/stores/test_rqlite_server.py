@@ -29,7 +29,7 @@ from support.free_ports import free_port
 from support.nodes import until
 from support.rqlite_cluster import PROGRAM
 
-pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.requires("rqlite"), pytest.mark.slow, pytest.mark.timeout(240)]
 # A statement is sent again if the leader changes, so all of them can be repeated.
 TABLE = "CREATE TABLE IF NOT EXISTS t (i INTEGER PRIMARY KEY)"
 PASSWORD = "a shared password"

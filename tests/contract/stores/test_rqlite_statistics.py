@@ -55,7 +55,6 @@ def _guard(rows: list[object], current_rows: list[object]) -> Statement:
     return guard
 
 
-@pytest.mark.server
 @pytest.mark.parametrize(
     ("current_rows", "fails"),
     [
@@ -104,7 +103,6 @@ def test_updates_know_the_required_columns(table: updates.Table) -> None:
     db.close()
 
 
-@pytest.mark.server
 async def test_statistics_of_everbells_own_members_are_removed(
     rqlite_analyzed: RqliteCluster,
 ) -> None:
@@ -120,7 +118,6 @@ async def test_statistics_of_everbells_own_members_are_removed(
     assert not tables.error
 
 
-@pytest.mark.server
 @pytest.mark.parametrize("store", ["rqlite_analyzed"], indirect=True)
 class TestClaims(contracts.ClaimsContract):
     """A part of the contract, with statistics. `make test-deep` runs all of it."""

@@ -26,7 +26,7 @@ from support.contracts.processes import open_store
 from support.effort import EFFORT
 from support.postgres_server import PostgresServer
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.timeout(300)]
 
 
 @pytest.fixture(params=["postgres_server", "rqlite_cluster", "rqlite_three"])

@@ -101,7 +101,6 @@ def test_projects_that_share_a_database_keep_each_others_jobs(
         assert deploy("second") == ("first",)
 
 
-@pytest.mark.server
 def test_a_service_names_the_database_unless_the_jobs_are_elsewhere(
     home, postgres_server, monkeypatch, caplog
 ):

@@ -197,7 +197,6 @@ def test_apscheduler():
     assert "unchanged: 3" in bring("apscheduler")
 
 
-@pytest.mark.server
 def test_pgeu_system(postgres_server):
     """Its tables need PostgreSQL; the project's own database may be another one."""
     own = connections.databases["default"]

@@ -201,7 +201,6 @@ def test_pytest_django_is_noticed_before_it_imports_the_tests(tmp_path):
     project.assert_untouched()
 
 
-@pytest.mark.server
 def test_a_projects_own_runner_is_noticed_on_postgresql(tmp_path, postgres_server):
     database = {
         "ENGINE": "django.db.backends.postgresql",

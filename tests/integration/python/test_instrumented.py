@@ -166,7 +166,6 @@ def leaks(exported):
 
 
 @pytest.mark.slow
-@pytest.mark.server
 def test_sentry_gets_the_requests_of_functions_but_not_of_the_node(
     tmp_path, target, postgres_server
 ):

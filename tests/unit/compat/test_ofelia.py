@@ -12,6 +12,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
+from support.requirements import require
 
 LIBRARIES = Path(__file__).resolve().parents[3] / ".venv/ofelia-libraries"
 START_S, YEAR_S = 1_800_000_000, 365 * 86_400
@@ -29,8 +30,7 @@ WHOLE = (
 
 
 def ask(questions):
-    if not LIBRARIES.exists():
-        pytest.skip("`make test-setup` builds this program, with Go 1.25 or newer")
+    require("ofelia")
     return json.loads(subprocess.check_output([LIBRARIES], input=json.dumps(questions).encode()))
 
 
@@ -49,6 +49,7 @@ def some_schedule(choose):
 
 
 @pytest.mark.parametrize("version", ["0.3", "0.4", "netresearch"])
+@pytest.mark.requires("ofelia")
 def test_a_schedule_has_ofelias_times_or_is_refused(version):
     choose = random.Random(version)
     texts = [*WHOLE, *(some_schedule(choose) for _ in range(200 * EFFORT))]
@@ -87,6 +88,7 @@ def test_only_what_would_differ_is_rewritten(version, text, own):
     assert ofelia_schedules.translate(text, version) == {"schedule": own}
 
 
+@pytest.mark.requires("ofelia")
 def test_a_command_has_ofelias_words():
     choose = random.Random(1)
     pieces = "aaé$   \t\n\x1c\xa0\\\\\"\"''`{}[]()|<>#&"

@@ -5,7 +5,6 @@ import json
 import os
 import random
 import shlex
-import shutil
 import subprocess
 import time
 from base64 import encodebytes
@@ -78,17 +77,19 @@ NODE = """const value = process.env.VALUE
 console.log(JSON.stringify(value), encodeURIComponent(value), encodeURI(value))
 console.log(new URLSearchParams({v: value}).toString())"""
 PROGRAMS = [
-    (["node", "-e", NODE], "C.UTF-8"),
-    (["jq", "-nr", "env.VALUE | @json, @uri, @html, @sh"], "C.UTF-8"),
-    (["jq", "-na", "env.VALUE"], "C.UTF-8"),
+    pytest.param(["node", "-e", NODE], "C.UTF-8", marks=pytest.mark.requires("node")),
+    pytest.param(
+        ["jq", "-nr", "env.VALUE | @json, @uri, @html, @sh"],
+        "C.UTF-8",
+        marks=pytest.mark.requires("jq"),
+    ),
+    pytest.param(["jq", "-na", "env.VALUE"], "C.UTF-8", marks=pytest.mark.requires("jq")),
     (["bash", "-c", 'export -p | grep " VALUE="; printf "%q\\n" "$VALUE"'], "C.UTF-8"),
     (["bash", "-c", 'export -p | grep " VALUE="; printf "%q\\n" "$VALUE"'], "C"),
 ]
 
 
-@pytest.mark.parametrize(
-    ("argv", "locale"), [(argv, locale) for argv, locale in PROGRAMS if shutil.which(argv[0])]
-)
+@pytest.mark.parametrize(("argv", "locale"), PROGRAMS)
 @pytest.mark.parametrize("value", VALUES)
 def test_the_encoders_of_other_programs(value, argv, locale):
     env = {"PATH": os.environ["PATH"], "LC_ALL": locale, "VALUE": value}

@@ -105,7 +105,7 @@ def test_it_names_what_a_trial_would_still_contact(ready, monkeypatch):
     assert "a node uses alert `ops`, notifications.heartbeat_url" in ready.err
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.requires("root")
 def test_the_files_of_a_backup_belong_to_whoever_made_it(ready, tmp_path):
     shared = tmp_path / "shared"
     shared.mkdir()
@@ -180,7 +180,7 @@ def test_a_missing_directory_is_named_before_the_plan(ready, monkeypatch):
     assert "data doesn't exist" in ready.err
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.requires("root")
 @pytest.mark.parametrize(
     ("command", "name"),
     [

@@ -1,7 +1,6 @@
 """Crontabs that repeat a line below changing variables: each command runs exactly once."""
 
 import json
-import os
 import random
 import shutil
 import subprocess
@@ -19,7 +18,7 @@ from support import releases
 from support.effort import EFFORT
 from support.fake_machine import MOVE, SPOOL, fake_machine
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+pytestmark = pytest.mark.requires("root")
 PURGE = "0 1 * * * echo purge\n"
 REPORT = "0 2 * * * echo report\n"
 OFF = MARK + PURGE

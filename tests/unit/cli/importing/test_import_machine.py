@@ -16,7 +16,7 @@ from everbell.compat.crontab.moved import MARK
 from everbell.telemetry.clock import SystemClock
 from support.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+pytestmark = pytest.mark.requires("root")
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Random changes to a moved machine: after each move and the uninstall, nothing runs twice."""
 
 import contextlib
-import os
 import random
 import re
 import shlex
@@ -15,7 +14,7 @@ from everbell.cli.server import service_uninstall
 from support.effort import EFFORT
 from support.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+pytestmark = pytest.mark.requires("root")
 FILES = {"alpha": f"{SPOOL}/daemon", "beta": f"{SPOOL}/daemon", "gamma": "etc/cron.d/shop"}
 TASKS = (*FILES, "delta")
 """The last one is a timer."""

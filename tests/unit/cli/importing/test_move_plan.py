@@ -1,7 +1,6 @@
 """The plan of a move: each kind of note once, and no crontab that cron would stop reading."""
 
 import json
-import os
 
 import pytest
 
@@ -9,7 +8,7 @@ from everbell.compat.crontab.daemons import MAX_COMMENTS, unread_lines
 from everbell.compat.crontab.moved import MARK
 from support.fake_machine import MOVE, SPOOL, fake_machine
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+pytestmark = pytest.mark.requires("root")
 PLAN = ("import", "machine", "--dry-run")
 STAYING = "* * * * mon-sun date\n"
 PIPE = "date | gzip > /tmp/date.gz"

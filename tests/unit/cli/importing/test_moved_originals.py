@@ -1,7 +1,6 @@
 """What a move says before it asks, and what it notices afterwards."""
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -14,7 +13,7 @@ from everbell.compat.crontab.moved import MARK
 from everbell.usecases.jobs import jobs
 from support.fake_machine import MOVE, SPOOL, UNITS, fake_machine
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+pytestmark = pytest.mark.requires("root")
 CHECK, PLAN = ("doctor", "--moved"), ("import", "machine", "--dry-run")
 WATCHER = "check-moved-originals"
 LINE = "0 1 * * * echo dump all\n"

@@ -75,10 +75,9 @@ def test_jobs_from_a_crontab_keep_their_user(ready, monkeypatch):
         assert (action(ready, name)["user"], said) == (user, user is not None)
 
 
+@pytest.mark.requires("root")
 def test_a_crontab_belongs_to_the_owner_of_its_file(ready):
     """`sudo -u everbell everbell import crontab FILE` with a file that root has written."""
-    if os.geteuid() != 0:
-        return
     Path("mine").write_text("0 1 * * * true\n")
     shutil.chown("mine", "daemon")
     assert ready("import", "crontab", "mine") == 0, ready.err

@@ -1,6 +1,5 @@
 """`service install` finishes what an interrupted install has left."""
 
-import os
 import pwd
 import shutil
 
@@ -11,7 +10,7 @@ from everbell.config.agent_file import FILE_NAME, AgentFile, read_agent_file, wr
 from everbell.domain.agents.agents import Token
 from support.fake_machine import Killed
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root installs a service")
+pytestmark = pytest.mark.requires("root")
 INSTALL = ("service", "install", "--yes")
 SERVER = "https://cron.example.com"
 
