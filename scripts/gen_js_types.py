@@ -15,7 +15,12 @@ from everbell.client.operations import OPERATIONS, Repeat
 ROOT = Path(__file__).resolve().parents[1]
 TARGET = ROOT / "clients" / "javascript" / "schemas.d.ts"
 CLIENT = TARGET.with_name("everbell.js")
-REPEAT_WORDS = {Repeat.READS: "again", Repeat.WITH_KEY: "key", Repeat.NEVER: "never"}
+REPEAT_WORDS = {
+    Repeat.READS: "again",
+    Repeat.WITH_KEY: "key",
+    Repeat.SETS_STATE: "state",
+    Repeat.NEVER: "never",
+}
 NOTE = "// Generated from docs/reference/openapi.json by scripts/gen_js_types.py.\n"
 WORDS = {
     "string": "string", "integer": "number", "number": "number", "boolean": "boolean",

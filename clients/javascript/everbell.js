@@ -25,41 +25,41 @@ export const FINAL_STATES = new Set([
 ])
 
 // Operation: [method, path, repeat]. After a lost response, a request is repeated if it only reads
-// (`again`) or has an Idempotency-Key (`key`), and otherwise `never`.
+// (`again`), only sets a `state` or has an Idempotency-Key (`key`), and otherwise `never`.
 // Generated from everbell/client/operations.py by scripts/gen_js_types.py; change that instead.
 export const OPERATIONS = {
   projects_create: ['POST', '/projects', 'key'],
   projects_list: ['GET', '/projects', 'again'],
   projects_get: ['GET', '/projects/{id}', 'again'],
-  projects_replace: ['PUT', '/projects/{id}', 'never'],
-  projects_change: ['PATCH', '/projects/{id}', 'never'],
+  projects_replace: ['PUT', '/projects/{id}', 'state'],
+  projects_change: ['PATCH', '/projects/{id}', 'state'],
   projects_secret: ['GET', '/projects/{id}/signing-secret', 'again'],
   projects_rotate_secret: ['POST', '/projects/{id}/signing-secret/rotate', 'never'],
-  projects_delete: ['DELETE', '/projects/{id}', 'never'],
+  projects_delete: ['DELETE', '/projects/{id}', 'state'],
   credentials_create: ['POST', '/credentials', 'never'],
   credentials_list: ['GET', '/credentials', 'again'],
   credentials_get: ['GET', '/credentials/{id}', 'again'],
-  credentials_change: ['PATCH', '/credentials/{id}', 'never'],
-  credentials_revoke: ['DELETE', '/credentials/{id}', 'never'],
+  credentials_change: ['PATCH', '/credentials/{id}', 'state'],
+  credentials_revoke: ['DELETE', '/credentials/{id}', 'state'],
   credentials_rotate: ['POST', '/credentials/{id}/rotate', 'never'],
   sessions_link: ['POST', '/sign-in-links', 'never'],
   sessions_list: ['GET', '/sessions', 'again'],
-  sessions_revoke: ['DELETE', '/sessions/{id}', 'never'],
+  sessions_revoke: ['DELETE', '/sessions/{id}', 'state'],
   people_invite: ['POST', '/people', 'never'],
   people_list: ['GET', '/people', 'again'],
-  people_change: ['PATCH', '/people/{id}', 'never'],
+  people_change: ['PATCH', '/people/{id}', 'state'],
   people_reset: ['POST', '/people/{id}/reset', 'never'],
-  people_remove: ['DELETE', '/people/{id}', 'never'],
+  people_remove: ['DELETE', '/people/{id}', 'state'],
   jobs_create: ['POST', '/jobs', 'key'],
-  jobs_apply: ['POST', '/apply', 'never'],
+  jobs_apply: ['POST', '/apply', 'state'],
   jobs_list: ['GET', '/jobs', 'again'],
   jobs_get: ['GET', '/jobs/{id}', 'again'],
-  jobs_replace: ['PUT', '/jobs/{id}', 'never'],
-  jobs_change: ['PATCH', '/jobs/{id}', 'never'],
-  jobs_delete: ['DELETE', '/jobs/{id}', 'never'],
-  jobs_enable: ['POST', '/jobs/{id}/enable', 'never'],
-  jobs_disable: ['POST', '/jobs/{id}/disable', 'never'],
-  jobs_resolve: ['POST', '/jobs/{id}/resolve', 'never'],
+  jobs_replace: ['PUT', '/jobs/{id}', 'state'],
+  jobs_change: ['PATCH', '/jobs/{id}', 'state'],
+  jobs_delete: ['DELETE', '/jobs/{id}', 'state'],
+  jobs_enable: ['POST', '/jobs/{id}/enable', 'state'],
+  jobs_disable: ['POST', '/jobs/{id}/disable', 'state'],
+  jobs_resolve: ['POST', '/jobs/{id}/resolve', 'state'],
   jobs_skip_next: ['POST', '/jobs/{id}/skip-next', 'never'],
   jobs_run_instead: ['POST', '/jobs/{id}/run-instead', 'never'],
   jobs_hold: ['POST', '/jobs/{id}/hold', 'never'],
@@ -70,35 +70,35 @@ export const OPERATIONS = {
   runs_list: ['GET', '/runs', 'again'],
   runs_get: ['GET', '/runs/{id}', 'again'],
   runs_output: ['GET', '/runs/{id}/output', 'again'],
-  runs_cancel: ['POST', '/runs/{id}/cancel', 'never'],
+  runs_cancel: ['POST', '/runs/{id}/cancel', 'state'],
   runs_retry: ['POST', '/runs/{id}/retry', 'never'],
   failed_list: ['GET', '/failed-work', 'again'],
   failed_count: ['GET', '/failed-work/count', 'again'],
   failed_retry: ['POST', '/failed-work/retry', 'never'],
-  failed_dismiss: ['POST', '/failed-work/dismiss', 'never'],
-  failed_scan: ['POST', '/failed-work/scan', 'never'],
+  failed_dismiss: ['POST', '/failed-work/dismiss', 'state'],
+  failed_scan: ['POST', '/failed-work/scan', 'state'],
   verify: ['GET', '/verify', 'again'],
   holds_create: ['POST', '/holds', 'never'],
   holds_list: ['GET', '/holds', 'again'],
   holds_release: ['POST', '/holds/{id}/release', 'never'],
   limits_list: ['GET', '/limits', 'again'],
   limits_get: ['GET', '/limits/{id}', 'again'],
-  limits_set: ['PUT', '/limits/{id}', 'never'],
-  limits_delete: ['DELETE', '/limits/{id}', 'never'],
+  limits_set: ['PUT', '/limits/{id}', 'state'],
+  limits_delete: ['DELETE', '/limits/{id}', 'state'],
   secrets_list: ['GET', '/secrets', 'again'],
   secrets_get: ['GET', '/secrets/{id}', 'again'],
-  secrets_set: ['PUT', '/secrets/{id}', 'never'],
-  secrets_rotate: ['POST', '/secrets/{id}/rotate', 'never'],
-  secrets_delete: ['DELETE', '/secrets/{id}', 'never'],
+  secrets_set: ['PUT', '/secrets/{id}', 'state'],
+  secrets_rotate: ['POST', '/secrets/{id}/rotate', 'state'],
+  secrets_delete: ['DELETE', '/secrets/{id}', 'state'],
   simulate: ['GET', '/simulate', 'again'],
   schedules_preview: ['POST', '/schedules/preview', 'again'],
   nodes_list: ['GET', '/nodes', 'again'],
-  nodes_drain: ['POST', '/nodes/{id}/drain', 'never'],
-  nodes_resume: ['POST', '/nodes/{id}/resume', 'never'],
-  nodes_remove: ['DELETE', '/nodes/{id}', 'never'],
+  nodes_drain: ['POST', '/nodes/{id}/drain', 'state'],
+  nodes_resume: ['POST', '/nodes/{id}/resume', 'state'],
+  nodes_remove: ['DELETE', '/nodes/{id}', 'state'],
   agents_add: ['POST', '/agents', 'never'],
   agents_list: ['GET', '/agents', 'again'],
-  agents_remove: ['DELETE', '/agents/{id}', 'never'],
+  agents_remove: ['DELETE', '/agents/{id}', 'state'],
   cluster_get: ['GET', '/cluster', 'again'],
   status_get: ['GET', '/status', 'again'],
   doctor: ['GET', '/doctor', 'again'],
@@ -111,11 +111,11 @@ export const OPERATIONS = {
   events: ['GET', '/events', 'again'],
   jobs_count: ['GET', '/job-counts', 'again'],
   jobs_versions: ['GET', '/jobs/{id}/versions', 'again'],
-  jobs_erase_actions: ['DELETE', '/jobs/{id}/earlier-actions', 'never'],
+  jobs_erase_actions: ['DELETE', '/jobs/{id}/earlier-actions', 'state'],
   jobs_restore: ['POST', '/jobs/{id}/restore', 'never'],
   jobs_alerts: ['GET', '/jobs/{id}/alerts', 'again'],
   jobs_run_many: ['POST', '/batch/runs', 'never'],
-  jobs_delete_finished: ['DELETE', '/finished-jobs', 'never'],
+  jobs_delete_finished: ['DELETE', '/finished-jobs', 'state'],
   jobs_change_many: ['POST', '/batch/changes', 'never'],
   crontabs_preview: ['POST', '/crontabs/preview', 'again'],
   runs_lines: ['GET', '/runs/{id}/lines', 'again'],
@@ -201,14 +201,14 @@ function apiError (status, problem, retryAfterMs) {
   return new Kind(status, problem, retryAfterMs)
 }
 
-/** Return an error that is an AnswerLost, and has the class and the fields of `error`. */
-function asAnswerLost (error) {
+/** Return an error that is an AnswerLost, and has the class `Kind` and the fields of `error`. */
+function asAnswerLost (error, Kind = error.constructor) {
   const reason = error.hint ? error.message.replace(`\nhint: ${error.hint}`, '') : error.message
   const message = `a response was lost, so the request may have been done: ${reason}`
   // The hint of `error` assumes that nothing was done.
   const hint = 'check whether the request took effect'
-  const lostError = Reflect.construct(EverbellError, [message, hint, { cause: error }], error.constructor)
-  Object.assign(lostError, error, { hint })
+  const lostError = Reflect.construct(EverbellError, [message, hint, { cause: error }], Kind)
+  Object.assign(lostError, error, { hint, name: Kind.name })
   errorsAfterLostResponse.add(lostError)
   return lostError
 }
@@ -451,6 +451,11 @@ class Attempts {
   /** Return the error to throw when the recorded `failure` is the last. */
   finalError (failure) {
     if (!this.#wasResponseLost) return failure
+    if (failure instanceof VersionMismatch) {
+      // The lost attempt may have changed the version. A program that handles VersionMismatch
+      // by reading again would then make its change twice.
+      return asAnswerLost(failure, AnswerLost)
+    }
     // A read can't have caused the server's error, so that error is the whole truth.
     const isRefusedChange = failure instanceof ApiError && this.#repeat !== 'again'
     return failure instanceof Unreachable || isRefusedChange ? asAnswerLost(failure) : failure

@@ -19,7 +19,7 @@ import pytest
 from support.free_ports import free_port
 from support.nodes import NodeProcess
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.timeout(240), pytest.mark.requires("node")]
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENT = ROOT / "clients" / "javascript"
@@ -367,13 +367,20 @@ def test_a_creation_is_repeated_under_one_key(server: Server) -> None:
         "client.runs.retry('1-2')",
         "client.credentials.create()",
         "client.jobs.skipNext(1)",
-        """client.jobs.change(1, { timeout: 1 }, { ifMatch: '"3"' })""",
+        "client.failed.retry({ job: 1 })",
     ],
 )
 def test_what_might_be_done_twice_is_not_repeated(server: Server, call: str) -> None:
     server.script = [None]
     assert said_by(server, f"return {call}")["name"] == "AnswerLost"
     assert len(server.seen) == 1
+
+
+def test_a_repeat_does_not_blame_another_client_for_a_new_version(server: Server) -> None:
+    server.script = [None, problem(412, "version_mismatch")]
+    call = """return client.jobs.change(1, { timeout: 1 }, { ifMatch: '"3"' })"""
+    assert said_by(server, call)["name"] == "AnswerLost"
+    assert [headers["if-match"] for _, headers in server.seen] == ['"3"', '"3"']
 
 
 def test_what_was_not_done_is_repeated(server: Server) -> None:
@@ -387,7 +394,7 @@ def test_a_response_that_was_lost_upstream_counts_as_lost(
 ) -> None:
     server.script = [lost_response]
     call = """
-const error = await client.jobs.delete(1).catch(error => error)
+const error = await client.runs.retry('1-2').catch(error => error)
 const isLost = error instanceof api.AnswerLost
 return [isLost, error instanceof api.ServerFailed, error.status, error.hint]
 """

@@ -211,37 +211,28 @@ KEYED_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_run": on_job({}),
 }
 
-OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
+STATE_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "projects_replace": lambda scene: Case(key=scene.project, body={"name": f"{scene.name}-new"}),
     "projects_change": lambda scene: Case(
         key=scene.project,
         body={"description": "first"},
         meanwhile=scene.later("PATCH", scene.project_path, {"description": "second"}),
     ),
-    "projects_rotate_secret": lambda scene: Case(key=scene.project, body={}),
     "projects_delete": lambda scene: Case(
         key=scene.project, meanwhile=scene.later("POST", "/projects", {"name": scene.name})
     ),
-    "credentials_create": lambda scene: Case(body={"name": scene.name}),
     "credentials_change": lambda scene: Case(
         key=scene.credential,
         body={"scopes": ["admin"]},
         meanwhile=scene.later("PATCH", f"/credentials/{scene.credential}", {"scopes": ["read"]}),
     ),
     "credentials_revoke": lambda scene: Case(key=scene.credential),
-    "credentials_rotate": lambda scene: Case(key=scene.credential, body={}),
-    "sessions_link": plain,
     "sessions_revoke": lambda scene: Case(key=scene.session),
-    "people_invite": lambda scene: Case(
-        body={"name": scene.name, "role": "viewer"},
-        meanwhile=scene.later("DELETE", f"/people/{scene.name}"),
-    ),
     "people_change": lambda scene: Case(
         key=scene.person,
         body={"role": "admin"},
         meanwhile=scene.later("PATCH", f"/people/{scene.name}", {"role": "viewer"}),
     ),
-    "people_reset": lambda scene: Case(key=scene.person),
     "people_remove": lambda scene: Case(
         key=scene.person,
         meanwhile=scene.later("POST", "/people", {"name": scene.name, "role": "viewer"}),
@@ -264,31 +255,13 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
         key=scene.job, meanwhile=scene.later("POST", f"{scene.job_path}/enable")
     ),
     "jobs_resolve": on_job(),
-    "jobs_skip_next": lambda scene: Case(key=scene.job, body={}),
-    "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
-    "jobs_hold": on_job({}),
-    "jobs_backfill": backfill_job,
     "jobs_erase_actions": lambda scene: Case(
         key=scene.changed_job, meanwhile=scene.later("PUT", scene.job_path, scene.definition)
     ),
-    "jobs_restore": lambda scene: Case(
-        key=scene.changed_job,
-        body={"version": 1},
-        meanwhile=scene.later("PATCH", scene.job_path, {"timeout": 9}),
-    ),
-    "jobs_run_many": lambda scene: Case(body={"jobs": [scene.job]}),
-    "jobs_change_many": lambda scene: Case(
-        body={"action": "disable", "jobs": [scene.job]},
-        meanwhile=scene.later("POST", f"{scene.job_path}/enable"),
-    ),
     "jobs_delete_finished": lambda scene: Case(query={"search": scene.name}),
     "runs_cancel": lambda scene: Case(key=scene.future_run),
-    "runs_retry": lambda scene: Case(key=scene.failed_run, meanwhile=scene.wait_for_failure),
-    "failed_retry": retry_failed_work,
     "failed_dismiss": lambda scene: Case(body={"ids": [scene.failed_run]}),
     "failed_scan": lambda scene: Case(body={"job": scene.job}),
-    "holds_create": lambda scene: Case(body={"scope": "job", "target": scene.job}),
-    "holds_release": lambda scene: Case(key=scene.hold, body={"missed": "skip"}),
     "limits_set": lambda scene: Case(
         key=scene.name,
         body={"most": 3},
@@ -314,12 +287,42 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "nodes_drain": drain_node,
     "nodes_resume": resume_node,
     "nodes_remove": lambda scene: Case(key=scene.node_id, is_refused=True),
-    "agents_add": lambda scene: Case(
-        body={"name": scene.name}, meanwhile=scene.later("DELETE", f"/agents/{scene.name}")
-    ),
     "agents_remove": lambda scene: Case(
         key=scene.agent, meanwhile=scene.later("POST", "/agents", {"name": scene.name})
     ),
 }
 
-CASES = READS | KEYED_CHANGES | OTHER_CHANGES
+OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
+    "projects_rotate_secret": lambda scene: Case(key=scene.project, body={}),
+    "credentials_create": lambda scene: Case(body={"name": scene.name}),
+    "credentials_rotate": lambda scene: Case(key=scene.credential, body={}),
+    "sessions_link": plain,
+    "people_invite": lambda scene: Case(
+        body={"name": scene.name, "role": "viewer"},
+        meanwhile=scene.later("DELETE", f"/people/{scene.name}"),
+    ),
+    "people_reset": lambda scene: Case(key=scene.person),
+    "jobs_skip_next": lambda scene: Case(key=scene.job, body={}),
+    "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
+    "jobs_hold": on_job({}),
+    "jobs_backfill": backfill_job,
+    "jobs_restore": lambda scene: Case(
+        key=scene.changed_job,
+        body={"version": 1},
+        meanwhile=scene.later("PATCH", scene.job_path, {"timeout": 9}),
+    ),
+    "jobs_run_many": lambda scene: Case(body={"jobs": [scene.job]}),
+    "jobs_change_many": lambda scene: Case(
+        body={"action": "disable", "jobs": [scene.job]},
+        meanwhile=scene.later("POST", f"{scene.job_path}/enable"),
+    ),
+    "runs_retry": lambda scene: Case(key=scene.failed_run, meanwhile=scene.wait_for_failure),
+    "failed_retry": retry_failed_work,
+    "holds_create": lambda scene: Case(body={"scope": "job", "target": scene.job}),
+    "holds_release": lambda scene: Case(key=scene.hold, body={"missed": "skip"}),
+    "agents_add": lambda scene: Case(
+        body={"name": scene.name}, meanwhile=scene.later("DELETE", f"/agents/{scene.name}")
+    ),
+}
+
+CASES = READS | KEYED_CHANGES | STATE_CHANGES | OTHER_CHANGES

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from everbell.client.errors import AnswerLost, ApiError, ClientError, Unreachable, as_answer_lost
+from everbell.client.errors import (
+    AnswerLost,
+    ApiError,
+    ClientError,
+    Unreachable,
+    VersionMismatch,
+    as_answer_lost,
+)
 from everbell.client.operations import Repeat
 from everbell.client.wire import LONGEST_RETRY_AFTER_S, RETRY_CODES
 
@@ -38,6 +45,10 @@ class Attempts:
         if self._repeat is Repeat.READS and isinstance(failure, ApiError):
             return failure
         lost_error = as_answer_lost(failure)
+        if isinstance(failure, VersionMismatch):
+            # The lost attempt may have changed the version. A program that handles VersionMismatch
+            # by reading again would then make its change twice.
+            lost_error = AnswerLost(lost_error.message, hint=lost_error.hint)
         lost_error.__cause__ = failure
         return lost_error
 

@@ -25,7 +25,15 @@ import pytest
 from everbell.client import AsyncClient, Client, ClientError, errors
 from everbell.client.operations import OPERATIONS
 from everbell.client.wire import Ask
-from support.lost_response_cases import CASES, KEYED_CHANGES, OTHER_CHANGES, READS, Case, Scene
+from support.lost_response_cases import (
+    CASES,
+    KEYED_CHANGES,
+    OTHER_CHANGES,
+    READS,
+    STATE_CHANGES,
+    Case,
+    Scene,
+)
 from support.nodes import NodeProcess
 
 pytestmark = pytest.mark.timeout(120)
@@ -150,7 +158,10 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def lose_response(node: NodeProcess, caller: Caller, operation: str, *, dies: bool) -> Outcome:
-    """Act as a proxy that loses the first response. Fails if the client has a second effect."""
+    """Act as a proxy that loses the first response.
+
+    Fails if the client has a second effect, other than setting a state again.
+    """
     scene = Scene(node)
     case = CASES[operation](scene)
     effects_at_start = effects(scene)
@@ -176,12 +187,17 @@ def lose_response(node: NodeProcess, caller: Caller, operation: str, *, dies: bo
                 repeats.append(forward(connection, node))
                 send_back(connection, repeats[-1])
         error_classes = call.result()
-    assert effects(scene) == effects_at_loss
+    if repeats and operation in STATE_CHANGES:
+        assert effects(scene)["runs"] == effects_at_loss["runs"]
+    else:
+        assert effects(scene) == effects_at_loss
+    if operation == "nodes_drain":  # later cases need a node that takes runs
+        scene.call("POST", f"/nodes/{scene.node_id}/resume")
     return Outcome(error_classes=error_classes, repeats=repeats)
 
 
 def test_every_operation_has_a_case() -> None:
-    assert sorted([*READS, *KEYED_CHANGES, *OTHER_CHANGES]) == sorted(OPERATIONS)
+    assert sorted([*READS, *KEYED_CHANGES, *STATE_CHANGES, *OTHER_CHANGES]) == sorted(OPERATIONS)
 
 
 @pytest.mark.parametrize("operation", CASES)
@@ -196,6 +212,8 @@ def test_the_state_changes(own_node: NodeProcess, caller: Caller, operation: str
         assert outcome.error_classes == set()
     elif operation in READS:
         assert outcome.error_classes == {"error", "NotFound"}
+    elif operation == "nodes_remove":  # refused, because the node is alive
+        assert outcome.error_classes == {"error", "AnswerLost"}
     else:
         assert outcome.error_classes == {"error", "NotFound", "AnswerLost"}
 

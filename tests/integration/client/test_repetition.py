@@ -145,7 +145,7 @@ def test_what_might_be_done_twice_is_not_repeated(make_face: Any, server: Server
         lambda c: c.runs.retry("1-2"),
         lambda c: c.credentials.create(name="x"),
         lambda c: c.jobs.skip_next(1),
-        lambda c: c.jobs.change(1, JobPatch(timeout=1), if_match='"3"'),
+        lambda c: c.failed.retry(job=1),
     ):
         server.script = [None]
         with pytest.raises(AnswerLost, match="took effect"):
@@ -168,7 +168,7 @@ def test_aiohttp_does_not_repeat_a_deletion(make_face: Any, server: Server) -> N
     """aiohttp repeats a deletion automatically if a reused connection breaks."""
     opening = MADE.replace(b"connection: close", KEEP_ALIVE)
     server.script = [opening, None, problem(404, "not_found")]
-    face = face_of(make_face, server)
+    face = face_of(make_face, server, retries=0)
     face.do(lambda c: c.projects.get("ops"))
     with pytest.raises(AnswerLost):
         face.do(lambda c: c.jobs.delete(1))
@@ -183,12 +183,12 @@ def test_a_response_that_was_lost_upstream_counts_as_lost(
 ) -> None:
     server.script = [lost_response]
     with pytest.raises(ServerFailed) as caught:
-        face_of(make_face, server).do(lambda c: c.jobs.delete(1))
+        face_of(make_face, server).do(lambda c: c.runs.retry("1-2"))
     assert isinstance(caught.value, AnswerLost)
     assert len(server.seen) == 1
 
 
-@pytest.mark.parametrize("status", [401, 404, 409, 412, 422, 429, 500])
+@pytest.mark.parametrize("status", [401, 404, 409, 422, 429, 500])
 def test_an_error_after_a_lost_response_says_that_the_request_may_be_done(
     make_face: Any, server: Server, status: int
 ) -> None:
@@ -200,6 +200,17 @@ def test_an_error_after_a_lost_response_says_that_the_request_may_be_done(
     assert isinstance(caught.value, type(caught.value.__cause__))
     assert caught.value.status == status
     assert caught.value.hint == "check whether the request took effect"
+
+
+def test_a_repeat_does_not_blame_another_client_for_a_new_version(
+    make_face: Any, server: Server
+) -> None:
+    server.script = [None, problem(412, "version_mismatch")]
+    face = face_of(make_face, server)
+    with pytest.raises(AnswerLost, match="may have been done") as caught:
+        face.do(lambda client: client.jobs.change(1, JobPatch(timeout=1), if_match='"3"'))
+    assert not isinstance(caught.value, errors.VersionMismatch)
+    assert [headers["if-match"] for _, headers, _ in server.seen] == ['"3"', '"3"']
 
 
 def test_patience_ends(make_face: Any, server: Server) -> None:
