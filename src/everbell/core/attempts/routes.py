@@ -11,7 +11,7 @@ import contextlib
 import importlib
 import inspect
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from itertools import islice
 from operator import attrgetter
@@ -33,8 +33,9 @@ class Route(NamedTuple):
 
     The child imports ``module``. If that declares one callable for the ``job`` of the program
     ``app``, the child has it. Otherwise, ``attribute`` of the module is the callable, unless it is
-    "". In both cases, the callable must have this ``outline``. ``problem``: why there is no way;
-    the job's runs fail with it.
+    "". ``outline`` is what the node saw. If the child's callable lacks a part of it, the run gets a
+    warning in the first case, and fails in the second. ``problem``: why there is no way; the job's
+    runs fail with it.
     """
 
     module: str
@@ -84,17 +85,58 @@ def follow(route: Route) -> Callable[..., Any]:
     named: Any = None
     with contextlib.suppress(AttributeError):
         named = attrgetter(route.attribute)(module)
+    function = _find(route, named)
+    return named if _wraps_job_of(named, function) else function
+
+
+def _find(route: Route, named: Any) -> Callable[..., Any]:
+    """Return the callable that the import has declared, or else ``named``. Raises TypeError."""
     # A decorator may have replaced the function by its job object.
     candidates: list[Callable[..., Any]] = [named, getattr(named, "function", named)]
+    unchanged = [function for function in candidates if outline_of(function) == route.outline]
     declared = DECLARED[route.app, route.job]
     if declared and all(function == declared[0] for function in declared):
-        candidates = declared
-    for candidate in candidates:
-        if outline_of(candidate) == route.outline:
-            return named if _wraps_job_of(named, candidate) else candidate
-    raise TypeError(
+        function = declared[0]
+        has_changed = outline_of(function) != route.outline
+        # If the node's callable is still there and unused, this is another program's job.
+        if has_changed and unchanged and not is_inside(unchanged[0], function):
+            raise _not_found(route, function)
+        _warn_of_missing_layers(route, function)
+        return function
+    if unchanged:
+        return unchanged[0]
+    # Without a declaration, only a new decorator is accepted. A wrapper that is missing may be one
+    # that the application adds when it starts.
+    function = candidates[-1]
+    if _missing_layers(route, function):
+        raise _not_found(route, function)
+    return function
+
+
+def _missing_layers(route: Route, function: object) -> list[str]:
+    """Return the names of the wrappers and code that the node saw, and that a callable lacks."""
+    return list(Counter(route.outline) - Counter(outline_of(function)))
+
+
+def _warn_of_missing_layers(route: Route, function: object) -> None:
+    if missing := _missing_layers(route, function):
+        sys.stderr.write(
+            f"warning: job {route.job} runs without {', '.join(missing)}, which it had when the"
+            f" node started; in a new process, importing {route.module} declares it that way\n"
+        )
+
+
+def _not_found(route: Route, found: object) -> TypeError:
+    problem = (
         f"in a new process, importing {route.module} doesn't give the one callable that job"
-        f" {route.job} was declared with; create it at the top level of a module"
+        f" {route.job} was declared with"
+    )
+    missing = _missing_layers(route, found)
+    if found is not None and missing:
+        problem += f": it lacks {', '.join(missing)}"
+    return TypeError(
+        f"{problem}; restart the node if the code has changed, or else create the callable and its"
+        " wrappers at the top level of a module"
     )
 
 
