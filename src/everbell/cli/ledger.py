@@ -32,7 +32,14 @@ from everbell.cli.output import (
 )
 from everbell.cli.progress import progress
 from everbell.cli.runs.outbox import backlog_of, stored_job
-from everbell.cli.values import DURATION, PAST, count_option, time_in
+from everbell.cli.values import (
+    DURATION,
+    PERIOD_END,
+    PERIOD_START,
+    count_option,
+    note_if_yesterday,
+    time_in,
+)
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import NEEDS
@@ -144,8 +151,10 @@ FINDINGS_MAX = 10_000
 @click.command("verify", cls=Command)
 @click.option("--job", "job_key", metavar="JOB", help="Only this job.")
 @project_option
-@click.option("--from", "from_", type=PAST, help="First scheduled time (default: all).")
-@click.option("--to", type=PAST, help="Last scheduled time (default: now).")
+@click.option(
+    "--from", "from_", type=PERIOD_START, is_eager=True, help="First scheduled time (default: all)."
+)
+@click.option("--to", type=PERIOD_END, help="Last scheduled time (default: now).")
 @click.option(
     "--database",
     metavar="FILE",
@@ -372,6 +381,7 @@ def backfill(
         "max": most,
         "reason": reason,
     }
+    note_if_yesterday(to, job["timezone"])
     plan = api.call("jobs_backfill", job["id"], body={**body, "dry_run": True})
     slots = plan["data"]["slots"]
     if dry_run or not slots:

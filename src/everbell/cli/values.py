@@ -17,7 +17,14 @@ from everbell.cli.messages import UsageError, note
 from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
-from everbell.domain.times import duration_text, is_recurring, parse_duration, parse_time
+from everbell.domain.times import (
+    duration_text,
+    is_recurring,
+    is_time_of_day,
+    parse_duration,
+    parse_period_end,
+    parse_time,
+)
 from everbell.telemetry.clock import SystemClock
 
 
@@ -94,9 +101,60 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
             self.fail(f"`{value}` {error}", param, ctx)
 
 
+_TYPED_START = "everbell.period_start"
+"""The key in click's context for the start of a period, as it was typed."""
+
+
+class PeriodStart(Time):
+    """The start of a period that looks back. Its option needs ``is_eager``, to be read first."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return ISO 8601 in UTC, and keep the text for ``PeriodEnd``."""
+        if ctx is not None:
+            ctx.meta[_TYPED_START] = str(value)
+        return super().convert(value, param, ctx)
+
+
+class PeriodEnd(Time):
+    """The end of a period that a command only shows: ``23:59`` is today's."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return ISO 8601 in UTC."""
+        start = "" if ctx is None else ctx.meta.get(_TYPED_START, "")
+        try:
+            return _read(str(value), local_zone(), past=True, usual="UTC", period_start=start)
+        except ValueError as error:
+            self.fail(f"`{value}` {error}", param, ctx)
+
+
+class Cutoff(Time):
+    """The end of a period whose work a command starts or deletes: ``23:59`` is the last one.
+
+    Reading it as today's would let existing scripts start or delete more than they did.
+    """
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return ISO 8601 in UTC."""
+        cutoff = super().convert(value, param, ctx)
+        note_if_yesterday(str(value), local_zone())
+        return cutoff
+
+
 DURATION = Duration()
 TIME = Time()
 PAST = Time(past=True)
+PERIOD_START = PeriodStart(past=True)
+PERIOD_END = PeriodEnd(past=True)
+CUTOFF = Cutoff(past=True)
+
+
+def note_if_yesterday(end: str, zone: str) -> None:
+    """Say that a period leaves out today, if it ends at a time of day that hasn't come yet."""
+    if not is_time_of_day(end):
+        return
+    now_us = SystemClock().now_us()
+    if parse_period_end(end, now_us, ZoneInfo(zone)) > now_us:
+        note(f"`{end}` was read as yesterday's; to include today, write `now`")
 
 
 def time_in(
@@ -117,10 +175,19 @@ def time_in(
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
 
 
-def _read(text: str, zone: str, *, past: bool, usual: str = "", after: str | None = None) -> str:
+def _read(
+    text: str,
+    zone: str,
+    *,
+    past: bool,
+    usual: str = "",
+    after: str | None = None,
+    period_start: str | None = None,
+) -> str:
     """Return a time as ISO 8601 in UTC, and say which zone was used if that may surprise.
 
     ``usual``: a zone that the user may have expected, besides that of this machine.
+    ``period_start``: unless it is None, the time is read by ``parse_period_end``.
     """
     now_us = SystemClock().now_us()
     here = local_zone()
@@ -128,6 +195,8 @@ def _read(text: str, zone: str, *, past: bool, usual: str = "", after: str | Non
         now_us = parse_time(after, None)
 
     def read_in(name: str) -> int:
+        if period_start is not None:
+            return parse_period_end(text, now_us, ZoneInfo(name), period_start)
         return parse_time(text, now_us, ZoneInfo(name), past=past)
 
     at_us = read_in(zone)

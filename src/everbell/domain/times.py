@@ -142,11 +142,33 @@ def parse_time(
     return (at - _EPOCH) // _US
 
 
+def parse_period_end(text: str, now_us: int, zone: tzinfo, start: str = "") -> int:
+    """Return the end (us) of a period that looks back. ``start``: its start as typed; "" = none.
+
+    It is read as a past time, except that ``23:59`` is today's, and that a time of day or a weekday
+    is the next one if the last one was before the start. Raises ValueError, as ``parse_time`` does.
+    """
+    last_us = parse_time(text, now_us, zone, past=True)
+    if not is_recurring(text):
+        return last_us
+    if start and last_us < parse_time(start, now_us, zone, past=True):
+        return parse_time(text, now_us, zone)
+    # Two times of day belong together: in the morning, 22:00 to 23:00 is an hour of last night.
+    if is_time_of_day(text) and not is_time_of_day(start):
+        return parse_time(f"today {text.strip()}", now_us, zone)
+    return last_us
+
+
+def is_time_of_day(text: str) -> bool:
+    """Return whether a time names no day, as ``04:00`` and ``noon`` do."""
+    return _CLOCK.fullmatch(text.strip().lower()) is not None
+
+
 def is_recurring(text: str) -> bool:
     """Return whether a time comes each day or each week, as ``04:00`` and ``friday`` do."""
     text = text.strip().lower()
     day = _DAY.fullmatch(text)
-    return day[1] in _WEEKDAY if day else _CLOCK.fullmatch(text) is not None
+    return day[1] in _WEEKDAY if day else is_time_of_day(text)
 
 
 def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int | None:

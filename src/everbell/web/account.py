@@ -17,9 +17,7 @@ async def show_account(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     period = visit.choice("period", PERIODS, "day")
-    request = VerifyRequest(
-        from_us=visit.instant("from", past=True), to_us=visit.instant("to", past=True)
-    )
+    request = VerifyRequest(from_us=visit.instant("from", past=True), to_us=visit.period_end())
     if request == VerifyRequest():
         check = await totals.latest_check(services, actor, period)
     else:

@@ -34,7 +34,7 @@ _Step = Callable[[Cursor], Awaitable[Handled]]
 
 async def _selection(visit: Visit) -> Selection:
     from_us = visit.instant("from", past=True)
-    to_us = visit.instant("to", past=True)
+    to_us = visit.period_end()
     run_ids = [visit.text("id")] if visit.text("id") else None
     project = project_of(visit)
     job_key = visit.text("job") or None

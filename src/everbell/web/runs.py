@@ -86,7 +86,7 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
         job_ids=() if is_one_job else tuple(job_ids),
         without_alerts=not job_ids,
         from_us=visit.instant("from", past=True),
-        to_us=visit.instant("to", past=True),
+        to_us=visit.period_end(),
         running_at_us=visit.instant("running_at", past=True),
         nodes=(node,) if node else (),
         future=bool(group.future),

@@ -17,7 +17,7 @@ from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, ForbiddenError, UserError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.records import Hold, Scope
-from everbell.domain.times import parse_time
+from everbell.domain.times import parse_period_end, parse_time
 from everbell.serving.limits import Share
 from everbell.shapes.times import zone_of
 from everbell.usecases import holds
@@ -148,6 +148,14 @@ class Visit:
         if at_us is not None and not 0 <= at_us <= MAX_TIME_US:
             raise invalid(name, "is too far from now")
         return at_us
+
+    def period_end(self) -> int | None:
+        """Return ``to`` of a period that looks back (us); None = empty. Raises ValidationError."""
+        self.instant("from", past=True)  # refuses an invalid start under its own name
+        if self.instant("to", past=True) is None:
+            return None
+        times = self.times
+        return parse_period_end(self.text("to"), times.now_us, times.zone, self.text("from"))
 
     async def job(self) -> Job:
         """Return the job of the path. Raises NotFoundError."""

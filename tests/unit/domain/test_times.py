@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from everbell.domain.times import duration_text, parse_duration, parse_time
+from everbell.domain.times import duration_text, parse_duration, parse_period_end, parse_time
 
 STOCKHOLM = ZoneInfo("Europe/Stockholm")
 NOW = datetime(2026, 3, 28, 20, 0, tzinfo=UTC)  # 21:00 in Stockholm; clocks go forward that night
@@ -104,3 +104,25 @@ def test_without_a_zone_or_an_instant_only_what_is_certain_is_read():
             parse_time(text, 1)
     with pytest.raises(ValueError, match="counts from now"):
         parse_time("2h", None, STOCKHOLM)
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "expected"),
+    [
+        ("", "23:59", "2026-03-28 23:59"),
+        ("", "noon", "2026-03-28 12:00"),
+        ("", " 11PM", "2026-03-28 23:00"),
+        ("yesterday", "23:59", "2026-03-28 23:59"),
+        ("today", "23:59", "2026-03-28 23:59"),
+        ("08:00", "23:59", "2026-03-28 23:59"),
+        ("22:00", "23:00", "2026-03-27 23:00"),
+        ("22:00", "06:00", "2026-03-28 06:00"),
+        ("monday", "friday", "2026-03-27 00:00"),
+        ("monday", "sunday", "2026-03-29 00:00"),
+        ("2d", "1h", "2026-03-28 20:00"),
+        ("2d", "yesterday 23:59", "2026-03-27 23:59"),
+    ],
+)
+def test_the_end_of_a_period_that_looks_back(start, end, expected):
+    end_us = parse_period_end(end, int(NOW.timestamp()) * 1_000_000, STOCKHOLM, start)
+    assert f"{datetime.fromtimestamp(end_us / 1e6, STOCKHOLM):%Y-%m-%d %H:%M}" == expected

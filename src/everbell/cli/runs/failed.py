@@ -14,7 +14,7 @@ from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import confirm, note, plain, say
 from everbell.cli.output import Column, count, print_answer, print_json
 from everbell.cli.progress import interruptible, progress
-from everbell.cli.values import PAST
+from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Risk
 
 if TYPE_CHECKING:
@@ -35,12 +35,20 @@ _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
 
 
-def _selection(event: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def _selection(
+    event: str, end_type: Time = CUTOFF
+) -> Callable[[Callable[..., None]], Callable[..., None]]:
     options = (
         click.option("--job", "job_key", metavar="JOB", help="Only this job."),
         project_option,
-        click.option("--since", "from", type=PAST, help=f"{event} after: 2h, yesterday 18:00."),
-        click.option("--until", "to", type=PAST, help=f"{event} before."),
+        click.option(
+            "--since",
+            "from",
+            type=PERIOD_START,
+            is_eager=True,
+            help=f"{event} after: 2h, yesterday 18:00.",
+        ),
+        click.option("--until", "to", type=end_type, help=f"{event} before."),
     )
 
     def add(command: Callable[..., None]) -> Callable[..., None]:
@@ -69,7 +77,7 @@ def failed() -> None:
 
 
 @failed.command("list")
-@_selection("First failed")
+@_selection("First failed", PERIOD_END)
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(limit: int, **options: Any) -> None:
     """List the work that isn't done, oldest first."""

@@ -11,7 +11,7 @@ from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect
 from everbell.cli.messages import note, say
 from everbell.cli.output import Column, print_answer
-from everbell.cli.values import PAST
+from everbell.cli.values import PERIOD_END, PERIOD_START
 from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
 from everbell.shapes.report_table import FIGURES, Table, report_table
 
@@ -36,8 +36,14 @@ _READABLE: list[Column] = [
 
 @click.command("report", cls=Command)
 @project_option
-@click.option("--since", "from", type=PAST, help="Start of the period (default: 7 days long).")
-@click.option("--until", "to", type=PAST, help="End of the period (default: now).")
+@click.option(
+    "--since",
+    "from",
+    type=PERIOD_START,
+    is_eager=True,
+    help="Start of the period (default: 7 days long).",
+)
+@click.option("--until", "to", type=PERIOD_END, help="End of the period (default: now).")
 @click.option("--order", type=click.Choice(list(ORDERS)), help="Highest first (default: cpu).")
 @click.option("--limit", "top", metavar="N", type=click.IntRange(1, MAX_JOBS), help="Only N jobs.")
 def report(**query: Any) -> None:

@@ -24,7 +24,7 @@ from everbell.cli.messages import (
 from everbell.cli.output import Column, count, print_answer, print_record
 from everbell.cli.runs.future_runs import without_future
 from everbell.cli.runs.outbox import outbox_of, stored_job, with_requests
-from everbell.cli.values import DURATION, PAST, Choices
+from everbell.cli.values import DURATION, PAST, PERIOD_END, PERIOD_START, Choices
 from everbell.domain.amounts import size
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.machines.machines import label_wanted
@@ -96,8 +96,14 @@ def run() -> None:
     multiple=True,
     help="Such as failed, or missed,failed. Repeatable.",
 )
-@click.option("--since", "from", type=PAST, help="Scheduled after: 2h, yesterday 18:00.")
-@click.option("--until", "to", type=PAST, help="Scheduled before.")
+@click.option(
+    "--since",
+    "from",
+    type=PERIOD_START,
+    is_eager=True,
+    help="Scheduled after: 2h, yesterday 18:00.",
+)
+@click.option("--until", "to", type=PERIOD_END, help="Scheduled before.")
 @click.option("--running-at", type=PAST, help="Running during this minute: 03:00.")
 @click.option(
     "--trigger",

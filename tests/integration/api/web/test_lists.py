@@ -143,6 +143,7 @@ async def test_a_search_keeps_the_filter_of_a_link(admin):
         ("failed?cursor=x", "Invalid fields"),
         ("audit?kind=job&target=MyJob", "No job 'MyJob'"),
         ("account?from=2h&to=1h", "00:40 to Mon 2 Feb 01:40"),
+        ("account?from=yesterday&to=23:59", "to Mon 2 Feb 02:"),
     ],
 )
 async def test_an_address_that_was_typed(admin, path, expected):
