@@ -63,10 +63,26 @@ def _jobs() -> Iterator[checks.CheckMessage]:
     from everbell.django.registry import project_jobs
 
     try:
-        problems = project_jobs().problems
+        project = project_jobs()
     except EverbellError as error:
         yield checks.Error(error.message, hint=error.hint, id="everbell.E002")
         return
-    for problem in problems:
+    for problem in project.problems:
         message = f"{problem.source}: {problem.message}"
         yield checks.Warning(message, hint=problem.hint or None, id="everbell.W002")
+    # These entries are valid, so they must not fail `check --fail-level WARNING`.
+    if django_command() == "migrate":
+        for entry, command in project.guarded_entries.items():
+            yield _should_run_warning(entry, command)
+
+
+def _should_run_warning(entry: str, command: str) -> checks.Warning:
+    message = (
+        f"SCHEDULED_JOBS[{entry!r}] is skipped whenever `should_run` of the command {command!r}"
+        " finds nothing to do; before Everbell 1.5, its scheduled runs ignored `should_run`"
+    )
+    hint = (
+        "if the entry must always run, schedule a function that uses `call_command`;"
+        ' otherwise, add "everbell.W003" to SILENCED_SYSTEM_CHECKS'
+    )
+    return checks.Warning(message, hint=hint, id="everbell.W003")

@@ -112,6 +112,8 @@ class ProjectJobs(Everbell):
             self.functions.add(names.task_app, describe(function_name(function), function))
         self.sharing = Sharing()
         self.problems: list[Problem] = []
+        self.guarded_entries: dict[str, str] = {}
+        """The command of each entry of ``SCHEDULED_JOBS`` that a ``should_run`` can skip."""
         sources = chain(_modules(), _commands(), _functions(), _settings())
         self._broken: set[str | None] = set()
         """The jobs whose declaration failed; None = a module, which may declare any job."""
@@ -542,5 +544,6 @@ def _add_setting(name: str, options: Any, project: ProjectJobs) -> None:
     declared = getattr(command_object, "ScheduledJob", None)
     if should_run := _check(declared, command, options["name"]):
         options["check"] = calls.both_checks(own_check, should_run) if own_check else should_run
+        project.guarded_entries[name] = command
     args = (command, *_arguments(options.pop("args", ())))
     project.add(calls.run_command, schedule, args=args, **options)

@@ -103,6 +103,30 @@ def test_a_command_in_the_settings_is_asked_whether_it_should_run(own_check):
         ]
 
 
+@pytest.fixture
+def manage(monkeypatch, capsys):
+    """Return a function that runs ``manage.py`` with two entries, and returns its stderr."""
+    app = project(again={"command": "report"}, sessions={"command": "clearsessions"})
+    monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
+
+    def run(command, **options):
+        monkeypatch.setattr(sys, "argv", ["manage.py", command])
+        call_command(command, **options)
+        return capsys.readouterr().err
+
+    return run
+
+
+def test_migrate_warns_of_an_entry_that_should_run_can_skip(manage):
+    warnings = manage("migrate", skip_checks=False)
+    assert "(everbell.W003) SCHEDULED_JOBS['again'] is skipped whenever" in warnings
+    assert "SCHEDULED_JOBS['sessions']" not in warnings
+
+
+def test_check_accepts_an_entry_that_should_run_can_skip(manage):
+    assert "everbell.W003" not in manage("check")
+
+
 def test_a_command_takes_no_kwargs():
     [problem] = project(again={"command": "report", "kwargs": {"days": 7}}).problems
     assert problem.message == "a command takes no `kwargs`"
