@@ -43,6 +43,7 @@ RELEASES = (
     Release("5a373296d3122ec0aec982cf701fa96387d96448", format=3),
     Release("ccf67b6216315df80dcb63829c2f01ca2232682a", format=4),
     Release("011b1ba1851173b37e0ada0c8a9a3bb4caf7619e", format=5),
+    Release("477198ba89ad4e02c7671d5e2aa42f8da6f24b5d", format=6),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]

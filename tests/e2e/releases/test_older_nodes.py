@@ -7,7 +7,7 @@ import pytest
 
 from support.cli import everbell
 from support.nodes import free_port, until
-from support.releases import RELEASES, ReleasedNode
+from support.releases import RELEASES, ReleasedNode, checkout
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
@@ -19,6 +19,13 @@ CASES += [(TOO_OLD[0], "postgres"), (TOO_OLD[-1], "postgres"), (TOO_OLD[-1], "rq
 
 def new_command(node, *words):
     return everbell(node.directory, os.environ, *words)
+
+
+def migration_names(release, database):
+    """Return the migrations of a release; None = this version. rqlite uses those of SQLite."""
+    store = "postgres" if database == "postgres" else "sqlite"
+    folder = checkout(release) / "src/everbell/stores" / store / "migrations"
+    return {file.name for file in folder.glob("*.sql")}
 
 
 @pytest.mark.parametrize(("release", "database"), CASES, ids=str)
@@ -59,5 +66,7 @@ def test_a_node_of_the_previous_release_keeps_working_during_the_upgrade(databas
     with contextlib.closing(ReleasedNode(PREVIOUS, tmp_path / "node", url)) as old:
         old.start()
         upgraded = new_command(old, "job", "create", "new", "--every", "1s", "--", "true")
-        assert (upgraded.returncode, "upgrading" in upgraded.stderr) == (0, True), upgraded.stderr
+        assert upgraded.returncode == 0, upgraded.stderr
+        has_new_migrations = migration_names(None, database) != migration_names(PREVIOUS, database)
+        assert ("upgrading" in upgraded.stderr) == has_new_migrations, upgraded.stderr
         until(lambda: old.runs("&state=succeeded"), 20, "the older node has run the job")

@@ -17,7 +17,7 @@ from support.postgres_server import programs
 from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.server, pytest.mark.timeout(300)]
-VERSIONS = {"1.4": RELEASES[6], "1.2": RELEASES[4]}
+VERSIONS = {"1.5": RELEASES[7], "1.4": RELEASES[6], "1.2": RELEASES[4]}
 
 
 class Call(NamedTuple):
@@ -71,7 +71,7 @@ def await_ticks(calls):
 
 def go_back(old, version, url, dump):
     run_tool(guide("pg_restore", URL=url, FILE=dump))
-    if version == "1.4":
+    if version != "1.2":
         run_released(old, [*guide("everbell restore --after-pg-restore"), "--yes"])
     else:
         run_tool(guide("psql", URL=url))
@@ -79,7 +79,7 @@ def go_back(old, version, url, dump):
     old.start()
 
 
-@pytest.mark.parametrize("version", ["1.4", "1.2"] if EFFORT > 1 else ["1.4"])
+@pytest.mark.parametrize("version", ["1.5", "1.4", "1.2"] if EFFORT > 1 else ["1.5", "1.4"])
 def test_an_administrators_upgrade_and_the_way_back(
     version, postgres_server, receiver, tmp_path, monkeypatch
 ):
@@ -103,7 +103,7 @@ def test_an_administrators_upgrade_and_the_way_back(
         await_ticks(calls)
         run_tool(["pg_dump", "--format=custom", "--file", dump, url])
 
-        # A node of 1.4 keeps running. An older one must stop first, and a new node replaces it.
+        # A node of 1.5 keeps running. An older one must stop first, and a new node replaces it.
         must_stop = old.release != PREVIOUS
         if must_stop:
             assert old.stop() == 0

@@ -58,6 +58,7 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
     },
     {job.PythonAction: "of own_kwargs"},
     {},
+    {},
 )
 """The records and fields that each released format added."""
 
@@ -84,10 +85,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
     {},
     {},
     {},
+    {},
 )
 """The choices that each released format added, for fields that have choices."""
 
-VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.")
+VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.", "1.5.")
 """How the versions of each released format begin."""
 
 FORMAT = len(_FIELDS)

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from everbell.compat.crontab.export import command_of
+from everbell.domain.cluster.formats import Since
 from everbell.domain.jobs.shell_arguments import deliver
 from everbell.domain.shell.lines import read_line, shell_syntax
 from support import releases
@@ -111,16 +112,20 @@ def delivery(argv):
         return argv, arguments, False
 json.dump([delivery(argv) for argv in commands], sys.stdout)
 """
+DELIVERING_RELEASES = [
+    release for release in releases.RELEASES if release.format >= Since.APPENDED_ARGUMENTS
+]
 
 
-def test_what_the_last_release_delivered_still_arrives(shells):
+@pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
+def test_what_a_release_delivered_still_arrives(shells, release):
     chance = random.Random(2)
     commands = random_commands(shells, seed=2, count=300 * EFFORT)
     commands += [[shells.paths[0], "-c", random_soup(chance)] for _ in range(200 * EFFORT)]
     answer = subprocess.check_output(
         [sys.executable, "-P", "-c", _ASK_RELEASE],
         input=json.dumps([ARGUMENTS, commands]),
-        env=releases.environment(releases.PREVIOUS),
+        env=releases.environment(release),
         text=True,
     )
     for argv, (old_argv, old_unread, _) in zip(commands, json.loads(answer), strict=True):
