@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from markupsafe import Markup
@@ -22,6 +22,7 @@ from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.ledger.totals import PERIODS_S, Period, Steps, Totals
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import failed_work
+from everbell.usecases.schedule import rhythms
 from everbell.web import attention, strips
 from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
@@ -43,7 +44,7 @@ PROJECTS = 14
 LINES = 4
 """Maximum rows of each part. Each job that needs attention takes one from ``NEXT``."""
 BY_PROJECT = 500
-"""With more jobs than this, the rows are projects."""
+"""With more jobs than this, the rows are projects, after the jobs that need attention."""
 
 
 class Row(NamedTuple):
@@ -88,24 +89,19 @@ async def show_overview(visit: Visit) -> Response:
         if problem_by_job.pop(alert.job.id, None) is not None:
             failing -= 1
     problems = await attention.listed(visit, list(problem_by_job.values()), lost, ATTENTION)
-    needy_ids = {problem.job.id for problem in problems}
     future = await future_starts(visit)
-    requested = await jobs.by_ids(services, actor, list(future)[:NEXT])
     paused = {hold.target_id: hold for hold in held if hold.scope == "job"}
-    candidates = {job.id: job for job in (*soon, *requested) if job.id not in needy_ids}
-
-    def start_and_name(job: Job) -> tuple[float, str]:
-        return next_start(job, held, future.get(job.id)).at_us or math.inf, job.name
-
-    room = NEXT - len(problems) if total <= BY_PROJECT else 0
-    if total == NEXT + 1:  # the row for one more job has room for that job
-        room += 1
-    # In a long list, the jobs that need attention share the last row: they are named above it.
-    shown = [problem.job for problem in problems] if total <= NEXT + 1 else []
-    shown += sorted(candidates.values(), key=start_and_name)[:room]
+    shown = [problem.job for problem in problems]
+    if total <= BY_PROJECT:
+        # The row for "1 more job" has room for that job.
+        row_count = total if total == NEXT + 1 else NEXT
+        needy_ids = {job.id for job in shown}
+        room = row_count - len(shown)
+        shown += await _coming_jobs(visit, soon, held, future, without=needy_ids, room=room)
     rows = await asyncio.gather(
         *(job_row(visit, axis, job, held, future.get(job.id)) for job in shown)
     )
+    jobs_with_rows = list(zip(shown, rows, strict=True))
     changes = await audit.list_all(services, actor, 50) if actor.has("admin") else []
     return await page(
         visit,
@@ -124,7 +120,8 @@ async def show_overview(visit: Visit) -> Response:
         sizes=sizes,
         server_problems=await server.problems(services, actor),
         undone=undone.text if undone else "",
-        coming=list(zip(shown, rows, strict=True)),
+        needy_rows=jobs_with_rows[: len(problems)],
+        coming=jobs_with_rows[len(problems) :],
         rest=await _rest(visit, axis, sums, rows, total),
         is_by_project=total > BY_PROJECT,
         running=running,
@@ -139,6 +136,39 @@ async def show_overview(visit: Visit) -> Response:
 
 
 _QUIET = {"session", "link"}
+
+
+async def _coming_jobs(
+    visit: Visit,
+    soon: Sequence[Job],
+    held: Sequence[Hold],
+    future: Mapping[int, int],
+    *,
+    without: set[int],
+    room: int,
+) -> list[Job]:
+    """Return the next jobs of each rhythm, ``room`` in all, ordered by their next start.
+
+    ``soon``: the jobs with the earliest slots. ``future``: the times of deferred runs, by job id.
+    """
+    rhythm_by_job = await rhythms.of_next_jobs(visit.services, visit.actor, held, BY_PROJECT)
+    if rhythm_by_job is None:
+        visit.is_pending = True
+        rhythm_by_job = {}
+    scheduled_ids = [job_id for job_id in rhythm_by_job if job_id not in without]
+    varied_ids = rhythms.in_turns(scheduled_ids, rhythm_by_job)[:room]
+    requested_ids = list(future)[:NEXT]
+    later = await jobs.by_ids(visit.services, visit.actor, [*varied_ids, *requested_ids])
+    candidates = {job.id: job for job in (*soon, *later) if job.id not in without}
+
+    def start_us(job: Job) -> float:
+        return next_start(job, held, future.get(job.id)).at_us or math.inf
+
+    ordered = sorted(candidates.values(), key=lambda job: (start_us(job), job.name))
+    starting_ids = [job.id for job in ordered if start_us(job) < math.inf]
+    idle_ids = [job.id for job in ordered if job.id not in starting_ids]
+    preferred_ids = rhythms.in_turns(starting_ids, rhythm_by_job) + idle_ids
+    return [job for job in ordered if job.id in preferred_ids[:room]]
 
 
 async def job_row(
