@@ -36,6 +36,7 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
         assert _has_run(config, "sync-orders", "missed")
         for job, code in {"send-order-mails": 0, "probe-checkout": 0, "nightly-report": 3}.items():
             assert program.run(["job", "run", job, "--wait"], Path(), env).returncode == code
+        _check_the_first_slots(config)
         pids = _kill_a_node(env, int(re.search(r"kill -9 (\d+)", text)[1]))
         demo.send_signal(signal.SIGINT)
         assert demo.wait(60) == 0
@@ -46,6 +47,13 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
             demo.wait(60)
     assert list(tmp_path.glob("everbell-demo-*")) == []
     assert "Traceback" not in _read(tmp_path).decode()
+
+
+def _check_the_first_slots(config):
+    """A frequent job has no slot from before the node's start, neither made up nor missed."""
+    runs = until(lambda: _runs(config, "check-stock-1"), 60, "a frequent job has a run")
+    assert "sample" not in {run["node"] for run in runs}
+    assert "missed" not in {run["state"] for run in runs}
 
 
 def _kill_a_node(env, pid):

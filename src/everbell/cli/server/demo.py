@@ -10,6 +10,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,6 +22,9 @@ from everbell.config.schema import Server
 from everbell.config.secrets import Secrets, create_secrets, require_secrets
 from everbell.domain.errors import ConfigError
 from everbell.domain.machines.machines import MAX_PORT
+
+if TYPE_CHECKING:
+    from everbell.usecases.context import Actor, Services
 
 DEMO_PORT = Server().port
 MAX_NODES = 9
@@ -82,8 +86,14 @@ def _choose_port(port: int | None) -> int:
 def _run(home: Path, port: int, nodes: int) -> int:
     import asyncio
 
+    from msgspec.structs import replace
+
+    from everbell.bootstrap.assembly import Program
     from everbell.bootstrap.running import run_node
+    from everbell.cli.server.demo_jobs import frequent_jobs
     from everbell.telemetry.logs import set_up
+    from everbell.usecases.context import LOCAL
+    from everbell.usecases.jobs import jobs
 
     (home / "everbell.toml").write_text(_CONFIG.format(port=port), encoding="utf-8")
     # The environment is ignored: a variable for another node must not lead to its database.
@@ -92,7 +102,15 @@ def _run(home: Path, port: int, nodes: int) -> int:
     create_secrets(home, generate_secrets())
     create_admin(loaded, require_secrets(home), create=True)
     secrets = require_secrets(home)
-    count, link = asyncio.run(_fill(loaded, secrets, nodes))
+    actor = replace(LOCAL, name="demo")
+    count, link = asyncio.run(_fill(loaded, secrets, actor))
+    frequent = frequent_jobs(nodes)
+
+    async def add_frequent_jobs(services: Services) -> None:
+        # Stored with the other jobs, these would miss slots while the history is written.
+        if frequent:
+            await jobs.create(services, actor, frequent)
+
     set_up(loaded.settings.log, home)
     with ExitStack() as stack:
         other_nodes = [stack.enter_context(_start(home, number)) for number in range(2, nodes + 1)]
@@ -100,11 +118,11 @@ def _run(home: Path, port: int, nodes: int) -> int:
             stack.callback(process.terminate)
 
         def ready(address: str) -> None:
-            _show_demo(home, address, count, link)
+            _show_demo(home, address, count + len(frequent), link)
             if other_nodes:
                 _show_cluster(address, other_nodes[0].pid)
 
-        return run_node(loaded, secrets, ready)
+        return run_node(loaded, secrets, ready, Program(functions=None, prepare=add_frequent_jobs))
 
 
 def _start(home: Path, number: int) -> subprocess.Popen[bytes]:
@@ -134,22 +152,18 @@ def _show_cluster(address: str, pid: int) -> None:
         say(f"  {command:<46}# {effect}")
 
 
-async def _fill(loaded: Loaded, secrets: Secrets, nodes: int) -> tuple[int, str]:
-    """Store the sample jobs; return their number, and a link that signs in."""
-    from msgspec.structs import replace
-
+async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor) -> tuple[int, str]:
+    """Store the jobs that have a history; return their number, and a link that signs in."""
     from everbell.bootstrap.standalone import open_services
-    from everbell.cli.server.demo_jobs import PROJECT, frequent_samples, samples
-    from everbell.usecases.context import LOCAL
+    from everbell.cli.server.demo_jobs import PROJECT, samples
     from everbell.usecases.projects import projects
     from everbell.usecases.rights import sessions
     from everbell.usecases.server.samples import add
 
     address = loaded.settings.server.url
-    actor = replace(LOCAL, name="demo")
     async with open_services(loaded, secrets) as services:
         await projects.create(services, actor, PROJECT, "sample jobs")
-        jobs = samples(address) + frequent_samples(nodes)
+        jobs = samples(address)
         await add(services, actor, jobs)
         token = await sessions.create_link(services, actor)
         return len(jobs), sessions.link_url(address, token)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from everbell.shapes.job import to_draft
+from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.server.samples import Sample
 
 PROJECT = "demo"
@@ -37,8 +37,9 @@ def samples(address: str) -> list[Sample]:
         _sample("send-invoices", "0 22 L * *", "runs at the end of the month", 75, "214 sent\n"),
         _sample("probe-checkout", "@every 1m", "sends a signed request to this node", 0.004,
                 action=health)._replace(age_h=WEEK_H),
-        _sample("load-clickstream", "@every 2m", "has output to follow", 90, "90 parts\n", _STEPS)
-        ._replace(age_h=WEEK_H),
+        # Its first run starts up to a minute late; without a queue, the second would be skipped.
+        _sample("load-clickstream", "@every 2m", "has output to follow", 90, "90 parts\n", _STEPS,
+                overlap="queue")._replace(age_h=WEEK_H),
         _sample("send-order-mails", "*/15 * * * *", "fails twice, then succeeds", 2, "", _FLAKY,
                 retry={"max": 3, "delay": 1.0}),
         _sample("clean-up-carts", "30 */4 * * *", "runs if its check finds work", 2, "cleaned\n",
@@ -46,7 +47,7 @@ def samples(address: str) -> list[Sample]:
     ]  # fmt: skip
 
 
-def frequent_samples(nodes: int) -> list[Sample]:
+def frequent_jobs(nodes: int) -> list[Draft]:
     """Return jobs without a history that keep a cluster busy, so that a takeover can be seen."""
     if nodes <= 1:
         return []
@@ -56,7 +57,7 @@ def frequent_samples(nodes: int) -> list[Sample]:
     for number in range(4 * nodes):
         schedule = f"{number % 5}/5 * * * * *"
         sample = _sample(f"check-stock-{number + 1}", schedule, about, 1, script=script)
-        jobs.append(sample._replace(age_h=0))
+        jobs.append(sample.draft)
     return jobs
 
 
