@@ -31,7 +31,7 @@ from everbell.client.errors import NotFound
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConfigError
 from everbell.domain.health.long_run import long_run_text
-from everbell.domain.machines.machines import MAX_PORT
+from everbell.domain.machines.machines import MAX_PORT, visible_labels
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -91,7 +91,11 @@ def node() -> None:
 @node.command("list")
 def list_() -> None:
     """List nodes."""
-    print_answer(connect(state(), reads=True).call("nodes_list"), COLUMNS)
+    response = connect(state(), reads=True).call("nodes_list")
+    if state().form == "table":
+        for listed in response["data"]:
+            listed["labels"] = visible_labels(listed.get("labels", ()))
+    print_answer(response, COLUMNS)
 
 
 @node.command("drain")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.agents.agents import address_warning
+from everbell.domain.machines.machines import visible_labels
 from everbell.domain.records import LIVING
 from everbell.usecases import agents
 from everbell.usecases.cluster import nodes, shares
@@ -45,6 +46,7 @@ async def list_nodes(visit: Visit) -> Response:
         "nodes.html",
         cluster=cluster,
         shares=node_shares,
+        visible_labels=visible_labels,
         alive=alive[:SHOWN],
         gone=list(gone.values())[-SHOWN // 4 :],
         agents=shown,

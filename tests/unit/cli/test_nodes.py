@@ -35,6 +35,26 @@ def test_a_node_is_drained_and_resumed(ready):
     assert "no node 'nobody'" in ready.err
 
 
+@pytest.fixture
+def labelled(ready):
+    db = apsw.Connection("everbell.db")
+    db.execute("UPDATE nodes SET labels = 'host=h everbell.directory=9ec4 role=web *'")
+    db.close()
+    return ready
+
+
+@pytest.mark.parametrize("form", ["table", "wide"])
+def test_a_table_hides_internal_labels(labelled, form):
+    assert labelled("node", "list", "-o", form) == 0
+    assert "host=h,role=web" in labelled.out.split()
+
+
+@pytest.mark.parametrize("form", ["json", "jsonl", "yaml", "csv"])
+def test_formats_for_programs_keep_internal_labels(labelled, form):
+    assert labelled("node", "list", "-o", form) == 0
+    assert "everbell.directory=9ec4" in labelled.out
+
+
 def test_only_what_is_gone_is_removed(ready):
     assert ready("node", "remove", "web1") != 0
     assert "node web1 is up; only dead nodes can be removed" in ready.err

@@ -39,6 +39,7 @@ DIRECTORY_LABEL = "everbell.directory"
 """Label with a digest of the directory of a node that `everbell start` has started."""
 SWITCH_LABEL = "everbell.switches-users"
 """Label that says with ``yes`` or ``no`` whether a node can run commands as other users."""
+_INTERNAL = (PROJECT_LABEL, CONTAINER_JOBS_LABEL, PROGRAM_LABEL, DIRECTORY_LABEL, SWITCH_LABEL)
 
 
 def labels_of(host: str, configured: Iterable[str]) -> tuple[str, ...]:
@@ -53,16 +54,14 @@ def host_in(labels: Iterable[str]) -> str:
 
 def given_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels from a node's settings, without those that describe its machine."""
-    built_in = {
-        "host",
-        USER_LABEL,
-        COMMANDS_LABEL,
-        PROJECT_LABEL,
-        CONTAINER_JOBS_LABEL,
-        PROGRAM_LABEL,
-    }
-    built_in |= {DIRECTORY_LABEL, SWITCH_LABEL}
+    built_in = {"host", USER_LABEL, COMMANDS_LABEL, *_INTERNAL}
     return tuple(label for label in labels if label.partition("=")[0] not in built_in)
+
+
+def visible_labels(labels: Iterable[str]) -> list[str]:
+    """Return the labels that a list of nodes shows, without those that only Everbell reads."""
+    hidden = {ALONE, *_INTERNAL}
+    return [label for label in labels if label.partition("=")[0] not in hidden]
 
 
 def directory_label(real_path: str) -> str:

@@ -56,3 +56,10 @@ async def test_a_key_of_one_project_sees_only_its_jobs(world, with_key, shards):
     text = await text_of(await with_key(project="shop", scopes=["read"]))
     assert "orders" in text
     assert not any(word in text for word in (*shards, "CPU", "%"))
+
+
+async def test_internal_labels_are_hidden(world, admin):
+    labels = ("host=web1", "everbell.directory=9ec4", "*", "role=web")
+    now = world.clock.us
+    await world.store.heartbeat(node("n1", heartbeat_us=now, lease=now + 9_000_000, labels=labels))
+    assert "host=web1 role=web" in await text_of(admin)
