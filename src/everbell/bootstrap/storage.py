@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from everbell import queues
+from everbell.config import published_key
 from everbell.config.addresses import CLUSTER_USER, rqlite_address
 from everbell.config.loader import Loaded, without_password
 from everbell.config.schema import Settings
@@ -367,6 +368,8 @@ async def open_connections(
     loaded: Loaded, secrets: Secrets, *, create: bool = False
 ) -> AsyncIterator[tuple[Store, RedisParts | None]]:
     """Open and upgrade the database of a node and, if it is set, Redis; close both at the end."""
+    if published_key.is_in_use(secrets):
+        log.warning("%s; %s", published_key.PROBLEM, published_key.HINT)
     process_id = f"{socket.gethostname()}:{os.getpid()}:{SystemEntropy().token_bytes(4).hex()}"
     is_first = not secrets.database_id(loaded.settings.database.url)
     if loaded.settings.cluster.members and is_first:

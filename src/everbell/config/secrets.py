@@ -239,8 +239,10 @@ def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool =
     """Write a file atomically that only its owner can read.
 
     If it ``is_for_node``, root gives it to the user of the node in its directory.
+    Logs a warning if it is a new secrets file that could be committed to Git.
     Raises FileExistsError if it exists and ``replace`` is not set, OSError if it can't be written.
     """
+    is_new = not path.exists()
     temporary = path.with_name(f"{path.name}.{os.getpid()}.tmp")
     try:
         temporary.unlink(missing_ok=True)  # an existing file would keep its owner and its mode
@@ -259,6 +261,16 @@ def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool =
     finally:
         with contextlib.suppress(OSError):
             temporary.unlink()
+    if is_new and _is_secrets_file(path):
+        from everbell.config import git  # most commands create no secrets, and start faster
+
+        git.warn_unless_ignored(path)
+
+
+def _is_secrets_file(path: Path) -> bool:
+    """Return whether this is a node's or an agent's secrets file, or a lasting copy of one."""
+    is_draft = path.suffix == ".new"  # the command that writes a draft also removes it
+    return FILE_NAME in path.name and not is_draft
 
 
 def _sync_directory(directory: Path) -> None:

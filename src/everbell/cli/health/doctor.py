@@ -33,8 +33,9 @@ from everbell.cli.health.doctor_crontabs import misread_commands
 from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
 from everbell.cli.output import print_json
+from everbell.config import git, published_key
 from everbell.config.passwords import without_password
-from everbell.config.secrets import load_secrets, permission_note
+from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
 from everbell.domain.errors import EverbellError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
@@ -175,8 +176,10 @@ def _exposed(loaded: Loaded) -> Iterable[Finding]:
 
 
 def _secrets(loaded: Loaded) -> Iterable[Finding]:
-    if state().secrets is not None:
+    program_secrets = state().secrets
+    if program_secrets is not None:
         yield Finding(OK, "secrets", "those of the program that runs this command")
+        yield from _leaks(loaded, program_secrets)
         return
     try:
         secrets = load_secrets(loaded.directory, os.environ)
@@ -186,10 +189,25 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
     if secrets is None:
         hint = "`everbell init` creates it; if there is a database, restore its .everbell instead"
         yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
-    elif note := permission_note(loaded.directory):
+        return
+    if note := permission_note(loaded.directory):
         yield Finding(WARN, "secrets", *note.rsplit(": ", 1))
     else:
         yield Finding(OK, "secrets", f"{loaded.directory}/.everbell, readable only by its owner")
+    yield from _leaks(loaded, secrets)
+
+
+def _leaks(loaded: Loaded, secrets: Secrets) -> Iterable[Finding]:
+    """Check whether a repository has the secret key: that of Everbell, or the user's."""
+    if published_key.is_in_use(secrets):
+        yield Finding(WARN, "secrets", published_key.PROBLEM, published_key.HINT)
+    path = secrets_path(loaded.directory)
+    if git.is_tracked(path):
+        hint = (
+            f"run `git rm --cached {path.name}` there, and add `{git.IGNORE_PATTERN}` to"
+            " .gitignore; if you have committed the file, run `everbell secret rekey --leaked`"
+        )
+        yield Finding(WARN, "secrets", f"Git tracks {path}", hint)
 
 
 def _database(loaded: Loaded) -> Iterable[Finding]:
