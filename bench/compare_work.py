@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import json
 import logging
@@ -149,7 +150,8 @@ def measure(workload: str, peer: str) -> Figures:
         sys.setswitchinterval(bootstrap.SWITCH_S)
         if hasattr(bootstrap, "tune_process"):
             bootstrap.tune_process()
-        with tempfile.TemporaryDirectory() as directory:
+        # A program writes its secrets into the working directory, wherever its database is.
+        with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
             return uvloop.run(burst(directory))
     with callbacks_bench.target() as (url, pipe):
         if peer:

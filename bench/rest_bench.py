@@ -38,7 +38,8 @@ def run(seconds: int) -> dict[str, float]:
     everbell, hour = (sys.executable, "-m", "everbell"), (time.gmtime().tm_hour + 12) % 24
     action = {"kind": "command", "argv": ["true"]}
     jobs = [{"name": f"j{n}", "schedule": f"{n} {hour} * * *", "action": action} for n in range(30)]
-    with tempfile.TemporaryDirectory(dir=Path(__file__).parent) as place:
+    # Writes count only on a real disk, and /tmp may be in memory.
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as place:
 
         def call(*words: str) -> None:
             subprocess.run([*everbell, *words], cwd=place, capture_output=True, check=True)

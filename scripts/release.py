@@ -12,6 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from node_files import node_files_in_package
 from sign_in import overview
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -64,6 +65,9 @@ def main() -> None:
     shutil.rmtree(DIST, ignore_errors=True)
     run(sys.executable, "-m", "build", "--outdir", DIST)
     [wheel], [sources] = DIST.glob("*.whl"), DIST.glob("*.tar.gz")
+    for package in (wheel, sources):
+        found = node_files_in_package(package)
+        require(not found, f"{package.name} has no files of a node, but it has {', '.join(found)}")
     run(sys.executable, "-m", "twine", "check", "--strict", wheel, sources)
     version = wheel.name.split("-")[1]
     changelog = (ROOT / "CHANGELOG.md").read_text()
