@@ -11,6 +11,7 @@ import pytest
 
 from support.free_ports import free_port
 from support.pages import HIDDEN, PAGES, ROOT, Shell, blocks, check, steps
+from support.readme import README
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
@@ -19,6 +20,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 # can't run themselves).
 # `console postgres` needs a server (test_postgresql_page.py).
 # `console root` and `console containers` change a system: tests check only what they name.
+# The README's examples run in a clone (test_readme.py and test_readme_on_a_server.py).
 
 
 def pages_with(info: str) -> list[Path]:
@@ -29,12 +31,12 @@ def shown(page: Path) -> str:
     return page.relative_to(ROOT).as_posix()
 
 
-@pytest.mark.parametrize("page", pages_with(""), ids=shown)
+@pytest.mark.parametrize("page", [page for page in pages_with("") if page != README], ids=shown)
 def test_every_command_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) -> None:
     home = tmp_path / "reader"
     home.mkdir()
     # The program that starts faster doesn't follow a page's PYTHONPATH.
-    shell = Shell(home, installed=page.name in {"README.md", "own-action.md"})
+    shell = Shell(home, installed=page.name == "own-action.md")
     for named in blocks(page, "python", "javascript", "go"):
         if named.info:
             (home / named.info).write_text(named.text)

@@ -103,10 +103,11 @@ def steps(block: Block) -> list[Step]:
     found: list[Step] = []
     going_on = False
     until = ""
+    prompts = ("$ ", "# ") if block.info == "root" else ("$ ",)
     for number, line in enumerate(block.text.splitlines(), block.line):
         if going_on:
             found[-1].command += "\n" + line
-        elif line.startswith("$ "):
+        elif line.startswith(prompts):
             found.append(Step(line[2:], number, varies=block.varies))
         else:
             assert found, f"line {number}: output before the first command"
@@ -116,7 +117,9 @@ def steps(block: Block) -> list[Step]:
             until = heredoc[1]
         elif line == until:
             until = ""
-        quoted = found[-1].command.count("'") % 2 == 1
+        # An apostrophe in a comment opens no quote.
+        without_comments = re.sub(r"  # .*", "", found[-1].command)
+        quoted = without_comments.count("'") % 2 == 1
         going_on = bool(until) or quoted or line.endswith("\\")
     return found
 
@@ -184,7 +187,7 @@ def _unlike(shell: Shell, step: Step) -> str:
     return differs(step.shown, printed, varies=step.varies)
 
 
-def _replace_ports(text: str, ports: dict[str, str]) -> str:
+def replace_ports(text: str, ports: dict[str, str]) -> str:
     """Replace whole numbers only: a run's id or another port may contain the same digits."""
     return re.sub(r"\d+", lambda number: ports.get(number[0], number[0]), text)
 
@@ -239,7 +242,7 @@ class Shell:
             self._expect_server(command)
         else:
             self._wait_for_servers()
-        self.script.write_text(_replace_ports(command, self.ports) + "\n")
+        self.script.write_text(replace_ports(command, self.ports) + "\n")
         end = "--end-of-step--"
         self.process.stdin.write(f". {self.script} < /dev/null\nprintf '\\n{end} %d\\n' $?\n")
         self.process.stdin.flush()
@@ -247,7 +250,7 @@ class Shell:
         while not (last := re.search(rb"\n%s (\d+)\r?\n" % end.encode(), seen)):
             seen += os.read(self.master, 65536)
         text = seen[: last.start()].decode().replace("\r\n", "\n")
-        text = _replace_ports(text, {port: shown for shown, port in self.ports.items()})
+        text = replace_ports(text, {port: shown for shown, port in self.ports.items()})
         return text.replace(str(self.directory), HOME).splitlines(), int(last[1])
 
     def _expect_server(self, command: str) -> None:
