@@ -27,7 +27,7 @@ pytestmark = [
 ]
 
 READER = "reader"
-CLONE = Path("/home/reader/everbell")
+CLONE = Path("/srv/clone")
 WHEELS = Path("/srv/wheels")
 CRONTAB = "/etc/cron.d/shop"
 CRON_LINE = "0 0 1 1 * root /bin/echo stocktaking"
