@@ -1,14 +1,17 @@
-"""Runs all tests in two groups at the same time: those that wait, and those that use the CPU.
+"""Runs tests in two groups at the same time: those that wait, and those that use the CPU.
 
-    python scripts/run_tests.py -k cron
+    python scripts/run_tests.py --suite basic
 
 Tests with real processes and sleeps use little CPU time, so five of them run in parallel with
 ``WORKERS`` others. These have a lower priority: real processes have to be on time. Progress and
-failures are shown meanwhile; then come pytest's reports and the slowest tests. All arguments go to
-pytest. With paths among them, or with ``WORKERS=0`` (one test after the other), there is only one
-group.
+failures are shown meanwhile; then come pytest's reports and the slowest tests.
+
+Arguments other than ``--suite`` go to pytest. With paths among them, or with ``WORKERS=0`` (one
+test after the other), there is only one group. Paths, ``-k`` and ``-m`` select from both suites, so
+that a person can run a test without knowing its suite.
 """
 
+import argparse
 import json
 import os
 import subprocess
@@ -21,6 +24,10 @@ from pathlib import Path
 from everbell.telemetry.clock import SystemClock
 
 ROOT = Path(__file__).resolve().parents[1]
+SUITE_MARKERS = {"basic": "not system", "system": "system"}
+OTHER_TESTS = """
+`make test-system` runs the other tests: PostgreSQL, Redis, rqlite, the browser, systemd, earlier
+releases, those that need root, and the slow ones. As root, it installs the programs for them."""
 WAITING = ("tests/e2e", "tests/docs", "tests/proof", "tests/integration/cli")
 WAITING_WORKERS = "5"
 PROGRESS_S = 15
@@ -98,9 +105,13 @@ def follow(groups: list[Group]) -> None:
     print(*closings, sep="\n")
 
 
-def main(words: list[str]) -> int:
-    """Return 1 if any test failed."""
-    os.chdir(ROOT)
+def has_paths(words: list[str]) -> bool:
+    """Return whether these arguments of pytest name files or folders of tests."""
+    return any(Path(word.partition("::")[0]).exists() for word in words)
+
+
+def run(words: list[str]) -> int:
+    """Run pytest with these arguments. Return 0 if all tests passed."""
     workers = os.environ.get("WORKERS", "4")  # also on two cores: they often wait for a database
     pytest = (sys.executable, "-m", "pytest", *words)
     # Tests in chunks share servers. Those with real processes start one by one, the slowest first,
@@ -112,7 +123,7 @@ def main(words: list[str]) -> int:
         scratch = stack.enter_context(tempfile.TemporaryDirectory(dir=ram_disk()))
         Path(scratch).chmod(0o1777)  # like /tmp: servers and commands run as other users
         env = {**os.environ, "TMPDIR": scratch}
-        if workers == "0" or any(Path(word.partition("::")[0]).exists() for word in words):
+        if workers == "0" or has_paths(words):
             return subprocess.run((*pytest, *chunks), env=env, check=False).returncode
         groups = []
         for name, command in (
@@ -127,5 +138,20 @@ def main(words: list[str]) -> int:
     return int(bool(codes - {0, NOTHING_SELECTED}) or codes == {NOTHING_SELECTED})
 
 
+def main() -> int:
+    """Run a suite, or the tests that the arguments select. Return 0 if all tests passed."""
+    os.chdir(ROOT)
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--suite", choices=SUITE_MARKERS)
+    options, words = parser.parse_known_args()
+    is_selection = has_paths(words) or any(word.startswith(("-k", "-m")) for word in words)
+    if is_selection or not options.suite:
+        return run(words)
+    code = run([*words, "-m", SUITE_MARKERS[options.suite]])
+    if options.suite == "basic":
+        print(OTHER_TESTS)
+    return code
+
+
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the programs that the tests run. Without root, it prints one command for all of them.
+# Installs the programs that the system tests run. Without root, it only names the missing ones.
 set -eu
 
 has() { # command: PostgreSQL's programs are not on the PATH of Debian
@@ -29,6 +29,8 @@ need promtool prometheus
 need msmtp msmtp
 need rsync rsync
 need curl curl
+need jq jq
+need ps procps
 need chromium-headless-shell chromium-headless-shell
 if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
     need uwsgi_python3 uwsgi-plugin-python3
@@ -37,11 +39,9 @@ fi
 
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null 2>&1; then
-    echo "error: the tests need programs that are not on the PATH:$missing" >&2
-    echo "hint: on Debian and Ubuntu: sudo apt-get install$packages" >&2
-    echo "hint: \`make check\` runs the fast tests, which need none of them" >&2
-    exit 2
+    echo "warning: tests that need these programs will be skipped:$missing" >&2
+    echo "hint: on Debian and Ubuntu: sudo sh scripts/install-packages.sh$packages" >&2
+    exit 0
 fi
-echo "installing$packages (the tests run real programs)"
 apt-get update -qq
-DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages >/dev/null
+sh "$(dirname "$0")/install-packages.sh" $packages

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 port=${PORT:-28080} work=$(mktemp -d)
 trap 'podman rm -f -v everbell-test >/dev/null 2>&1; rm -rf "$work"' EXIT
 command -v podman runc mmdebstrap iptables >/dev/null ||
-    apt-get install -yq --no-install-recommends podman buildah runc netavark aardvark-dns iptables mmdebstrap >"$work/apt.log" 2>&1
+    sh scripts/install-packages.sh podman buildah runc netavark aardvark-dns iptables mmdebstrap
 # Needed on machines without CAP_SYS_RESOURCE or with version 1 of cgroups.
 cat >"$work/containers.conf" <<END
 [containers]
@@ -37,7 +37,7 @@ podman stop everbell-test >/dev/null 2>&1
 [ "$(podman inspect everbell-test --format '{{.State.ExitCode}}')" = 0 ]
 echo "the image works"
 
-sh scripts/setup-docker.sh
+sh scripts/unpack-programs.sh
 TEST_ENGINE=podman .venv/bin/python -m pytest -q --no-header tests/e2e/test_containers.py
 # Debian's PostgreSQL stands in for the official image. Compose comes from the same release of Debian.
 cat >"$work/Containerfile" <<END

@@ -7,6 +7,8 @@ raise UnboundLocalError. Tests that run on Python 3.11 don't show that.
 import ast
 from pathlib import Path
 
+import pytest
+
 SOURCE = Path(__file__).resolve().parents[2] / "src"
 INLINED = (ast.ListComp, ast.SetComp, ast.DictComp)
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -52,6 +54,7 @@ def test_a_hidden_global_is_noticed():
     assert list(hidden_names(text)) == [(1, "hold")]
 
 
+@pytest.mark.system
 def test_no_comprehension_hides_a_name_that_its_function_uses():
     places = [
         f"{path.relative_to(SOURCE)}:{line}: {name}"

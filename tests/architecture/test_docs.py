@@ -30,6 +30,7 @@ def test_the_keys_of_scheduler0_are_in_the_docs(key: str) -> None:
     assert key in WORDS
 
 
+@pytest.mark.system
 def test_generated_pages_are_up_to_date() -> None:
     script = [sys.executable, str(ROOT / "scripts" / "gen_docs.py"), "--check"]
     done = subprocess.run(script, cwd=ROOT, capture_output=True, text=True, check=False)

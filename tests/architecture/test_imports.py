@@ -1,4 +1,4 @@
-"""The layers, and the linters: one `make test` says whether a change may be merged."""
+"""The layers, and the linters: the tests alone say whether a change may be merged."""
 
 import subprocess
 import sys

@@ -107,6 +107,7 @@ def slow_patterns():
     return slow
 
 
+@pytest.mark.system
 def test_no_pattern_is_exponential():
     assert [slow for slow in slow_patterns() if slow.how.growth == "exponential"] == []
 

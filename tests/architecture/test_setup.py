@@ -37,6 +37,7 @@ def test_the_set_up_works_after_its_hint_was_followed(tmp_path):
 def test_a_user_without_root_gets_one_command_for_all_programs(tmp_path):
     program(tmp_path / "id", "#!/bin/sh\necho 1000")
     done = run("setup-programs.sh", tmp_path, PATH=str(tmp_path))
-    [command] = [line for line in done.stderr.splitlines() if "apt-get" in line]
+    [command] = [line for line in done.stderr.splitlines() if "sudo" in line]
     assert {"nodejs", "postgresql", "chromium-headless-shell"} <= set(command.split())
-    assert (done.returncode, "make check" in done.stderr) == (2, True)
+    assert "will be skipped" in done.stderr
+    assert done.returncode == 0

@@ -12,6 +12,7 @@ import pytest
 from support.free_ports import free_port
 from support.pages import HIDDEN, PAGES, ROOT, Shell, blocks, check, steps
 from support.readme import README
+from support.requirements import require
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
@@ -21,6 +22,12 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 # `console postgres` needs a server (test_postgresql_page.py).
 # `console root` and `console containers` change a system: tests check only what they name.
 # The README's examples run in a clone (test_readme.py and test_readme_on_a_server.py).
+
+REQUIREMENTS_OF_PAGES = {
+    "cluster-without-server.md": ["rqlite"],
+    "control-bus.md": ["go"],
+    "use-the-clients.md": ["node"],
+}
 
 
 def pages_with(info: str) -> list[Path]:
@@ -32,7 +39,9 @@ def shown(page: Path) -> str:
 
 
 @pytest.mark.parametrize("page", [page for page in pages_with("") if page != README], ids=shown)
+@pytest.mark.system
 def test_every_command_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) -> None:
+    require(*REQUIREMENTS_OF_PAGES.get(page.name, []))
     home = tmp_path / "reader"
     home.mkdir()
     # The program that starts faster doesn't follow a page's PYTHONPATH.

@@ -27,6 +27,7 @@ def home(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.system
 def test_the_example_tests_pass(home: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "--disable-plugin-autoload", "test_shop.py"],
@@ -43,6 +44,7 @@ SERVERS = {
 
 
 @pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.system
 def test_a_web_program_asks_for_a_run_and_gets_its_result(home: Path, name: str) -> None:
     words, method, count = SERVERS[name]
     port = free_port()

@@ -10,7 +10,11 @@ from support.pages import PAGES, ROOT, Shell, blocks, check, steps
 from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.timeout(240),
+    pytest.mark.requires("postgres", "redis-server"),
+]
 FOUND = [p for p in PAGES if any(b.info == "postgres" for b in blocks(p, "console"))]
 
 

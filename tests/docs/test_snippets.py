@@ -92,6 +92,7 @@ def test_the_printed_secret_verifies_a_real_callback(tmp_path: Path) -> None:
     space["verify"](base64.b64decode(secret.removeprefix("whsec_")), *requests[0])
 
 
+@pytest.mark.requires("node")
 def test_the_check_in_node() -> None:
     program = (
         blocks(CALLBACKS, "javascript")[0].text

@@ -13,6 +13,7 @@ import pytest
 from support import program
 from support.nodes import FAST_NODE, NodeProcess, until
 from support.postgres_server import PostgresServer
+from support.requirements import require
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
@@ -29,6 +30,7 @@ JOB = {
 @pytest.fixture
 def set_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     """Return what makes the clock of nodes wrong by so many seconds; 0 = right."""
+    require("cc")
     library, shift = tmp_path / "shifted_clock.so", tmp_path / "shift"
     subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, SHIM], check=True)
     shift.write_bytes(bytes(8))

@@ -20,7 +20,7 @@ from support.nodes import NodeProcess, until
 from support.rqlite_cluster import PROGRAM
 from support.scheduler0 import SCHEDULER0, example_program
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400), pytest.mark.requires("rqlite")]
 
 
 class Machine(NodeProcess):

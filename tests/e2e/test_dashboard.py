@@ -72,6 +72,7 @@ def route_of(url):
     return next((it for pattern, it in patterns.items() if re.fullmatch(pattern, path)), None)
 
 
+@pytest.mark.requires("axe")
 def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path):
     (tmp_path / "token").write_text("swordfish")
     demo.cli("secret", "set", "TOKEN", "--file", str(tmp_path / "token"), "-p", "demo")
@@ -311,6 +312,26 @@ def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visi
         ["needy", "coming", "checked", "all"],
     )
     assert tops == sorted(tops), "on a phone, problems and next runs come before the timeline"
+
+
+COVERED_LABELS = """() => {
+  const clock = document.querySelector(".now").getBoundingClientRect();
+  const isCovered = label => {
+    const box = label.getBoundingClientRect();
+    const sharesColumns = box.left < clock.right && clock.left < box.right;
+    return sharesColumns && box.top < clock.bottom && clock.top < box.bottom;
+  };
+  const labels = document.querySelectorAll(".axis text, .ends > span:not(.now)");
+  return [...labels].filter(isCovered).map(label => label.textContent);
+}"""
+
+
+@pytest.mark.parametrize("path", ["?period=day", "?period=week", "jobs/nightly-report"])
+def test_the_clock_covers_no_label(visit, path):
+    page = visit(path)
+    for width in (390, 768, 1024, 1360):
+        page.set_viewport_size({"width": width, "height": 844})
+        assert page.evaluate(COVERED_LABELS) == [], width
 
 
 def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):

@@ -55,6 +55,7 @@ def use(browser, node, url):
         assert (session["httpOnly"], session["path"] != "/ui") == (True, True)
 
 
+@pytest.mark.requires("nginx")
 def test_behind_nginx_under_a_prefix(browser, new_node, tmp_path):
     node, port = new_node(), free_port()
     node.start()

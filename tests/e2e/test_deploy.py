@@ -19,6 +19,7 @@ import pytest
 
 from support.nodes import NodeProcess, until
 from support.program import run as run_program
+from support.requirements import require
 
 pytestmark = pytest.mark.timeout(240)
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -39,6 +40,7 @@ def test_the_unit_waits_for_readiness_and_watches() -> None:
 @pytest.mark.parametrize(
     "name", ["everbell.service", "everbell-tmp.service", "everbell-django.service"]
 )
+@pytest.mark.requires("systemd-analyze")
 def test_systemd_finds_nothing_wrong_with_the_unit(name: str, tmp_path: Path) -> None:
     # It looks for the program too, which is not where an installation has it.
     text = re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", (DEPLOY / name).read_text())
@@ -49,6 +51,7 @@ def test_systemd_finds_nothing_wrong_with_the_unit(name: str, tmp_path: Path) ->
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_systemd_rates_the_unit_as_restricted() -> None:
     words = ["systemd-analyze", "security", "--offline=true", str(DEPLOY / "everbell.service")]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
@@ -61,6 +64,7 @@ def service(
     new_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> tuple[NodeProcess, Callable[[str], subprocess.CompletedProcess[str]]]:
     """Give a directory for a node, and its init script with the settings of this test."""
+    require("start-stop-daemon")
     node = new_node()
     program = tmp_path / "everbell"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m everbell "$@"\n')
@@ -157,6 +161,7 @@ def stand_in() -> Iterator[tuple[Path, Callable[..., subprocess.CompletedProcess
 
     Any user may read it: the real program may be installed where only its owner can.
     """
+    require("start-stop-daemon")
     home = Path(tempfile.mkdtemp(prefix="everbell-init-"))
     home.chmod(0o777)
     waits = "echo Ctrl-C to stop; while sleep 1; do :; done"

@@ -75,6 +75,7 @@ def test_a_dump_that_fails_inside_a_pipe(run, postgres_server):
     assert run(dump("postgres"), texts | {"min_duration": 0.001})["state"] == "succeeded"
 
 
+@pytest.mark.requires("rsync")
 def test_a_listed_exit_code_is_success(run):
     assert verdict(run("rsync missing to", {"codes": [0, 24]})) == (
         "failed", "", 23, "exit code 23",

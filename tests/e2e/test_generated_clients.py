@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from everbell.api.table import ENDPOINTS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -69,6 +71,7 @@ def test_a_client_from_openapi_python_client_works(new_node, tmp_path):
     run(tmp_path, sys.executable, "-c", PYTHON, url, token)
 
 
+@pytest.mark.requires("typescript")
 def test_typescript_takes_durations_as_text_and_returns_numbers(tmp_path):
     shutil.copytree(ROOT / "clients/javascript", tmp_path, dirs_exist_ok=True)
     (tmp_path / "program.ts").write_text(TYPESCRIPT)

@@ -130,6 +130,7 @@ def test_the_shipped_rules_find_a_failing_job_in_what_prometheus_scrapes(
             server.kill()
 
 
+@pytest.mark.requires("promtool")
 def test_the_shipped_rules_fire_when_they_should() -> None:
     cases = Path(__file__).with_name("prometheus-rules-cases.yml")
     done = subprocess.run(

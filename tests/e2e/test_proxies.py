@@ -17,6 +17,7 @@ import pytest
 from support.certificates import make_certificates
 from support.free_ports import free_port
 from support.nodes import STEADY_NODE, NodeProcess, until
+from support.requirements import require
 
 pytestmark = pytest.mark.timeout(240)
 PAGE = Path(__file__).resolve().parents[2] / "docs/how-to/deploy.md"
@@ -53,6 +54,7 @@ def ask(node: NodeProcess, port: int, path: str, ca: Path, body: Any = None) -> 
 def test_the_proxies_of_the_page_pass_requests_on(
     new_node: Make, tmp_path: Path, proxy: str
 ) -> None:
+    require(proxy)
     make_certificates(tmp_path)
     trusted = 'trusted_proxies = ["127.0.0.1"]\n'
     node = new_node(config=STEADY_NODE.replace("[node]", f"{trusted}\n[node]"))

@@ -14,6 +14,7 @@ import pytest
 from support import program
 from support.nodes import STEADY_NODE, NodeProcess, until
 from support.redis_server import RedisServer
+from support.requirements import require
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -49,6 +50,7 @@ def node(new_node: Callable[..., NodeProcess], server: RedisServer) -> NodeProce
 
 
 def consumer(file: str, home: Path, server: RedisServer, out: Path) -> subprocess.Popen[bytes]:
+    require("seed-client")
     program = home / file
     program.write_bytes((EXAMPLES / file).read_bytes())
     if not (home / "node_modules").exists():

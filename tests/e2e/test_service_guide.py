@@ -79,6 +79,7 @@ def test_every_verb_of_the_sysvinit_script(djinn):
     assert runs_a_job(djinn, "elsewhere", options)
 
 
+@pytest.mark.requires("rqlite")
 def test_a_member_of_a_raft_cluster_runs_again_after_a_reboot(machine, tmp_path):
     members = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     shutil.copy(RQLITED, machine.root / "usr/local/bin/rqlited")

@@ -68,6 +68,7 @@ def sign_out_of_both(page, public):
     expect(page.locator("[name=login]")).to_be_visible()  # the provider asks again
 
 
+@pytest.mark.requires("nginx", "oidc-provider")
 def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
     front, port = free_port(), free_port()
     public, issuer = f"http://127.0.0.1:{front}/cron", f"http://127.0.0.1:{port}"

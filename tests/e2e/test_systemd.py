@@ -375,6 +375,7 @@ def test_a_stop_gives_all_nodes_the_whole_grace(machine: Machine, node: NodeProc
 
 
 @pytest.mark.parametrize("has_sandbox", [False, True])
+@pytest.mark.requires("git-history")
 def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sandbox) -> None:
     words = ("git", "-c", "safe.directory=*", "show", "7f4b56b4:deploy/everbell.service")
     old = subprocess.check_output(words, cwd=CHECKOUT, text=True)
@@ -436,7 +437,7 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -
         as_earlier("job run backup")
         until(lambda: "backup" in as_earlier("run list --state running"), 20, "the job runs")
         shown = as_root(machine, "service install -y || true")
-        assert "stop every node that is older than 1.4" in shown
+        assert "stop every node that is older than 1.5" in shown
 
         restart_with(PROGRAM)
         # By default, systemd gives up on the sixth start within ten seconds.

@@ -68,6 +68,7 @@ def shown(node: TlsNode) -> str:
     return ssl.get_server_certificate(("127.0.0.1", node.port))
 
 
+@pytest.mark.requires("node")
 def test_all_clients_speak_to_the_node_and_verify_it(
     node: TlsNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

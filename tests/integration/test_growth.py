@@ -21,6 +21,7 @@ def assert_at_most_twice(small, large):
         assert after.total() <= 2 * before.total(), (activity, (after - before).most_common(3))
 
 
+@pytest.mark.system
 def test_on_sqlite(tmp_path):
     def steps(name, amounts):
         return {key: activity.steps for key, activity in observe(tmp_path / name, amounts).items()}

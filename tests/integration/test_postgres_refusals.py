@@ -16,7 +16,7 @@ from support.cli import everbell
 from support.free_ports import free_port
 from support.postgres_server import PostgresServer
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.timeout(120), pytest.mark.requires("postgres")]
 
 
 @pytest.fixture(scope="module")

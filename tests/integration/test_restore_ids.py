@@ -96,6 +96,7 @@ def test_postgres(run, create_records, env, tmp_path, postgres_server):
     assert reused_kinds(lost_ids, create_records()) == []
 
 
+@pytest.mark.requires("rqlite")
 def test_rqlite(run, create_records, env, request):
     run("init")
     run("backup saved.db")

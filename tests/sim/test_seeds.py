@@ -6,7 +6,7 @@ from support.effort import EFFORT
 from support.sim.__main__ import main
 from support.sim.scenario import draw, simulate
 
-FOUND_BUGS = (45, 52, 55, 191, 501, 2070, 70387, 76335)
+FOUND_BUGS = (pytest.param(45, marks=pytest.mark.basic), 52, 55, 191, 501, 2070, 70387, 76335)
 """`make sim-soak` runs thousands of others, and for longer."""
 SLOW = (48, 175, 365, 633, 2388, 2867, 2916, 4091, 4100, 5378, 6135, 71059, 77551)
 """These found bugs too; `make test-deep` runs them."""

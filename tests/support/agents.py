@@ -17,6 +17,7 @@ from support.certificates import make_certificates
 from support.free_ports import free_port
 from support.nodes import BUSY, NodeProcess, until
 from support.releases import Release, environment
+from support.requirements import require
 
 SETTINGS = "[execution]\nshutdown_grace = 1.0\nkill_grace = 1.0\n"
 
@@ -91,6 +92,7 @@ class Nginx:
     """nginx with TLS, which passes requests to the nodes in turn. ``most``: their largest body."""
 
     def __init__(self, directory: Path, nodes: Sequence[NodeProcess], most: str = "1m") -> None:
+        require("nginx")
         self._directory = directory
         directory.mkdir()
         make_certificates(directory)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from support.nodes import STEADY_NODE, NodeProcess, until
+from support.requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
 _PATHS = ("src", "clients/javascript", "docs/reference/openapi.json")
@@ -55,11 +56,12 @@ def checkout(release: Release | None) -> Path:
     """Return a directory with the files of a release, which is kept in .venv; None = this one."""
     if release is None:
         return ROOT
+    require("git-history")
     target = ROOT / ".venv" / "releases" / release.commit
     if not target.exists():
         command = ["git", "-c", "safe.directory=*", "archive", release.commit, *_PATHS]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-        assert not done.returncode, f"run `git fetch --unshallow`: {done.stderr.decode()}"
+        assert not done.returncode, done.stderr.decode()
         target.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
             with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:

@@ -5,6 +5,8 @@ import os
 import subprocess
 from pathlib import Path
 
+from support.requirements import require
+
 CLIENT = Path(__file__).parents[1] / "e2e/seed_client"
 
 SCHEDULER0 = """\
@@ -43,6 +45,7 @@ Replicas:
 @contextlib.contextmanager
 def example_program(node, log):
     """Run a JavaScript program for Scheduler0; yield a function that lists its callbacks' slots."""
+    require("seed-client")
     environment = {
         **os.environ,
         "NODE_PATH": str(CLIENT / "node_modules"),

@@ -2,7 +2,10 @@
 
 `make test-system` runs the tests with the marker ``system``, and `make test` all others. A test
 gets that marker if it has a requirement, or if it is in one of `SYSTEM_FOLDERS` and isn't marked
-``basic``. A test whose requirement isn't met is skipped. In CI, it fails instead.
+``basic``. Other tests have it if they take more than about two seconds of CPU time, or if they
+check more as root.
+
+A test whose requirement isn't met is skipped. In CI, it fails instead.
 """
 
 import os
@@ -54,12 +57,13 @@ def pytest_runtest_makereport(item: pytest.Function, call: pytest.CallInfo):
     if call.when == "teardown":
         return report
     is_missing = call.excinfo and call.excinfo.errisinstance(requirements.MissingRequirementError)
-    if requirements.used and not item.get_closest_marker("system"):
+    is_system = item.get_closest_marker("system") is not None
+    if requirements.used and not is_system:
         # It would pass on a machine that has the program, and fail for a newcomer.
         names = ", ".join(map(repr, sorted(requirements.used)))
         report.outcome = "failed"
         report.longrepr = f"mark this test with pytest.mark.requires({names})"
-    elif is_missing and not IS_CI:
+    elif is_missing and is_system and not IS_CI:
         report.outcome = "skipped"
         # With the same place for all tests, pytest's summary has one line for each reason.
         report.longrepr = (requirements.__file__, None, str(call.excinfo.value))

@@ -47,7 +47,13 @@ async def message(redis_server):
     await rig.close()
 
 
-@pytest.fixture(params=["callback", "batch", "message"])
+@pytest.fixture(
+    params=[
+        "callback",
+        "batch",
+        pytest.param("message", marks=pytest.mark.requires("redis-server")),
+    ]
+)
 def way(request):
     return request.getfixturevalue(request.param)
 

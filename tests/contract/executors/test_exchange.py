@@ -43,6 +43,7 @@ def chunked(body, kind="text/plain"):
 @pytest.mark.parametrize("batch", [False, True])
 @pytest.mark.parametrize("body", BODIES)
 @pytest.mark.parametrize(("end", "state"), [(b"0\r\n\r\n", "succeeded"), (b"", "failed")])
+@pytest.mark.system
 async def test_only_a_response_that_has_ended_is_a_success(http, batch, body, end, state):
     async def respond(writer):
         writer.write(chunked(body) + end)

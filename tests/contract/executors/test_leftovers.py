@@ -163,6 +163,7 @@ async def crash_during(program, action, step, directory):
 
 
 @pytest.mark.parametrize(("kind", "step"), STEPS)
+@pytest.mark.system
 async def test_a_crash_a_retry_and_a_cancel_end_only_the_processes_of_their_run(
     node, new_program, tmp_path, kind, step
 ):

@@ -18,6 +18,8 @@ from everbell.executors.process.commands import CommandExecutor
 from support.effort import EFFORT
 from support.executor_contract import ListSink, assignment
 
+pytestmark = pytest.mark.system  # they check more as root
+
 IS_ROOT = os.geteuid() == 0
 NOBODY = 65534
 JOB_USER = "nobody" if IS_ROOT else None
@@ -154,6 +156,7 @@ def results_on(node, actions, directory):
 
 
 @pytest.mark.parametrize("node", NODES)
+@pytest.mark.system
 def test_a_job_starts_the_same_program_as_a_shell(root, node):
     write_program(root / "bin/tool")  # below the node's directory, where no job may search
     actions = []

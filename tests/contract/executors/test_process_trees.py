@@ -164,6 +164,7 @@ asyncio.run(CommandExecutor(Execution()).run(work, asyncio.Event(), ListSink()))
 """
 
 
+@pytest.mark.system
 async def test_all_processes_die_with_a_killed_node(name, system, tmp_path):
     text, count = escapes(name, system)
     path = python_path(Path(everbell.__file__).parents[1], Path(__file__).parents[2])

@@ -106,6 +106,7 @@ async def test_no_descriptor_is_inherited(command):
     assert "No such file" in sink.text()
 
 
+@pytest.mark.requires("ps")
 async def test_own_session_and_directory(command, tmp_path):
     sink = ListSink()
     action = CommandAction(argv=("sh", "-c", "pwd; ps -o sid= -p $$; echo $$"), cwd=str(tmp_path))
@@ -373,6 +374,7 @@ async def test_a_first_line_is_bound_to_the_allowed_interpreters(script):
         script.check(ScriptAction(text="#!/opt/none/bash\n"))
 
 
+@pytest.mark.system  # it checks more as root
 async def test_script_as_another_user(script):
     sink = ListSink()
     outcome = await go(script, ScriptAction(text="id -un", user="nobody", cwd="/"), sink)

@@ -73,6 +73,7 @@ def came_by_proxy(server):
     return ["tinyproxy" in seen.headers.get("via", "") for seen in server.seen]
 
 
+@pytest.mark.requires("tinyproxy")
 async def test_callbacks_use_the_proxy_except_for_no_proxy(call, server, proxy):
     assert (await call(f"{server.url}/?x=%2F")).state == "succeeded"
     assert server.seen[0].request.raw_path == "/?x=%2F"
@@ -82,6 +83,7 @@ async def test_callbacks_use_the_proxy_except_for_no_proxy(call, server, proxy):
     assert not any("proxy-authorization" in seen.headers for seen in server.seen)
 
 
+@pytest.mark.requires("tinyproxy")
 async def test_https_goes_through_a_tunnel(call, proxy, tmp_path, monkeypatch):
     make_certificates(tmp_path)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -109,6 +111,7 @@ async def test_https_goes_through_a_tunnel(call, proxy, tmp_path, monkeypatch):
         await runner.cleanup()
 
 
+@pytest.mark.requires("tinyproxy")
 async def test_the_address_rules_apply_behind_a_proxy(call, server):
     by_name = f"http://localhost:{server.port}"
     for url in (server.url, by_name):
@@ -121,6 +124,7 @@ async def test_the_address_rules_apply_behind_a_proxy(call, server):
     assert came_by_proxy(server) == [True]
 
 
+@pytest.mark.requires("tinyproxy")
 async def test_an_unavailable_proxy_is_named(call, server):
     outcome = await call(server.url, proxy=f"http://me:secret@127.0.0.1:{free_port()}")
     assert outcome.error.startswith("the proxy is unavailable: connection refused by 127.0.0.1")
@@ -140,6 +144,7 @@ def test_the_password_of_the_proxy_is_never_shown(tmp_path):
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.requires("tinyproxy")
 async def test_ping_follows_the_environment(proxy, server, monkeypatch):
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)

@@ -19,6 +19,8 @@ from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.process.empty_directories import HINT
 from support.executor_contract import ListSink, assignment, settled
 
+pytestmark = pytest.mark.system  # they check more as root
+
 
 async def go(executor, action, sink):
     return await executor.run(assignment(action), asyncio.Event(), sink)

@@ -22,6 +22,8 @@ from support.free_ports import free_port
 from support.queue_rigs import RedisRig
 from support.redis_server import RedisServer
 
+pytestmark = pytest.mark.requires("redis-server")
+
 
 @pytest.fixture
 async def own(redis):

@@ -216,6 +216,7 @@ async def two_projects(store: Store) -> None:
 @pytest.mark.usefixtures("two_projects")
 @pytest.mark.parametrize("shape", ["many_jobs", "one_job"])
 @on_each_database(DISTINCT)
+@pytest.mark.system
 async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
     store: Store, monkeypatch: pytest.MonkeyPatch, name: str, shape: str
 ) -> None:

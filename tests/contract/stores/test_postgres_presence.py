@@ -23,6 +23,8 @@ from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
 from support.postgres_server import PostgresServer
 
+pytestmark = pytest.mark.requires("postgres")
+
 LOOK_S = 0.05
 PRESENCES = "SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'everbell%(presence)'"
 Opener = Callable[..., Awaitable[PostgresStore]]

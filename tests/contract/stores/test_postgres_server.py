@@ -36,6 +36,8 @@ from support.contracts.making import (
 from support.contracts.processes import SPAWN, decide_together, work_until_killed
 from support.postgres_server import PostgresServer, free_port
 
+pytestmark = pytest.mark.requires("postgres")
+
 
 @pytest.fixture
 async def url(postgres_server: PostgresServer) -> AsyncIterator[str]:

@@ -17,6 +17,8 @@ from everbell.stores.postgres import PostgresStore, Tls
 from support.certificates import make_certificates
 from support.postgres_server import PostgresServer, server_user
 
+pytestmark = pytest.mark.requires("postgres")
+
 
 @pytest.fixture(scope="module")
 def secure() -> Iterator[tuple[PostgresServer, Path]]:

@@ -21,6 +21,8 @@ from support.contracts.storm_run import run_storm
 from support.nodes import until
 from support.rqlite_cluster import RqliteCluster
 
+pytestmark = pytest.mark.requires("rqlite")
+
 SECONDS = float(os.environ.get("STORM_SECONDS", "6"))
 KILL_S = 2.0
 DOWN_S = 0.7

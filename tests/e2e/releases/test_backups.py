@@ -13,7 +13,6 @@ from support.nodes import FAST_NODE, until
 from support.postgres_server import programs
 from support.releases import RELEASES, ReleasedNode
 
-pytestmark = pytest.mark.server
 DATABASES = ["sqlite", "postgres", *["rqlite"] * (EFFORT > 1)]
 
 

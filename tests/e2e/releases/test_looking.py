@@ -20,7 +20,7 @@ from everbell.domain.errors import DatabaseOutdated
 from support.cli import everbell
 from support.releases import RELEASES, ReleasedNode, environment
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server]
+pytestmark = [pytest.mark.e2e]
 
 OLDER = RELEASES[2]
 """Its tables differ from ours in every kind of database."""

@@ -9,7 +9,7 @@ from support.cli import everbell
 from support.nodes import free_port, until
 from support.releases import RELEASES, ReleasedNode, checkout
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server]
+pytestmark = [pytest.mark.e2e]
 
 CONFLICT = 6
 *TOO_OLD, PREVIOUS = RELEASES

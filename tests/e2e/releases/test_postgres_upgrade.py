@@ -16,7 +16,7 @@ from support.nodes import until
 from support.postgres_server import programs
 from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.timeout(300)]
 VERSIONS = {"1.5": RELEASES[7], "1.4": RELEASES[6], "1.2": RELEASES[4]}
 
 

@@ -109,6 +109,7 @@ def test_a_command_line_keeps_the_choices_that_it_does_not_receive(release, serv
 
 
 @each_release
+@pytest.mark.requires("node")
 def test_the_clients(release, server, tmp_path):
     python = [sys.executable, "-P", "-c", PYTHON_CLIENT]
     assert output_of(python, release, tmp_path, **variables(server)) == "hi\nsucceeded\n"

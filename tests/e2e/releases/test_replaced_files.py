@@ -22,7 +22,7 @@ from support.nodes import NodeProcess, until
 from support.releases import RELEASES, ReleasedNode, checkout
 from support.restarts import Gate
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server]
+pytestmark = [pytest.mark.e2e]
 
 FUNCTIONS = """
 import os, sys, time

@@ -12,7 +12,7 @@ import pytest
 from support.nodes import NodeProcess, until
 from support.releases import PREVIOUS, RELEASES, ReleasedNode, ask
 
-pytestmark = [pytest.mark.e2e, pytest.mark.server]
+pytestmark = [pytest.mark.e2e]
 
 YEARLY = {"schedule": "0 3 1 1 *", "timezone": "Europe/Stockholm", "exclude": ["2031-12-24"]}
 TRUE = {"kind": "command", "argv": ["true"]}

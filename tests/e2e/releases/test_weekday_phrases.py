@@ -112,7 +112,6 @@ def test_each_month_has_its_runs_once(name, databases, tmp_path):
         assert not verified.findings
 
 
-@pytest.mark.server
 def test_a_starting_node_corrects_stored_jobs_and_new_ones(tmp_path):
     old = ReleasedNode(VERSION_1_4, tmp_path / "node")
     old.commands(f"job create stored --schedule '{FIRST}' -- true")

@@ -22,6 +22,8 @@ from support.asgi import AsgiClient
 from support.effort import EFFORT
 from support.offline.loopback_only import python_path
 
+pytestmark = pytest.mark.system
+
 HERE = Path(__file__).parent / "fuzz"
 EXAMPLES = os.environ.get("FUZZ_EXAMPLES", str(3 * EFFORT))
 SEED = os.environ.get("FUZZ_SEED", "1")

@@ -18,7 +18,7 @@ from support.long_texts import api_inputs, judge, page_inputs, syntax
 from support.long_texts.site import MAX_BODY, Site
 from support.long_texts.syntax import Filling
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.system]
 
 IS_DEEP = EFFORT > 1
 MEDIUM = 100_000

@@ -40,6 +40,7 @@ def home(tmp_path):
 
 
 @pytest.mark.parametrize("closed", [">&-", "2>&-", "<&-", "<&- >&- 2>&-"])
+@pytest.mark.system
 def test_closed_streams_harm_neither_command_nor_database(home, closed):
     done = sh(home, f"everbell job create j --every 1h -- true {closed}")
     assert done.returncode == 0, done.stderr

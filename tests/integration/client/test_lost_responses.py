@@ -71,7 +71,10 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield node
 
 
-@pytest.fixture(scope="module", params=["sync", "async", "javascript"])
+@pytest.fixture(
+    scope="module",
+    params=["sync", "async", pytest.param("javascript", marks=pytest.mark.requires("node"))],
+)
 def caller(request: pytest.FixtureRequest, own_node: NodeProcess) -> Iterator[Caller]:
     key = own_node.headers["x-api-key"]
     secret = own_node.headers["x-secret-key"]
@@ -201,6 +204,7 @@ def test_every_operation_has_a_case() -> None:
 
 
 @pytest.mark.parametrize("operation", CASES)
+@pytest.mark.system
 def test_the_state_changes(own_node: NodeProcess, caller: Caller, operation: str) -> None:
     outcome = lose_response(own_node, caller, operation, dies=False)
     if operation in OTHER_CHANGES:
@@ -219,6 +223,7 @@ def test_the_state_changes(own_node: NodeProcess, caller: Caller, operation: str
 
 
 @pytest.mark.parametrize("operation", CASES)
+@pytest.mark.system
 def test_the_server_dies(own_node: NodeProcess, caller: Caller, operation: str) -> None:
     outcome = lose_response(own_node, caller, operation, dies=True)
     if operation in OTHER_CHANGES:

@@ -47,6 +47,7 @@ def project(**scheduled_jobs):
 
 
 @pytest.mark.usefixtures("wrapped")
+@pytest.mark.system
 def test_wrappers_and_partials_apply_in_each_mode():
     app = project(safe={"function": "support.shop.wrapped.safe", "mode": "subprocess"})
     dry = ("wrapped", "wrapped async", "partial", "partial outside", "safe", "rehearsal")
@@ -64,6 +65,7 @@ def test_wrappers_and_partials_apply_in_each_mode():
     assert asyncio.run(results()) == list(expected.values())
 
 
+@pytest.mark.system
 def test_the_same_job_is_stored_alike_in_each_way_and_a_second_deployment_changes_nothing(wrapped):
     from django.conf import settings
 

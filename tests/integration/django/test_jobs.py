@@ -280,6 +280,7 @@ def test_the_whole_command_line_works_on_the_projects_jobs(capfd):
     assert "refund" in capfd.readouterr().out
 
 
+@pytest.mark.system
 def test_new_jobs_and_tasks_wait_between_migrate_and_the_restart(monkeypatch):
     """The module's runner has the old code, and this process the new."""
     from everbell.django.client import connect

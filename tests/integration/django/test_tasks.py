@@ -483,6 +483,7 @@ def test_a_check_explains_that_the_backend_needs_the_application(tasks, monkeypa
     assert [one.id for one in tasks.add.get_backend().check()] == ["everbell.E004"]
 
 
+@pytest.mark.system
 def test_a_task_of_an_unknown_backend_waits_and_the_runner_continues(tasks, runner, caplog):
     """As after a deployment that renames a backend."""
     with transaction.atomic():

@@ -9,7 +9,7 @@ import pytest
 
 from support.offline.loopback_only import python_path
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 SETTINGS = """
 SECRET_KEY = "for-tests-only"

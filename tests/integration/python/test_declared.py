@@ -169,6 +169,7 @@ async def ended(job, **parameters):
     return run, await handle.result() if run.state == "succeeded" else None
 
 
+@pytest.mark.system
 async def test_a_subprocess_runs_the_declared_callable_or_fails(library, program, caplog):
     app = importlib.import_module("declared_program").app
     app.settings |= program().settings
@@ -218,6 +219,7 @@ def test_the_kit_refuses_what_a_node_refuses(library, program):
         assert "wouldn't give the callable" in time.run_now(job).error
 
 
+@pytest.mark.system
 async def test_a_function_ends_the_same_way_in_each_mode(library, program):
     app = program()
     ways = [(library.end, mode) for mode in ("thread", "inline", "subprocess")]
@@ -285,6 +287,7 @@ async def test_a_stored_job_keeps_its_zone_and_an_operators_choice(program, capl
     assert "stays enabled, although its code says enabled=False" in caplog.text
 
 
+@pytest.mark.system
 def test_a_script_runs_no_other_callable_than_the_declared_one(library, tmp_path):
     (tmp_path / "declared_factory.py").write_text(FACTORY)
     (tmp_path / "script.py").write_text(SCRIPT)

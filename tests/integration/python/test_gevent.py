@@ -92,6 +92,7 @@ except BaseException:
 @pytest.mark.parametrize(
     "story", ["job_beside_blocking_view", "view_beside_blocking_job", "view_that_ends_during_a_job"]
 )
+@pytest.mark.system
 def test_the_node_and_an_async_view_do_not_disturb_each_other(story, tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
     command = [sys.executable, "shop.py", story]

@@ -203,6 +203,7 @@ SECRET = "tok-4f9a8c1e77"
 
 
 @pytest.mark.slow
+@pytest.mark.system
 def test_a_program_with_sentry_and_other_log_libraries(tmp_path):
     """The program takes seconds to run, so all these checks share one run of it."""
     report = run_program(tmp_path)

@@ -183,6 +183,7 @@ def test_sentry_gets_the_requests_of_functions_but_not_of_the_node(
 
 
 @pytest.mark.slow
+@pytest.mark.system
 def test_opentelemetry_gets_the_requests_of_functions_but_not_of_the_node(tmp_path, target):
     (tmp_path / "sitecustomize.py").write_text(OPENTELEMETRY)
     exported = exported_by("sitecustomize", tmp_path, target)

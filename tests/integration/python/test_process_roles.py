@@ -41,6 +41,7 @@ def url(sqlite_file):
 
 
 @pytest.mark.parametrize("option", ["", "--preload"])
+@pytest.mark.system
 def test_the_worker_of_gunicorn_is_a_node_and_its_master_never(option, home, url):
     command = "gunicorn --bind 127.0.0.1:{port} shop:web " + option
     with WebServer(command, home, url) as server:

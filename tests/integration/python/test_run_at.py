@@ -9,6 +9,7 @@ from everbell.domain.errors import ValidationError
 from everbell.testing.kit import freeze
 
 
+@pytest.mark.system
 def test_calls_arrive_at_their_times_with_their_arguments():
     app = Everbell("shop", timezone="Europe/Berlin")
 

@@ -55,6 +55,7 @@ def assert_verified(time):
     assert not found.unexplained, found.findings
 
 
+@pytest.mark.system
 def test_a_year_with_an_outage_and_a_new_calendar_has_twelve_runs():
     app = program(**PAYDAY, misfire={"policy": "latest", "window": "7d"})
     with freeze(app, "2027-01-01T00:00:00Z") as time:
@@ -69,6 +70,7 @@ def test_a_year_with_an_outage_and_a_new_calendar_has_twelve_runs():
         assert [day[3:] for day in days(time)] == "25 25 25 23 25 24 23 25 24 25 25 23".split()
 
 
+@pytest.mark.system
 def test_backfill_needs_and_why_use_the_moved_slot():
     app = program(**PAYDAY, misfire="skip")
     app.add(lambda: None, "0 9 25 * *", name="report", needs="pay", **PAYDAY)
@@ -114,6 +116,7 @@ def test_a_slot_that_has_run_stays_where_it_ran(schedule, options, change):
         assert "stayed on 2026-12-24 09:00:00 UTC when the job was changed" in why.verdict.text
 
 
+@pytest.mark.system
 def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
     app = program(**PAYDAY)
     with freeze(app, "2026-11-20T00:00:00Z") as time:

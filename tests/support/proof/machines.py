@@ -19,6 +19,7 @@ from support.nodes import until
 from support.proof.cluster import BUSY_S, Member, Proof
 from support.proof.network import SilentProxy
 from support.proof.record import now_us
+from support.requirements import require
 from support.rqlite_cluster import PROGRAM, election_options
 
 LEASE_S = 5.0
@@ -37,6 +38,7 @@ class Machines(Proof):
     def __init__(
         self, directory: Path, size: int = 3, *, proxied: bool = False, steady: bool = False
     ) -> None:
+        require("rqlite")
         super().__init__(directory, "", lease_s=LEASE_S)
         ports = [free_port() for _ in range(size)]
         self._proxies = [SilentProxy("127.0.0.1", port) for port in ports if proxied]

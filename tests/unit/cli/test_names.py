@@ -51,6 +51,7 @@ EMPTY = [
 
 
 @pytest.mark.parametrize("args", EMPTY, ids=" ".join)
+@pytest.mark.system
 def test_an_empty_name_is_a_usage_error(ready, args):
     cli = ready
     assert cli(*args) == 2, cli.out

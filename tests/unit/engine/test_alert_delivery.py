@@ -26,6 +26,7 @@ from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
 
+@pytest.mark.system
 def test_a_first_failure_is_not_held_back_by_jobs_that_keep_failing_and_recovering():
     async def tell(small):
         to = Receivers(small)
@@ -42,6 +43,7 @@ def test_a_first_failure_is_not_held_back_by_jobs_that_keep_failing_and_recoveri
 
 
 @pytest.mark.parametrize("per_hour", [2, 7, 30])
+@pytest.mark.system
 def test_first_failures_stay_within_the_limit_and_are_all_reported_once(per_hour):
     async def tell(small):
         to = Receivers(small)
@@ -58,6 +60,7 @@ def test_first_failures_stay_within_the_limit_and_are_all_reported_once(per_hour
 
 @pytest.mark.parametrize("addresses", [(MAIL,), (A,), (MAIL, A)])
 @pytest.mark.parametrize("end", ["stays up", "restarts", "is killed"])
+@pytest.mark.system
 def test_works_again_never_overtakes_failed(addresses, end):
     async def tell(small):
         to = Receivers(small)
@@ -267,6 +270,7 @@ def test_a_run_that_is_suddenly_short_is_reported_once(before, then, count):
 
 
 @pytest.mark.parametrize("earlier_us", [0, 1000])
+@pytest.mark.system
 def test_an_event_that_is_stored_late_does_not_pass_for_the_one_that_was_sent(earlier_us):
     async def tell(small):
         receivers, store, clock = Receivers(small), small.store, small.clock

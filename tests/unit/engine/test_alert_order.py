@@ -30,6 +30,7 @@ def test_a_full_mailbox_delays_no_other_recipient():
 
 # With a gap of 600 seconds, the retries of all messages start at the same moment.
 @pytest.mark.parametrize(("gap_s", "failures"), [(45, 8), (600, 3)])
+@pytest.mark.system
 def test_the_mail_of_a_long_outage_arrives_soon_after_it_once_and_in_order(gap_s, failures):
     async def tell(small):
         receivers = Receivers(small)

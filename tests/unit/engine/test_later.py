@@ -170,6 +170,7 @@ def test_parameters_that_the_job_no_longer_takes_are_not_dropped_in_silence():
     ("fields", "cause"),
     [({"run_on": "each"}, "runs on each machine"), ({"limits": ("db",)}, "the shared limit `db`")],
 )
+@pytest.mark.system
 def test_one_that_cannot_start_is_listed_with_the_real_cause(fields, cause):
     async def tell(small):
         small.script["other", "work"] = [(900, DONE)]

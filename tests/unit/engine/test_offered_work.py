@@ -175,6 +175,7 @@ def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost():
 @pytest.mark.parametrize("broken", [False, True])
 @pytest.mark.parametrize("by_hand", [False, True])
 @pytest.mark.slow
+@pytest.mark.system
 def test_work_that_waits_is_shared_by_the_workers_there_are(broken, by_hand):
     """Nobody keeps for its busy workers what another node could start, not even one that comes."""
 

@@ -13,6 +13,7 @@ from support.small_cluster import DONE, FAILED, story
 
 @pytest.mark.parametrize(("scope", "target"), [("job", "a"), ("project", "default"), ("all", None)])
 @pytest.mark.parametrize(("takes_s", "delay_s"), [(0, 10), (10, 0)], ids=["waiting", "running"])
+@pytest.mark.system
 def test_a_retry_waits_for_the_release(scope, target, takes_s, delay_s):
     async def tell(small):
         small.script["a", "work"] = [(takes_s, FAILED), (0, DONE)]

@@ -129,6 +129,7 @@ def spellings(character):
 
 
 @given(st.text("an41u\\%&;+ '\"\né😀", max_size=10), st.data())
+@pytest.mark.system
 def test_spellings_can_be_mixed(middle, data):
     value = f"S{middle}Z"
     choices = [st.sampled_from(list(spellings(character))) for character in value]

@@ -360,6 +360,7 @@ def test_lateness_counts_from_the_release_of_a_hold():
     story(tell)
 
 
+@pytest.mark.system
 def test_requested_runs_that_take_turns_are_late_once():
     async def tell(small):
         it = await Watched(small).create(on=("late",))

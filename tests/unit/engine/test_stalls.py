@@ -50,6 +50,7 @@ async def stalled(small):
     return [one.job.name for one in await stalls(small.store, small.clock.now_us())]
 
 
+@pytest.mark.system
 def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again():
     async def tell(small):
         alert = await make_alert(small)
@@ -78,6 +79,7 @@ def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again():
 
 
 @pytest.mark.parametrize(("usual_s", "wanted"), [(700, []), (5, ["a", "waits"])])
+@pytest.mark.system
 def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(usual_s, wanted):
     async def tell(small):
         small.script["a", "work"] = [(usual_s, DONE), (HOUR, DONE)]
@@ -201,6 +203,7 @@ def test_what_an_older_node_ends_without_a_word_is_reported_and_listed():
     story(tell)
 
 
+@pytest.mark.system
 def test_the_message_about_a_job_that_is_always_replaced_says_so():
     async def tell(small):
         await make_alert(small)

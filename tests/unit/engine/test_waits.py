@@ -119,6 +119,7 @@ def test_restarting_one_of_two_nodes_does_not_extend_the_wait():
         ("2 */2 * * * *", [500], 108),
     ],
 )
+@pytest.mark.system
 def test_changing_the_wait_moves_its_end_for_runs_that_wait(schedule, waits, end_s):
     async def tell(small):
         bill = await pipeline(small, 60, (0, FAILED), schedule=schedule)

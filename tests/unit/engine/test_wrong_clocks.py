@@ -98,6 +98,7 @@ def test_nodes_of_one_machine_live_together_while_only_one_follows_its_clock():
 
 @pytest.mark.parametrize("ntp", [False, True])
 @pytest.mark.parametrize("step_s", [5, 10, 30, 55, 70, 3600])
+@pytest.mark.system
 def test_nodes_that_start_after_a_step_forward_leave_running_nodes_alive(step_s, ntp):
     """The first node keeps its old time for ten minutes, so its lease looks expired."""
 

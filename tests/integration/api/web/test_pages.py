@@ -120,6 +120,7 @@ async def test_the_choice_about_passed_slots_is_never_preselected(world, admin):
         ({"data": '"${secret.NONE}"'}, "data"),
     ],
 )
+@pytest.mark.system
 async def test_a_form_with_an_error_marks_the_field_and_keeps_the_rest(world, admin, typed, field):
     await world.job()
     await admin.open("jobs/new")

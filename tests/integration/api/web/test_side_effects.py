@@ -122,6 +122,7 @@ async def send(world, site, way, job_id, body, field):
 
 @pytest.mark.parametrize("turn", range(min(EFFORT, len(WAYS))))
 @pytest.mark.parametrize(("first", "story"), list(enumerate(("finished", "skipped", "at boot"))))
+@pytest.mark.system
 async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(
     world, site, first, story, turn
 ):

@@ -42,6 +42,7 @@ def stored():
         return dict(db.execute("SELECT name, id FROM jobs"))
 
 
+@pytest.mark.system
 def test_an_export_of_more_jobs_than_a_request_holds_applies(ready, installation, tmp_path):
     jobs = [job(number, enabled=False) for number in range(1001)]
     assert apply(ready, jobs) == 0

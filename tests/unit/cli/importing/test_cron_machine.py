@@ -101,6 +101,7 @@ def test_a_line_with_a_stray_character_is_not_blamed_on_seconds():
     assert error.code == "bad_line"
 
 
+@pytest.mark.system  # it checks more as root
 def test_the_files_of_the_spool_are_the_crontabs_of_their_users(ready):
     spool = Path("spool/cron/crontabs")
     spool.mkdir(parents=True)

@@ -179,6 +179,7 @@ def test_jobs_keep_the_user_of_their_service(ready):
         (DAILY, f"{TRUE}\nRootDirectory=/jail", "RootDirectory"),
     ],
 )
+@pytest.mark.system
 def test_a_bad_timer_stops_the_import_unless_it_is_skipped(ready, timer, service, said):
     units(timer, service)
     units(name="good")
@@ -262,6 +263,7 @@ def test_a_setting_that_can_break_the_job_says_what_will_happen(ready):
         ("ExecCondition=/bin/sh -c 'exit 255'", None, 255, ""),
     ],
 )
+@pytest.mark.requires("systemd-analyze")
 def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
     def run(action):
         argv = action.get("argv") or ["/bin/sh", "-c", action["text"]]
@@ -283,6 +285,7 @@ def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
         ("|/none /etc |/a%%b", "|/none, ConditionPathExists=|/a%%b"),
     ],
 )
+@pytest.mark.requires("systemd-analyze")
 def test_the_check_names_the_conditions_that_are_not_met(ready, paths, unmet):
     units(service="\nConditionPathExists=".join([f"{TRUE}\n[Unit]", *paths.split()]))
     argv = imported(ready)[0]["dump"]["check"]["argv"]

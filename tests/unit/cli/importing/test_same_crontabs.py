@@ -101,6 +101,7 @@ def stored(ways, project):
     ("name", "has_mail", "is_alone"),
     [*((it, True, True) for it in CASES), ("messy", False, False)],
 )
+@pytest.mark.system
 def test_jobs_and_warnings_are_the_same(ways, imported, name, has_mail, is_alone):
     texts, options, typed = CASES[name]
     ways.start_node(is_alone=is_alone)

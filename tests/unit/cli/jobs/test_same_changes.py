@@ -211,6 +211,7 @@ def changes_for(kind, seed):
 
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.system
 def test_each_entrance_stores_the_same_change_or_all_refuse_it(ways, kind, seed):
     for project in ENTRANCES:
         create(ways, project, smallest_job(kind))
@@ -302,6 +303,7 @@ def test_a_first_retry_keeps_the_number_that_applied(ready, setting, kind, expec
 
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.system
 def test_a_form_changes_only_the_edited_field(ways, kind, seed):
     random_job(ways, "form", kind, random.Random(f"{kind} {seed}"), share=0.8)
     before = ways.jobs("form")["j"]
@@ -321,6 +323,7 @@ LISTS = [field for field in LISTS if field not in {"retry.on", "notify.on", "pyt
 
 
 @pytest.mark.parametrize("kind", ["command", "script", "http", "notify"])
+@pytest.mark.system
 def test_an_edited_list_keeps_its_other_items(ways, kind):
     """An empty line at the end makes the form read the text again, as a new item would."""
     common = COMMON_FIELDS if kind == "command" else ()
@@ -354,6 +357,7 @@ def meanings(ways, project):
 
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("entrance", ["command", "api"])
+@pytest.mark.system
 def test_an_export_means_the_same_on_another_server(
     ways, installation, tmp_path, monkeypatch, entrance, seed
 ):

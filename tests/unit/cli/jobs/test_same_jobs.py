@@ -337,6 +337,7 @@ def give(ways, case):
 
 
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.system
 def test_jobs_and_warnings_are_the_same(ways, name):
     case = CASES[name]
     ways.start_node()
@@ -360,6 +361,7 @@ def test_jobs_and_warnings_are_the_same(ways, name):
 
 
 @pytest.mark.parametrize("name", BAD)
+@pytest.mark.system
 def test_errors_are_the_same(ways, name):
     said, page = give(ways, BAD[name])
     [problem] = said.pop("api")["errors"]

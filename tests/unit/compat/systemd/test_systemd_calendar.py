@@ -66,14 +66,17 @@ def compare(expressions, base, zone):
     ("base", "zone"),
     [("2027-01-01 00:00:00", "UTC"), ("2027-03-27 23:10:00", "Europe/Berlin")],
 )
+@pytest.mark.requires("systemd-analyze")
 def test_written_expressions_agree_with_systemd(base, zone):
     compare(re.split(r"[|\n]", WRITTEN), base, zone)
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_a_fixed_time_in_the_repeated_hour_runs_once_as_in_systemd():
     compare(["02:30", "2,3:15,45", "1..4:00"], "2027-10-30 23:10:00", "Europe/Berlin")
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_random_expressions_agree_with_systemd():
     chance = random.Random(1)
 
@@ -98,6 +101,7 @@ def test_random_expressions_agree_with_systemd():
     "text",
     ["Sat..Mon", "*/5:00", "24:00", "*-*~29", "5", "5..1:0", "Sun daily", "*:0/0", "1-1-1-1"],
 )
+@pytest.mark.requires("systemd-analyze")
 def test_what_systemd_refuses_is_refused(text):
     assert "Normalized" not in analyze("calendar", text)
     with pytest.raises(NotImported, match="OnCalendar="):
@@ -120,6 +124,7 @@ def test_schedules_are_as_short_and_few_as_people_would_write_them(expressions, 
     assert [it.schedule for it in translate(expressions, "UTC")] == schedules
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_time_spans_agree_with_systemd():
     spans = ["90", "1h 30min", "2h30m", "1.5 days", "1w", "1M", "1y", "500ms", "5 m 3 s"]
     found = re.findall(r"s: (\d+)", analyze("timespan", *spans))

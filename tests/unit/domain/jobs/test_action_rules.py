@@ -98,6 +98,7 @@ def test_bad_urls_are_refused_with_a_hint(url):
 
 
 @given(st.text(max_size=40))
+@pytest.mark.system
 def test_nothing_but_a_validation_error_comes_out(tail):
     try:
         target = read_url("http://" + tail)

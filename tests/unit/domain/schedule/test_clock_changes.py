@@ -102,6 +102,7 @@ def test_one_shot_in_a_gap_and_in_an_overlap():
 
 @pytest.mark.parametrize(("tz", "day"), reference.NIGHTS)
 @pytest.mark.slow
+@pytest.mark.system
 def test_every_night_equals_the_minute_by_minute_reference(tz, day):
     rng = random.Random(f"{tz} {day}")
     for _ in range(12 * EFFORT):

@@ -75,6 +75,7 @@ def test_working_days_of_a_month_are_those_of_numpy(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("way", "roll"), [("next", "forward"), ("previous", "backward")])
+@pytest.mark.system
 def test_moved_days_are_those_of_numpy(seed, way, roll):
     rng = random.Random(seed)
     (exclude, off), days = calendar(rng), rng.choice([(1,), (25,), (1, 2, 31), (14, 15, 16)])

@@ -16,6 +16,8 @@ from support import releases
 from support.effort import EFFORT
 from support.real_shells import Shells
 
+pytestmark = pytest.mark.requires("dash")
+
 ARGUMENTS = ("bait", "--dry run")
 """A shell that takes the first one for a program would find it."""
 WORDS = [

@@ -39,6 +39,7 @@ async def test_a_restricted_node_prefers_the_local_port(
 @pytest.mark.parametrize(
     ("sets_sender", "sender"), [(False, "server1@example.com"), (True, "a@example.com")]
 )
+@pytest.mark.requires("msmtp")
 async def test_msmtp_sends_with_its_own_sender_and_aliases(
     tmp_path, monkeypatch, sets_sender, sender
 ):
