@@ -32,9 +32,8 @@ def requirements_of(item: pytest.Function) -> list[str]:
     names = [name for marker in item.iter_markers("requires") for name in marker.args]
     # A parameter can name a fixture for `getfixturevalue`.
     parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    for fixture in (*item.fixturenames, *parameters):
-        if isinstance(fixture, str) and fixture in FIXTURE_REQUIREMENTS:
-            names.append(FIXTURE_REQUIREMENTS[fixture])
+    fixtures = [*item.fixturenames, *(value for value in parameters if isinstance(value, str))]
+    names += [name for fixture, name in FIXTURE_REQUIREMENTS.items() if fixture in fixtures]
     return names
 
 

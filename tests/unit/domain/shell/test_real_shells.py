@@ -120,6 +120,7 @@ DELIVERING_RELEASES = [
 
 
 @pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
+@pytest.mark.requires("git-history")
 def test_what_a_release_delivered_still_arrives(shells, release):
     chance = random.Random(2)
     commands = random_commands(shells, seed=2, count=300 * EFFORT)
