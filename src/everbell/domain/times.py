@@ -145,17 +145,17 @@ def parse_time(
 def parse_period_end(text: str, now_us: int, zone: tzinfo, start: str = "") -> int:
     """Return the end (us) of a period that looks back. ``start``: its start as typed; "" = none.
 
-    It is read as a past time, except that ``23:59`` is today's, and that a time of day or a weekday
-    is the next one if the last one was before the start. Raises ValueError, as ``parse_time`` does.
+    It is read as a past time, except that ``23:59`` is today's. A weekday, or the second of two
+    times of day, is the next one if the last one was before the start. Raises ValueError.
     """
     last_us = parse_time(text, now_us, zone, past=True)
     if not is_recurring(text):
         return last_us
-    if start and last_us < parse_time(start, now_us, zone, past=True):
-        return parse_time(text, now_us, zone)
     # Two times of day belong together: in the morning, 22:00 to 23:00 is an hour of last night.
     if is_time_of_day(text) and not is_time_of_day(start):
         return parse_time(f"today {text.strip()}", now_us, zone)
+    if start and last_us < parse_time(start, now_us, zone, past=True):
+        return parse_time(text, now_us, zone)
     return last_us
 
 

@@ -28,7 +28,8 @@ async def show_report(visit: Visit) -> Response:
     compared = None
     times = []
     try:
-        to_us = visit.period_end() or visit.times.now_us
+        now_us = visit.times.now_us
+        to_us = min(visit.period_end() or now_us, now_us)
         from_us = visit.instant("from", past=True) or to_us - PERIODS_S[period] * US
         where = RunFilter(from_us=from_us, to_us=to_us, future=None)
         compared = await report.compare(visit.services, visit.actor, where, order, SHOWN)

@@ -148,3 +148,7 @@ async def test_a_search_keeps_the_filter_of_a_link(admin):
 )
 async def test_an_address_that_was_typed(admin, path, expected):
     assert expected in (await admin.open(path)).text
+
+
+async def test_a_report_that_ends_later_today_counts_back_from_now(admin):
+    assert (await admin.open("report?period=hour&to=23:59")).status == 200
