@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
-import subprocess
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from everbell.config.service import SECRETS
+
+if TYPE_CHECKING:
+    from subprocess import CompletedProcess
 
 log = logging.getLogger(__name__)
 
@@ -35,8 +38,10 @@ def is_tracked(path: Path) -> bool:
     return result is not None and bool(result.stdout)
 
 
-def _run_git(command: str, path: Path) -> subprocess.CompletedProcess[bytes] | None:
+def _run_git(command: str, path: Path) -> CompletedProcess[bytes] | None:
     """Run a Git command on a file. None = it is outside a work tree, or Git can't be run."""
+    import subprocess  # most commands never call Git, and start faster without it
+
     try:
         file = path.resolve()
         if not any((directory / ".git").exists() for directory in file.parents):

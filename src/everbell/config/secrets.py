@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from everbell.config import git
 from everbell.config.limited_files import KEYS
 from everbell.config.passwords import without_password
 from everbell.config.service import SECRETS, keep_owner
@@ -262,8 +263,6 @@ def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool =
         with contextlib.suppress(OSError):
             temporary.unlink()
     if is_new and _is_secrets_file(path):
-        from everbell.config import git  # most commands create no secrets, and start faster
-
         git.warn_unless_ignored(path)
 
 
