@@ -19,6 +19,7 @@ import sys
 import tempfile
 from collections import Counter
 from contextlib import ExitStack, suppress
+from itertools import pairwise
 from pathlib import Path
 
 from everbell.telemetry.clock import SystemClock
@@ -28,6 +29,8 @@ SUITE_MARKERS = {"basic": "not system", "system": "system"}
 OTHER_TESTS = """
 `make test-system` runs the other tests: PostgreSQL, Redis, rqlite, the browser, systemd, earlier
 releases, those that need root, and the slow ones. As root, it installs the programs for them."""
+OPTIONS_WITH_VALUE = {"--deselect", "--ignore", "-k"}
+"""Their values can look like paths."""
 WAITING = ("tests/e2e", "tests/docs", "tests/proof", "tests/integration/cli")
 WAITING_WORKERS = "5"
 PROGRESS_S = 15
@@ -107,7 +110,11 @@ def follow(groups: list[Group]) -> None:
 
 def has_paths(words: list[str]) -> bool:
     """Return whether these arguments of pytest name files or folders of tests."""
-    return any(Path(word.partition("::")[0]).exists() for word in words)
+    return any(
+        Path(word.partition("::")[0]).exists()
+        for previous, word in pairwise(["", *words])
+        if previous not in OPTIONS_WITH_VALUE
+    )
 
 
 def run(words: list[str]) -> int:

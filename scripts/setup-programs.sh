@@ -40,7 +40,7 @@ fi
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null 2>&1; then
     echo "warning: tests that need these programs will be skipped:$missing" >&2
-    echo "hint: on Debian and Ubuntu: sudo sh scripts/install-packages.sh$packages" >&2
+    echo "hint: on Debian and Ubuntu: sudo apt-get update && sudo sh scripts/install-packages.sh$packages" >&2
     exit 0
 fi
 apt-get update -qq

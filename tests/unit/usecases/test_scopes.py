@@ -30,7 +30,7 @@ NEEDS = {
         slot_graph.graph_at explain_run.comparison output_lines.end_of_output output_lines.last_line
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
         future_runs.soonest future_runs.starts job_pages.read versions.entries
-        coverage.covered next_runs.in_period shares.of_nodes""",
+        coverage.covered next_runs.in_period shares.of_nodes rhythms.of_next_jobs""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
         lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete

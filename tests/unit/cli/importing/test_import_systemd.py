@@ -329,6 +329,7 @@ def jobs_of(cli, *words):
 
 
 @pytest.mark.parametrize("below", ["", "dump.timer", "timers.target.wants"])
+@pytest.mark.system  # it checks more as root
 def test_a_users_timer_runs_as_that_user_with_their_environment(ready, home, monkeypatch, below):
     directory, account = home("daemon", "ExecStart=/bin/echo %u %h %C %t $TOOLS")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(directory.parents[1]))
@@ -346,12 +347,14 @@ def test_a_users_timer_runs_as_that_user_with_their_environment(ready, home, mon
     ("setting", "said"),
     [("User=root", "can't run as User=root"), ("EnvironmentFile=/etc/shadow", "ermission denied")],
 )
+@pytest.mark.system  # it checks more as root
 def test_a_users_timer_gets_nothing_that_only_root_has(ready, home, setting, said):
     directory, _ = home("daemon", f"{TRUE}\n{setting}")
     assert ready("import", "systemd", str(directory)) == 2
     assert said in ready.err
 
 
+@pytest.mark.system  # it checks more as root
 def test_a_users_timer_never_replaces_that_of_another_account(ready, home):
     units()
     system = jobs_of(ready, "units")["dump"]
