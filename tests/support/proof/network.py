@@ -1,4 +1,4 @@
-"""Connections to a server that can be cut: a proxy that goes silent.
+"""Connections to a server through a proxy, which can delay them, count them, and go silent.
 
 Silence is the worst network failure: nothing is refused, nothing ends, nothing arrives.
 """
@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import functools
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Literal
 
 import psutil
@@ -25,9 +25,14 @@ class SilentProxy:
     A connection that lost a byte never works again, as if a firewall had forgotten it. New
     connections work when ``mode`` is open again. While it is silent, closed connections aren't
     reported. With ``only``, the mode applies just to the connections of that process.
+
+    ``delay_s`` is added to each round trip. ``round_trips`` counts the requests that follow an
+    answer or begin a connection, so requests that are sent without waiting count as one.
     """
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, *, delay_s: float = 0.0) -> None:
+        self.delay_s = delay_s
+        self.round_trips = 0
         self._target = (host, port)
         self.mode: Mode = "open"
         self.only: psutil.Process | None = None
@@ -61,17 +66,36 @@ class SilentProxy:
         def drops(mode: Mode) -> Callable[[], bool]:
             return lambda: self.mode in {"silent", mode} and belongs_to(self.only)
 
-        ways = (self._pass(near, far_out, drops("mute")), self._pass(far, near_out, drops("deaf")))
+        is_answered = True
+
+        async def before_request() -> None:
+            nonlocal is_answered
+            if is_answered:
+                is_answered = False
+                self.round_trips += 1
+                if self.delay_s:
+                    # All of the delay is on this way, because timers have steps of a millisecond.
+                    await asyncio.sleep(self.delay_s)
+
+        async def before_answer() -> None:
+            nonlocal is_answered
+            is_answered = True
+
+        ways = (
+            self._pass(near, far_out, drops("mute"), before_request),
+            self._pass(far, near_out, drops("deaf"), before_answer),
+        )
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.gather(*ways)
         self._open -= {one for one in (near_out, far_out) if one.is_closing()}
 
     async def _pass(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, drops: Callable[[], bool]
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, drops: Callable[[], bool], before_data: Callable[[], Awaitable[None]]
     ) -> None:
         broken = False
         try:
             while data := await reader.read(65536):
+                await before_data()
                 broken = broken or drops()
                 if not broken:
                     writer.write(data)
