@@ -47,7 +47,7 @@ from everbell.engine.late_slots import with_late_runs, with_listed_marks, with_s
 from everbell.engine.missed_slots import report_missed
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
-from everbell.engine.queued_runs import QueuedRuns
+from everbell.engine.queued_runs import NEVER_US, QueuedRuns
 from everbell.engine.run_parts import RunParts
 from everbell.engine.service import Service, until_available
 from everbell.engine.slot_planner import SlotPlanner
@@ -173,6 +173,8 @@ class RunLoop(Service):
         """Whether due work was left after the last pass. A run that ends may make room for it."""
         self._begun_us = 0
         """When the current pass began."""
+        self._first_begun_us = NEVER_US
+        """When the first pass began that reached the database. ``STARTING`` ends at that slot."""
         self._replaced_until_us: dict[RunKey, int] = {}
         """By queued slot, up to which time the policy ``replace`` still has to cancel runs."""
 
@@ -245,7 +247,9 @@ class RunLoop(Service):
         progress = await self._decide(node_id, self._queued.space())
         labels = self._decided.labels
         next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
-        has_overdue_slots = next_us is not None and next_us <= self.clock.now_us()
+        # Not the current time: on a busy node, further slots come due during every pass.
+        self._first_begun_us = min(self._first_begun_us, self._begun_us)
+        has_overdue_slots = next_us is not None and next_us <= self._first_begun_us
         if not (progress.has_stored and has_overdue_slots):
             self._mode = Mode.WORKING
         self._queued.request_full_search()
