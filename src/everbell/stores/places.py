@@ -79,18 +79,27 @@ MAXIMUM = """coalesce(
 _KEEPS_LIMIT = f"""
     {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
 """
+# Not EXISTS: for that, PostgreSQL may read the whole table instead of the index.
+_IS_ANY_RETRY_QUEUED = f"(SELECT min(job_id) FROM runs WHERE {IS_QUEUED_RETRY}) IS NOT NULL"
+# Not a join: with outdated statistics, PostgreSQL would compare every job with every retry. This
+# form visits each job of the limit, so it is skipped in the usual case, without retries.
+_RETRIES_OF_LIMIT = f"""CASE WHEN {_IS_ANY_RETRY_QUEUED} THEN (
+    SELECT CAST(coalesce(sum({_runs_of_job("u.job_id", _KEEPS_LIMIT)}), 0) AS bigint)
+    FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name
+) ELSE 0 END"""
 
 
 def _runs_of_limit(condition: str) -> str:
-    # Not a join: with outdated statistics, PostgreSQL would compare every job with every run.
+    # A join, so that PostgreSQL can start from the active runs if the limit has many jobs.
     return f"""(
-        SELECT CAST(coalesce(sum({_runs_of_job("u.job_id", condition)}), 0) AS bigint)
-        FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name
+        SELECT count(*) FROM job_limits u CROSS JOIN runs r
+        WHERE u.project_id = l.project_id AND u.name = l.name
+        AND r.job_id = u.job_id AND {condition}
     )"""
 
 
 ACTIVE_OF_LIMIT = _runs_of_limit(_IS_ACTIVE)
-TAKEN_OF_LIMIT = f"({ACTIVE_OF_LIMIT} + {_runs_of_limit(_KEEPS_LIMIT)} + {waiting.OF_LIMIT})"
+TAKEN_OF_LIMIT = f"({ACTIVE_OF_LIMIT} + {_RETRIES_OF_LIMIT} + {waiting.OF_LIMIT})"
 """How many places of the limit are taken."""
 
 
@@ -106,6 +115,7 @@ FULL_LIMITS = f"""
         UNION ALL
         -- This part starts from the limits, because an outage can leave very many retries.
         SELECT u.project_id, u.name, {_runs_of_job("u.job_id", _KEEPS_LIMIT)} FROM job_limits u
+        WHERE {_IS_ANY_RETRY_QUEUED}
         UNION ALL
         SELECT used.*, 1 FROM ({waiting.USED_LIMITS}) used
     ) l

@@ -295,3 +295,22 @@ async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_the
         assert job_count <= await job_rows_read() - before <= reads_max * job_count
     finally:
         await store.close()
+
+
+async def test_a_claim_does_not_visit_each_job_of_its_limit(url: str, con: Any) -> None:
+    job_count = 1000
+    store = await PostgresStore.open(url, connections=1)
+
+    async def scans_of_runs() -> int:
+        await execute(store, "SELECT pg_stat_force_next_flush()")
+        query = "SELECT seq_scan + idx_scan FROM pg_stat_user_tables WHERE relname = $1"
+        return await con.fetchval(query, "runs")
+
+    try:
+        await add_blocked(store, CAUSES["limit_that_fills"], job_count, 50)
+        await execute(store, "ANALYZE jobs, runs, job_limits")
+        before = await scans_of_runs()
+        assert len(await store.take_queued("n1", NOW, 50)) == 1
+        assert await scans_of_runs() - before < job_count
+    finally:
+        await store.close()

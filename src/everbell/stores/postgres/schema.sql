@@ -575,6 +575,7 @@ DECLARE
     -- The test message of an alert doesn't wait for the alert's other messages.
     is_test boolean := p_job.line = 1 AND p_run.cause = 'manual' AND p_run.parent = ''
         AND p_run.input IS NULL;
+    counts_retries boolean;
 BEGIN
     IF p_job.max_active IS NOT NULL AND NOT is_test THEN
         IF p_job.max_active <= (SELECT count(*) FROM runs r
@@ -595,6 +596,9 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
+    -- Not EXISTS, which may read the whole table instead of the index.
+    counts_retries := is_first AND (SELECT min(r.job_id) FROM runs r
+        WHERE r.state = 'queued' AND r.attempt > 1) IS NOT NULL;
     RETURN NOT EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = p_job.id
         AND coalesce((SELECT m.most FROM limits m WHERE m.project_id = l.project_id
             AND m.name = l.name), 1)
@@ -606,7 +610,8 @@ BEGIN
         + (SELECT coalesce(sum((SELECT count(*) FROM runs r WHERE r.job_id = u.job_id
                 AND r.state = 'queued' AND r.attempt > 1
                 AND (SELECT may_start_3(j, r) FROM jobs j WHERE j.id = r.job_id))), 0)
-            FROM job_limits u WHERE is_first AND u.project_id = l.project_id AND u.name = l.name)
+            FROM job_limits u
+            WHERE counts_retries AND u.project_id = l.project_id AND u.name = l.name)
         + (SELECT count(*) FROM lingering g
             JOIN lingering_limits k USING (slot_us, job_id, trigger_id, attempt)
             WHERE g.project_id = l.project_id AND k.name = l.name
