@@ -35,6 +35,9 @@ log = logging.getLogger(__name__)
 
 BATCH_MAX = 1000
 """The most starts, or results, in one write."""
+OUTPUT_BYTES_MAX = 2 * 1024 * 1024
+"""A write of output ends with the chunk that reaches this size. That takes two seconds at
+10 Mbit/s. A write that is too large for the database's timeout would fail at every repeat."""
 LOCKED_S = 0.05
 """First pause before retrying a result whose run or job is locked by another process."""
 LOCKED_MAX_S = 0.5
@@ -202,10 +205,11 @@ class Finisher(Service):
         return IDLE_S
 
     async def _store_output(self) -> None:
-        chunks = self._chunks[:]  # a copy: the queue may grow during the write
-        await self._writer.append_output(chunks)
-        del self._chunks[: len(chunks)]
-        self._stored_chunks += len(chunks)
+        """Store the output so far. What arrives meanwhile waits for the next step."""
+        for batch in _output_batches(self._chunks):
+            await self._writer.append_output(batch)
+            del self._chunks[: len(batch)]
+            self._stored_chunks += len(batch)
 
     async def _retry_locked(self) -> None:
         await self._store_ends(self._locked, len(self._locked))
@@ -275,6 +279,19 @@ class Finisher(Service):
             self._flushes.popleft()
             if not oldest.waiter.done():  # its caller may have been cancelled
                 oldest.waiter.set_result(None)
+
+
+def _output_batches(chunks: Iterable[OutputChunk]) -> list[list[OutputChunk]]:
+    """Split output into writes of about ``OUTPUT_BYTES_MAX``, in its order."""
+    batches: list[list[OutputChunk]] = []
+    free_bytes = 0
+    for chunk in chunks:
+        if free_bytes <= 0:
+            batches.append([])
+            free_bytes = OUTPUT_BYTES_MAX
+        batches[-1].append(chunk)
+        free_bytes -= len(chunk.data)
+    return batches
 
 
 def _clamp_times(finish: Finish, now_us: int) -> Finish:

@@ -11,7 +11,7 @@ from everbell.domain.job import US
 from everbell.domain.run import NewRun, RunKey
 from everbell.engine.finisher import Finisher
 from everbell.engine.loads import Loads
-from everbell.ports.store import Finish, Verdict
+from everbell.ports.store import Finish, OutputChunk, Verdict
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
@@ -150,6 +150,35 @@ def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
     virtually(story())
 
 
+def test_a_burst_of_output_is_stored_over_a_slow_link():
+    bytes_per_s = 10_000_000 / 8
+    timeout_s = 10
+    data = bytes(64 * 1024)
+    burst = [OutputChunk(end(0).run.key, 1, n * len(data), "out", 0, data) for n in range(640)]
+    stored = []
+
+    async def append_output(chunks):
+        needed_s = sum(len(chunk.data) for chunk in chunks) / bytes_per_s
+        await passes(min(needed_s, timeout_s))
+        if needed_s > timeout_s:
+            message = "timed out"
+            raise StoreUnknownOutcome(message)
+        stored.extend(chunk.offset for chunk in chunks)
+
+    async def story():
+        store = FakeStore()
+        store.append_output = append_output
+        one = finisher(store)
+        one.output(burst)
+        one.finish(end(0), lambda _: None)
+        await passes(60)
+        await one.stop()
+        return store.finished
+
+    assert len(virtually(story())) == 1
+    assert stored == [chunk.offset for chunk in burst]
+
+
 def test_a_result_is_never_stored_before_its_output():
     async def story():
         store, results_before_output = FakeStore(), []
@@ -161,7 +190,7 @@ def test_a_result_is_never_stored_before_its_output():
         store.append_output = append_output
         one = finisher(store)
         for number in range(2):
-            one.output([Mock()])
+            one.output([Mock(data=b"x")])
             one.finish(end(number), lambda _: None)
             await passes(0.05)
         await one.flush()
