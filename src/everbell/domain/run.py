@@ -209,3 +209,9 @@ class Settlement(Record, frozen=True):
     failures: Literal["reset", "count", "keep"] = "keep"
     park_after: int = 0
     listing: Listing = "no"
+
+
+def unknown_run(key: RunKey) -> NotFoundError:
+    """Return the error for a run that the ledger doesn't have."""
+    hint = "it may be older than what is kept; see `run list`"
+    return NotFoundError(f"no run {key.id!r}", hint=hint)

@@ -48,7 +48,7 @@ from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 from everbell.ports.observer import LOG_HIDES
-from everbell.ports.store import Finish, NewRun, OutputChunk
+from everbell.ports.store import Finish, NewRun, OutputChunk, Store
 
 RESUMED_MAX = 20
 """The database answers many attempts at once. Only this many continue in one turn of the event
@@ -60,10 +60,11 @@ CHECK_AGAIN_S = 0.1
 class AttemptRunner:
     """Runs the attempts of one node. The state of each is in its ``Attempt``."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: Clock,
         *,
+        store: Store,
         dependencies: NodeDependencies,
         settings: Settings,
         catalog: Catalog,
@@ -73,7 +74,7 @@ class AttemptRunner:
         labels: tuple[str, ...],
     ) -> None:
         self._clock = clock
-        self._store = dependencies.store
+        self._store = store
         self._catalog = catalog
         self._finisher = finisher
         self._executors = dependencies.executors
@@ -83,7 +84,7 @@ class AttemptRunner:
         self._overrun_s = settings.execution.kill_grace + OVERRUN_GRACE_S
         defaults = job_defaults(settings)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
-        self._preparation = Preparation(dependencies.store, keys, defaults)
+        self._preparation = Preparation(store, keys, defaults)
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
         self._events = events

@@ -48,6 +48,7 @@ class Attempt:
         "cancel",
         "deadline_s",
         "has_begun",
+        "has_ended",
         "has_unstored_wait",
         "is_marked",
         "is_overrun",
@@ -74,6 +75,7 @@ class Attempt:
         self.task: asyncio.Task[None] | None = None
         # How far it has come. The run loop, ``AttemptRunner`` and the reporter set these.
         self.has_begun = False
+        self.has_ended = False
         self.started_us: int | None = None
         self.is_marked = False
         self.has_unstored_wait = False
@@ -89,7 +91,7 @@ class Attempt:
     @property
     def only_waits(self) -> bool:
         """Whether nothing runs here, so the attempt needs no permit and any node can continue."""
-        return self.permit is None
+        return self.permit is None and not self.has_ended
 
     @property
     def is_dropped(self) -> bool:

@@ -10,7 +10,6 @@ take no work. Its missed slots are expected then, so they cause no message.
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Iterable, Sequence
 from itertools import chain
@@ -19,6 +18,8 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells
+from everbell.core.batching import batching, together
+from everbell.core.health.ends import Ends
 from everbell.core.health.health import Examiner
 from everbell.core.health.records import keep_in_view
 from everbell.domain.alerts.alerts import AlertEvent, reports
@@ -61,6 +62,7 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
     if not job_ids:
         return
 
+    store = batching(store)
     examiner = Examiner(store, now_us)
     to_remember: list[_Gap] = []
     to_report: list[_Gap] = []
@@ -78,8 +80,9 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
         if not gap.is_drained and any(reports(alert, job) for alert in alerts):
             to_report.append(gap)
 
-    await asyncio.gather(*[_remember(store, clock, gap) for gap in to_remember])
-    by_job = await asyncio.gather(*[_messages(store, clock, gap, alerts) for gap in to_report])
+    await together(_remember(store, clock, gap) for gap in to_remember)
+    ends = Ends(store)
+    by_job = await together(_messages(store, clock, gap, alerts, ends) for gap in to_report)
     await enqueue(store, clock, chain.from_iterable(by_job))
 
 
@@ -130,7 +133,9 @@ async def _remember(store: Store, clock: Clock, gap: _Gap) -> None:
     await keep_in_view(store, job.id, with_missed_runs)
 
 
-async def _messages(store: Store, clock: Clock, gap: _Gap, alerts: Sequence[Job]) -> list[NewRun]:
+async def _messages(
+    store: Store, clock: Clock, gap: _Gap, alerts: Sequence[Job], ends: Ends
+) -> list[NewRun]:
     """Return the messages of the alerts that haven't reported the job since the first slot."""
     job = gap.job
     now_us = clock.now_us()
@@ -142,7 +147,7 @@ async def _messages(store: Store, clock: Clock, gap: _Gap, alerts: Sequence[Job]
     event = AlertEvent(
         on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=slot_count
     )
-    spells = await Spells.read(store, job, now_us)
+    spells = await Spells.read(store, job, now_us, ends=ends)
     message_runs: list[NewRun] = []
     for alert in alerts:
         if reports(alert, job) and await spells.on_missed(alert, run_id, from_us, until_us):

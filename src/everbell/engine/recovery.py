@@ -16,6 +16,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from everbell.core.batching import together
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.settle import Defaults, has_only_waited, is_retry_ahead, recover
 from everbell.domain.database.stored import is_readable
@@ -212,16 +213,18 @@ class Recovery(Service):
         """Return a verdict for each run, and note the runs that ``_end_cancelled`` has to end."""
         formats = {node.id: node.format for node in await self._store.list_nodes()}
         forgotten_keys = {run.key for run in forgotten}
-        verdicts = []
-        for run in runs:
-            job = jobs.get(run.key.job_id)
-            node_format = formats.get(run.node, 0)
-            # The database has lost the end of a forgotten run, so it may have lost the start.
-            may_lack_start = run.key in forgotten_keys
-            verdict = await self._verdict(
-                run, job, node_format, now_us, may_lack_start=may_lack_start
+        verdicts = await together(
+            self._verdict(
+                run,
+                jobs.get(run.key.job_id),
+                formats.get(run.node, 0),
+                now_us,
+                # The database has lost the end of a forgotten run, so it may have lost the start.
+                may_lack_start=run.key in forgotten_keys,
             )
-            verdicts.append(verdict)
+            for run in runs
+        )
+        for run in runs:
             if run.cancel_requested and run.due_us > now_us:
                 self._cancelled.add(run.key)
         return verdicts

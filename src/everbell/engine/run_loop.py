@@ -61,6 +61,9 @@ ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
 """A share without shards. Only the jobs that are bound to machines are in every share."""
 REPLACED_MAX = 1000
 """How many runs of a job one pass reads to replace them. The next pass continues."""
+ATTEMPTS_MAX = 5000
+"""With more attempts on the node, those that have ended keep their permits until their successors
+are found. So a node doesn't start runs faster than it can finish them."""
 
 
 class Mode(Enum):
@@ -551,11 +554,13 @@ class RunLoop(Service):
         now_us = self.clock.now_us()
         run = attempt.run
         settlement = self._attempts.settle(attempt, outcome, job, now_us)
+        self._attempts.store_output(attempt, last=True)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
         if is_followed and job is not None and self._successors.may_follow(run, job, settlement):
             find_successors = until_available(self.clock, run, self._successors.find)
             started_run = replace(run, started_us=outcome.started_us or attempt.started_us)
+            self._make_room(attempt)
             with self._finisher.expecting(run):
                 then = await find_successors(
                     started_run, job, settlement, now_us, attempt.sink.total_bytes
@@ -563,10 +568,16 @@ class RunLoop(Service):
             if attempt.stop_reason == "fenced":
                 return
         attempt.end_trace(settlement.state, outcome.error, self.clock)
-        self._attempts.store_output(attempt, last=True)
         finish = self._attempts.result(attempt, outcome, settlement, then, now_us)
         self._inflight.move(attempt.local, "ending")
         self._finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
+
+    def _make_room(self, attempt: Attempt) -> None:
+        """Let another run start while an attempt that has ended waits for its successors."""
+        attempt.has_ended = True
+        if len(self._inflight.running) <= ATTEMPTS_MAX:
+            self._inflight.release(attempt)
+            self._start_soon()
 
     def _on_stored(self, local: LocalRun, finish: Finish, answer: Finished) -> None:
         """Continue after the database has stored, or refused, the result of an attempt."""

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from everbell.config.schema import Settings
+from everbell.core.batching import batching
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
@@ -48,6 +49,8 @@ class RunParts:
         wake_loop: Callable[[], None],
     ) -> None:
         store = dependencies.store
+        # The queries that each run makes must not delay those of the node's loops.
+        store_for_runs = batching(store)
 
         # Jobs.
         self.earlier_jobs = EarlierJobs(store)
@@ -67,7 +70,7 @@ class RunParts:
         # Results, and what follows from them.
         self.loads = Loads(clock)
         self.finisher = Finisher(clock, store, self.loads, dependencies.observer)
-        self.successors = Successors(clock, store)
+        self.successors = Successors(clock, store_for_runs)
         self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
 
         # Claimed runs.
@@ -88,6 +91,7 @@ class RunParts:
         self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
         self.attempts = AttemptRunner(
             clock,
+            store=store_for_runs,
             dependencies=dependencies,
             settings=settings,
             catalog=self.catalog,

@@ -9,6 +9,9 @@ A *spell* is what one alert has reported about a job since the job last worked.
 
 A job's *health record* names runs that the health checks must read, although they may not be among
 the job's latest runs. ``find`` also adds runs to that record.
+
+The rules here are written for one run. Runs that end together share each of their queries, through
+``core.batching``. A success is first *screened*, which shows for most that there is no news.
 """
 
 from __future__ import annotations
@@ -16,16 +19,18 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
-from everbell.core.health.durations import ShortRuns
+from everbell.core.batching import Batches, batching
+from everbell.core.health.durations import ShortRuns, Success
 from everbell.core.health.ends import Ends
 from everbell.core.health.records import read_record
 from everbell.core.pipelines.chains import followers
-from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
+from everbell.domain.alerts.alerts import AlertEvent, has_event, is_late, output_event, reports
 from everbell.domain.health.health import OVERDUE_US
 from everbell.domain.job import AlertOn, Job, Record
 from everbell.domain.jobs.kinds import kind_of
@@ -37,6 +42,9 @@ from everbell.ports.store import Store
 
 CACHED_S = 5.0
 """How long alerts are cached for successful runs. After a failed run, they are read."""
+FAILURES_MAX = 250
+"""How many failures of a project are judged at once. They advance in step, so with more, the first
+message would be later. With fewer, each query would serve fewer runs."""
 
 
 class _End(Record, frozen=True, kw_only=True):
@@ -47,6 +55,15 @@ class _End(Record, frozen=True, kw_only=True):
     settlement: Settlement
     at_us: int
     output_bytes: int
+    alerts: Sequence[Job]
+    """The alerts that report about the job."""
+
+
+class _Screening(Record, frozen=True, kw_only=True):
+    """What a job's past says about a success."""
+
+    may_end_problem: bool
+    is_short: bool
 
 
 class Successors(Service):
@@ -59,9 +76,13 @@ class Successors(Service):
 
     def __init__(self, clock: Clock, store: Store) -> None:
         super().__init__(clock)
-        self._store = store
-        self._health = Ends(store)
-        self._short_runs = ShortRuns(store)
+        self._store = batching(store)
+        self._health = Ends(self._store)
+        self._short_runs = ShortRuns(self._store)
+        self._screenings = Batches(self._screen)
+        self._alert_reads = Batches(self._read_alerts)
+        self._failure_turns = WeakValueDictionary[int, asyncio.Semaphore]()
+        """By project, while it has failures to judge."""
         self._alerts: dict[int, list[Job]] = {}
         """The cache: the alerts of each project that has any. It expires at ``_read_again_s``."""
         self._read_again_s = -math.inf
@@ -119,11 +140,44 @@ class Successors(Service):
         alerts = [alert for alert in project_alerts if reports(alert, job)]
         if not alerts:
             return then
-        end = _End(run=run, job=job, settlement=settlement, at_us=now_us, output_bytes=output_bytes)
-        return (*then, *await self._messages(end, alerts))
+        end = _End(
+            run=run,
+            job=job,
+            settlement=settlement,
+            at_us=now_us,
+            output_bytes=output_bytes,
+            alerts=alerts,
+        )
+        if state == "succeeded":
+            return (*then, *await self._messages_about_success(end))
+        if state not in FAILED:
+            return (*then, *await self._messages(end, is_short=False))
+        async with self._failure_turns.setdefault(job.project_id, asyncio.Semaphore(FAILURES_MAX)):
+            return (*then, *await self._messages(end, is_short=False))
 
-    async def _messages(self, end: _End, alerts: Sequence[Job]) -> list[NewRun]:
-        """Return the messages that these alerts send about the end of a run."""
+    async def _messages_about_success(self, end: _End) -> list[NewRun]:
+        screening = await self._screenings.ask(end)
+        may_have_news = (
+            screening.may_end_problem
+            or screening.is_short
+            or (end.output_bytes and _is_wanted(end, "output"))
+            or (_is_wanted(end, "late") and is_late(end.run, end.job, end.at_us))
+        )
+        return await self._messages(end, is_short=screening.is_short) if may_have_news else []
+
+    async def _screen(self, ends: list[_End]) -> list[_Screening]:
+        troubled_ids = await self._store.jobs_with_failures_or_spells([end.job.id for end in ends])
+        timed = [Success(end.run, end.job, end.at_us) for end in ends if _is_wanted(end, "short")]
+        short_keys = await self._short_runs.find(timed, self.clock.now_us())
+        return [
+            _Screening(
+                may_end_problem=end.job.id in troubled_ids, is_short=end.run.key in short_keys
+            )
+            for end in ends
+        ]
+
+    async def _messages(self, end: _End, *, is_short: bool) -> list[NewRun]:
+        """Return the messages that the alerts send about the end of a run."""
         # The cached job doesn't have the current number of failures in a row.
         stored_jobs = await self._store.get_jobs([end.job.id])
         if not stored_jobs:
@@ -132,13 +186,10 @@ class Successors(Service):
         state = end.settlement.state
         failures = stored_job.failures + 1 if state in FAILED else stored_job.failures
         spells = await Spells.read(self._store, stored_job, end.at_us, ends=self._health)
-        is_short = False
-        if state == "succeeded" and any(has_event(alert, "short") for alert in alerts):
-            is_short = await self._short_runs.is_short(end.run, end.job, end.at_us)
 
         message_runs: list[NewRun] = []
         why = f"after {end.run.id} {state}"
-        for alert in alerts:
+        for alert in end.alerts:
             event_name, spell_failures = await self._main_event(end, alert, spells)
             event_names: list[AlertOn] = [] if event_name is None else [event_name]
             # "Works again" doesn't show what the run wrote, unlike the message about a failure.
@@ -197,9 +248,13 @@ class Successors(Service):
     async def _alerts_of(self, project_id: int, state: State) -> list[Job]:
         """Return the alerts of a project, from the cache if the run succeeded."""
         if state in FAILED:
-            return await read_alerts(self._store, (project_id,))
+            return await self._alert_reads.ask(project_id)
         await self._refresh()
         return self._alerts.get(project_id, [])
+
+    async def _read_alerts(self, project_ids: list[int]) -> list[list[Job]]:
+        alerts = _by_project(await read_alerts(self._store, tuple(set(project_ids))))
+        return [alerts.get(project_id, []) for project_id in project_ids]
 
     async def _refresh(self) -> None:
         """Read the alerts if the cache has expired; callers share one read."""
@@ -214,10 +269,19 @@ class Successors(Service):
             finally:
                 self._read_ended = None
                 ended.set()
-            self._alerts = {}
-            for alert in alerts:
-                self._alerts.setdefault(alert.project_id, []).append(alert)
+            self._alerts = _by_project(alerts)
             self._read_again_s = self.clock.monotonic() + CACHED_S
+
+
+def _by_project(alerts: Sequence[Job]) -> dict[int, list[Job]]:
+    by_project: dict[int, list[Job]] = {}
+    for alert in alerts:
+        by_project.setdefault(alert.project_id, []).append(alert)
+    return by_project
+
+
+def _is_wanted(end: _End, on: AlertOn) -> bool:
+    return any(has_event(alert, on) for alert in end.alerts)
 
 
 def _is_old(run: Run, now_us: int) -> bool:

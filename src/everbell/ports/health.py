@@ -52,6 +52,10 @@ class HealthStore(Protocol):
         """
         ...
 
+    async def jobs_with_failures_or_spells(self, job_ids: Sequence[int]) -> set[int]:
+        """Return those of these jobs that count failures, or have a value in ``spell_scope``."""
+        ...
+
     async def last_release_us(self, job_id: int, before_us: int) -> int:
         """Return when a hold of a job was last released, up to ``before_us``; 0 = never."""
         ...
@@ -65,8 +69,8 @@ class HealthStore(Protocol):
         """
         ...
 
-    async def add_report(self, report: PendingReport) -> None:
-        """Store a report in place of that of its alert and job, if both still exist."""
+    async def add_report(self, *reports: PendingReport) -> None:
+        """Store each report in place of that of its alert and job, if both still exist."""
         ...
 
     async def pending_reports(

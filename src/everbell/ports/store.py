@@ -46,6 +46,7 @@ from everbell.domain.remembered import Topic
 from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
 from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import PURGE_MAX, AuditStore
+from everbell.ports.bulk import BulkStore
 from everbell.ports.cluster import NO_END_US, ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
 from everbell.ports.job_filter import JobFilter, Page
@@ -591,6 +592,7 @@ class Store(
     AuditStore,
     AnswerStore,
     UnfinishedStore,
+    BulkStore,
     Protocol,
 ):
     """All interfaces of one database."""

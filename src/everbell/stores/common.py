@@ -9,7 +9,9 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import DatabaseOutdated
+from everbell.domain.remembered import Topic
 from everbell.domain.runs.work import FailedCount
+from everbell.ports.bulk import Remembered
 from everbell.stores import (
     answers,
     audit,
@@ -130,10 +132,17 @@ class CommonStore(ABC):
     set_limit = _writes(limits.set_limit)
     delete_limit = _writes(limits.delete_limit)
     list_limits = _reads(limits.list_limits)
-    remember = _writes(remembered.remember)
+    remember_many = _writes(remembered.remember_many)
     revise = _writes(remembered.revise)
+    revise_many = _writes(remembered.revise_many)
     recall = _reads(remembered.recall)
+    recall_many = _reads(remembered.recall_many)
     meta = _writes(remembered.meta)
+
+    async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:
+        """See DefinitionStore."""
+        [earlier] = await self.remember_many([Remembered(scope, key, value, now_us)])
+        return earlier
 
     # --- encrypted values ---
 
@@ -156,7 +165,9 @@ class CommonStore(ABC):
 
     bound_queue = _reads(bound.bound_queue, quick=True)
     get_run = _reads(history.get_run)
+    get_runs = _reads(history.get_runs)
     read_input = _reads(history.read_input)
+    read_inputs = _reads(history.read_inputs)
     attempts = _reads(history.attempts)
     count_runs = _reads(history.count_runs)
     sum_runs = _reads(history.sum_runs)
@@ -183,6 +194,7 @@ class CommonStore(ABC):
     # --- health ---
 
     suspects = _reads(health.suspects)
+    jobs_with_failures_or_spells = _reads(health.jobs_with_failures_or_spells)
     last_release_us = _reads(health.last_release_us)
     add_report = _writes(health.add_report)
     pending_reports = _reads(health.pending_reports)

@@ -41,6 +41,10 @@ class Dialect(NamedTuple):
         matches = f"SELECT * FROM {table} {alias} WHERE {condition} OFFSET 0"
         return f"CROSS JOIN LATERAL ({matches}) {alias}"
 
+    def from_hex(self, text: str) -> str:
+        """Return the bytes that a text has in hexadecimal form: JSON has no type for bytes."""
+        return f"unhex({text})" if self.is_sqlite else f"decode({text}, 'hex')"
+
     def indexed_by(self, index: str) -> str:
         """Return the words after a table's name that make SQLite use an index."""
         return f"INDEXED BY {index}" if self.is_sqlite else ""

@@ -8,21 +8,22 @@ reserved word. The column ``trigger_id`` is a part of the run's key, and is empt
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import get_args
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, get_args
 
 from msgspec.structs import astuple, replace
 
-from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
 from everbell.domain.ledger.sums import RunSums
-from everbell.domain.run import Attempt, Run, RunKey, State
+from everbell.domain.run import Attempt, Run, RunKey, State, unknown_run
 from everbell.domain.runs.run_rules import UNMARKED_US
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import RunFilter
 from everbell.stores import conditions, places, rows
 from everbell.stores.sql import Parameters, Sql
+from everbell.stores.work import GIVEN, KEY_COLUMNS, join_run, keys_json
 
+IS_OF_GIVEN_JOB = "job_id = g.job AND slot_us >= g.first_slot"
 _ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
 # A retry, or a run that was put off on purpose, is measured from its due time instead of its slot.
 _PLANNED_US = (
@@ -121,8 +122,7 @@ async def get_run(sql: Sql, key: RunKey) -> Run:
     """See RunStore.get_run."""
     run = await find_run(sql, key)
     if run is None:
-        message = f"no run {key.id!r}"
-        raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
+        raise unknown_run(key)
     return run
 
 
@@ -130,6 +130,39 @@ async def read_input(sql: Sql, key: RunKey) -> str:
     """See OutputStore.read_input."""
     query = f"SELECT input FROM {sql.dialect.ledger} WHERE {rows.HAS_KEY}"
     return str(await sql.value(query, *astuple(key)) or "")
+
+
+async def get_runs(sql: Sql, keys: Collection[RunKey]) -> dict[RunKey, Run]:
+    """See BulkStore.get_runs."""
+    given = sql.dialect.given(KEY_COLUMNS)
+    query = f"SELECT {rows.RUN_OF_R} FROM {given} {join_run(sql.dialect, GIVEN)}"
+    return {run.key: run for run in map(rows.run, await sql.rows(query, keys_json(keys)))}
+
+
+async def read_inputs(sql: Sql, keys: Collection[RunKey]) -> dict[RunKey, str]:
+    """See BulkStore.read_inputs."""
+    query = f"""
+        SELECT {GIVEN}, r.input FROM {sql.dialect.given(KEY_COLUMNS)} {join_run(sql.dialect, GIVEN)}
+        WHERE r.input <> ''
+    """
+    return {rows.key(row): row[3] for row in await sql.rows(query, keys_json(keys))}
+
+
+def given_jobs(from_us_by_job: Mapping[int, int | None], parameters: Parameters) -> str:
+    """Return the jobs of ``runs_of_jobs`` as the table that ``IS_OF_GIVEN_JOB`` reads."""
+    jobs_json = rows.json_list(
+        (job_id, -rows.MAX_ID if from_us is None else from_us)
+        for job_id, from_us in from_us_by_job.items()
+    )
+    return parameters.dialect.given("job first_slot", parameters.add(jobs_json))
+
+
+def runs_by_job(job_ids: Iterable[int], run_rows: Iterable[Any]) -> dict[int, list[Run]]:
+    """Return the runs in these rows for each job, newest first."""
+    by_job: dict[int, list[Run]] = {job_id: [] for job_id in job_ids}
+    for run in sorted(map(rows.run, run_rows), key=lambda run: run.key, reverse=True):
+        by_job[run.key.job_id].append(run)
+    return by_job
 
 
 async def attempts(sql: Sql, key: RunKey) -> list[Attempt]:

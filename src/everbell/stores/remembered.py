@@ -6,24 +6,90 @@ A value in ``meta`` has only a key, and stays.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Sequence
 
+from everbell.ports.bulk import Recall, Remembered, Revision
+from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql
 
+_ENTRY_COLUMNS = "scope:text key:text hex:text at_us"
+_IS_GIVEN = "r.scope = g.scope AND r.key = g.key"
 
-async def remember(sql: Sql, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:
-    """See DefinitionStore.remember."""
-    read = "SELECT value FROM remembered WHERE scope = $1 AND key = $2"
-    insert = "INSERT INTO remembered VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING"
-    earlier: bytes | None = None
-    if sql.dialect.is_sqlite:
-        # No other writer can get between the two. On rqlite, this order saves a round trip.
-        earlier = await sql.value(read, scope, key)
-        if earlier is None:
-            await sql.execute(insert, scope, key, value, now_us)
-    elif not await sql.change(insert, scope, key, value, now_us):
-        earlier = await sql.value(read, scope, key)
-    return earlier
+
+async def remember_many(sql: Sql, entries: Sequence[Remembered]) -> list[bytes | None]:
+    """See BulkStore.remember_many. It needs a single writer, so PostgreSQL has its own."""
+    stored = await _stored_values(sql, entries)
+    await _store(sql, [entry for entry in entries if (entry.scope, entry.key) not in stored])
+    return [stored.get((entry.scope, entry.key)) for entry in entries]
+
+
+async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
+    """See BulkStore.revise_many."""
+    entries = [revision.new for revision in revisions]
+    # Sorted, so that two nodes lock the same rows in the same order.
+    lock = f"{_values_query(sql)} FOR UPDATE OF r"
+    await sql.lock(lock, _keys_json(sorted(entries)))
+    values = await _stored_values(sql, entries)
+    revised: dict[tuple[str, str], Remembered] = {}
+    answers = []
+    for new, old in revisions:
+        is_unchanged = values.get((new.scope, new.key)) == old
+        if is_unchanged:
+            values[new.scope, new.key] = new.value
+            revised[new.scope, new.key] = new
+        answers.append(is_unchanged)
+    await _store(sql, revised.values())
+    return answers
+
+
+def _values_query(sql: Sql) -> str:
+    """Return the query for the stored values of the keys in ``_keys_json``."""
+    given = sql.dialect.given("scope:text key:text")
+    stored = sql.dialect.lookup("remembered", "r", _IS_GIVEN)
+    return f"SELECT r.scope, r.key, r.value FROM {given} {stored}"
+
+
+def _keys_json(entries: Iterable[Remembered]) -> str:
+    return rows.json_list((entry.scope, entry.key) for entry in entries)
+
+
+async def _stored_values(sql: Sql, entries: Iterable[Remembered]) -> dict[tuple[str, str], bytes]:
+    value_rows = await sql.rows(_values_query(sql), _keys_json(entries))
+    return {(scope, key): value for scope, key, value in value_rows}
+
+
+async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
+    """Insert or replace values."""
+    if not entries:
+        return
+    # Without a WHERE, SQLite would take ON CONFLICT for a part of a join.
+    upsert = f"""
+        INSERT INTO remembered SELECT g.scope, g.key, {sql.dialect.from_hex("g.hex")}, g.at_us
+        FROM {sql.dialect.given(_ENTRY_COLUMNS)} WHERE true
+        ON CONFLICT (scope, key) DO UPDATE SET value = excluded.value, at_us = excluded.at_us
+    """
+    given = ((entry.scope, entry.key, entry.value.hex(), entry.at_us) for entry in entries)
+    await sql.execute(upsert, rows.json_list(given))
+
+
+async def recall_many(sql: Sql, recalls: Sequence[Recall]) -> list[list[Remembered]]:
+    """See BulkStore.recall_many."""
+    dialect = sql.dialect
+    given = dialect.given("item scope:text key:text since")
+    select = f"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
+    is_recent = f"{dialect.unindexed('r.at_us')} >= g.since"
+    query = f"""
+        {select} {dialect.lookup("remembered", "r", "r.scope = g.scope")}
+        WHERE g.key IS NULL AND {is_recent}
+        UNION ALL
+        {select} {dialect.lookup("remembered", "r", _IS_GIVEN)}
+        WHERE {is_recent}
+    """
+    recalls_json = rows.json_list((item, *wanted) for item, wanted in enumerate(recalls))
+    answers: list[list[Remembered]] = [[] for _ in recalls]
+    for item, *entry in await sql.rows(query, recalls_json):
+        answers[item].append(Remembered(*entry))
+    return answers
 
 
 async def recall(

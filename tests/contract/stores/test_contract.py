@@ -55,6 +55,10 @@ class TestFilters(contracts.FiltersContract):
     """See the contract."""
 
 
+class TestBulk(contracts.BulkContract):
+    """See the contract."""
+
+
 class TestCluster(contracts.ClusterContract):
     """See the contract."""
 

@@ -6,6 +6,7 @@ A store is tested with a fixture ``store`` (empty and new) and a subclass of eac
 """
 
 from support.contracts.audit import AuditContract
+from support.contracts.bulk import BulkContract
 from support.contracts.changes import ChangesContract
 from support.contracts.claims import ClaimsContract
 from support.contracts.cluster import ClusterContract
@@ -30,6 +31,7 @@ from support.contracts.work import WorkContract
 
 __all__ = [
     "AuditContract",
+    "BulkContract",
     "ChangesContract",
     "ClaimsContract",
     "ClusterContract",

@@ -22,6 +22,7 @@ from everbell.ports.cluster import NO_END_US
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import OutputChunk, RunFilter
 from everbell.stores.rows import last_slot_us
+from support.memory_store.bulk import MemoryBulk
 from support.memory_store.cluster import MemoryCluster
 from support.memory_store.ledger import MemoryLedger
 from support.memory_store.rewind import MemoryRewind
@@ -36,7 +37,7 @@ def _is_odd(run: Run) -> bool:
     return has_given_up or run.state in {"lost", "missed", "cancelled"}
 
 
-class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
+class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind, MemoryBulk):
     """Implements ``everbell.ports.store.Store`` with dictionaries."""
 
     async def append_output(self, chunks: Sequence[OutputChunk]) -> None:

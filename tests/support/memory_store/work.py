@@ -125,9 +125,10 @@ class MemoryWork(MemoryNeeds):
                 if not key.trigger_id:
                     data.failed[key] = row._replace(is_dismissed=True)
 
-    async def add_report(self, report):
-        if {report.alert_id, report.job_id} <= self._data.jobs.keys():
-            self._data.reports[report.alert_id, report.job_id] = report
+    async def add_report(self, *reports):
+        for report in reports:
+            if {report.alert_id, report.job_id} <= self._data.jobs.keys():
+                self._data.reports[report.alert_id, report.job_id] = report
 
     async def pending_reports(self, alert_id, limit, after=0):
         reports = sorted(self._data.reports.items())

@@ -90,7 +90,11 @@ class SilentProxy:
         self._open -= {one for one in (near_out, far_out) if one.is_closing()}
 
     async def _pass(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, drops: Callable[[], bool], before_data: Callable[[], Awaitable[None]]
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        drops: Callable[[], bool],
+        before_data: Callable[[], Awaitable[None]],
     ) -> None:
         broken = False
         try:

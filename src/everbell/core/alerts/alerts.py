@@ -22,7 +22,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from everbell.core.alerts.periods import choose_period, close_period, is_closed, note_if_urgent
+from everbell.core.alerts.periods import choose_period, counted_names, is_closed, note_if_urgent
 from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import (
@@ -139,8 +139,7 @@ async def _confirm_in_summary(
         await clock.sleep(until_due_us / US)
     elif not await is_closed(store, scope):
         return True
-    summary = await close_period(store, scope, clock.now_us())
-    return any(name_of(other) == name_of(event) for other in summary)
+    return name_of(event) in await counted_names(store, scope, clock.now_us())
 
 
 def _runs_of(alert: Job, period: Period, event: AlertEvent, reason: str) -> tuple[NewRun, ...]:

@@ -97,16 +97,21 @@ async def choose_period(
 
 
 async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
-    """Return the events of a period, which takes no more. The first call decides which count."""
+    """Return the events of a period, which takes no more."""
+    counted = await counted_names(store, scope, now_us)
+    entries = await store.recall([scope])
+    return [decode_event(encoded) for _, name, encoded in entries if name in counted]
+
+
+async def counted_names(store: DefinitionStore, scope: Topic, now_us: int) -> set[str]:
+    """Close a period, and return the names of its events. The first call decides which count."""
     closed_scope = topic("closed", scope)
     # This comes before the events are read. So a node that stores an event and then finds
     # ``is_closed`` false knows that its event will count.
     await store.remember(closed_scope, "begun", b"", now_us)
     names_now = msgpack.encode([name for _, name, _ in await store.recall([scope])])
     names_at_close = await store.remember(closed_scope, "", names_now, now_us)
-    counted = set(msgpack.decode(names_at_close or names_now))
-    entries = await store.recall([scope])
-    return [decode_event(encoded) for _, name, encoded in entries if name in counted]
+    return set(msgpack.decode(names_at_close or names_now))
 
 
 async def is_closed(store: DefinitionStore, scope: Topic) -> bool:

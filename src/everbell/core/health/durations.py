@@ -7,10 +7,13 @@ rule.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import NamedTuple
+
 from everbell.domain.health.long_run import HISTORY, SHORTEST_S, is_short
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.run import PLANNED, Run
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.ports.store import RunFilter, Store
 
 QUICK_US = 300 * US
@@ -31,11 +34,23 @@ async def of_successes(store: Store, run: Run) -> list[float]:
         future=False,
         now_us=run.started_us or run.key.slot_us,
     )
+    return _durations_s(await store.list_runs(where, HISTORY))
+
+
+def _durations_s(successes: Sequence[Run]) -> list[float]:
     return [
         (success.finished_us - success.started_us) / US
-        for success in await store.list_runs(where, HISTORY)
+        for success in successes
         if success.started_us is not None and success.finished_us is not None
     ]
+
+
+class Success(NamedTuple):
+    """A run that has succeeded at ``at_us``, which isn't stored yet."""
+
+    run: Run
+    job: Job
+    at_us: int
 
 
 class ShortRuns:
@@ -46,17 +61,41 @@ class ShortRuns:
         self._quick_job_ids: set[int] = set()
         self._forget_us = 0
 
-    async def is_short(self, run: Run, job: Job, now_us: int) -> bool:
-        """Return whether a success that isn't stored yet is short. Raises StoreError."""
+    async def find(self, successes: Sequence[Success], now_us: int) -> set[RunKey]:
+        """Return the keys of the short runs among these. Raises StoreError."""
         if now_us >= self._forget_us or len(self._quick_job_ids) >= QUICK_MAX:
             self._quick_job_ids = set()
             self._forget_us = now_us + QUICK_US
+        candidates = [success for success in successes if self._may_be_short(success)]
+
+        # Most jobs are quick, and their latest success is enough to show that.
+        slow_job_ids = []
+        latest_s = await self._read([success.job.id for success in candidates], 1, now_us)
+        for job_id, durations_s in latest_s.items():
+            if durations_s and durations_s[0] < SHORTEST_S:
+                self._quick_job_ids.add(job_id)
+            elif durations_s:
+                slow_job_ids.append(job_id)
+
+        history_s = await self._read(slow_job_ids, HISTORY, now_us)
+        short_keys = set()
+        for run, job, at_us in candidates:
+            took_us = (run.finished_us or at_us) - (run.started_us or 0)
+            if is_short(took_us / US, history_s.get(job.id, ())):
+                short_keys.add(run.key)
+        return short_keys
+
+    def _may_be_short(self, success: Success) -> bool:
+        run, job, _ = success
         if job.id in self._quick_job_ids or run.started_us is None:
             return False
-        if kind_of(job.definition.action).runs_elsewhere and run.trigger not in PLANNED:
-            return False  # an unexpected ping is a run that ends as soon as it begins
-        durations_s = await of_successes(self._store, run)
-        if durations_s and durations_s[0] < SHORTEST_S:
-            self._quick_job_ids.add(job.id)
-        took_us = (run.finished_us or now_us) - run.started_us
-        return is_short(took_us / US, durations_s)
+        # An unexpected ping is a run that ends as soon as it begins.
+        return run.trigger in PLANNED or not kind_of(job.definition.action).runs_elsewhere
+
+    async def _read(self, job_ids: list[int], count: int, now_us: int) -> dict[int, list[float]]:
+        """Return the seconds that the last ``count`` successes of each job took."""
+        if not job_ids:
+            return {}
+        where = RunFilter(states=("succeeded",), future=False, now_us=now_us)
+        runs_by_job = await self._store.runs_of_jobs(dict.fromkeys(job_ids), where, count)
+        return {job_id: _durations_s(runs) for job_id, runs in runs_by_job.items()}

@@ -23,11 +23,13 @@ each machine.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from everbell.core.batching import batching, together
 from everbell.core.health.pauses import Pauses
 from everbell.core.health.records import read_record
 from everbell.core.waiting import wait_text
@@ -53,7 +55,7 @@ from everbell.domain.runs.waiting import Lingering
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 
 JUDGED = 1000
-"""Maximum jobs that one search checks; each needs a few queries."""
+"""Maximum jobs that one search checks."""
 RESULTS = 20
 """How many of a job's latest results are always read."""
 ROWS = 700
@@ -91,12 +93,13 @@ class Examiner:
     """
 
     def __init__(self, store: Store, now_us: int, *, read_back: int = READ_BACK) -> None:
-        self._store = store
+        self._store = batching(store)
         self._now_us = now_us
         self._read_back = read_back
-        self._pauses = Pauses(store, now_us)
+        self._pauses = Pauses(self._store, now_us)
         self._lingering: list[Lingering] | None = None
         self._busy_limits_by_project: dict[int, set[str]] = {}
+        self._reading_limits = asyncio.Lock()
 
     # --- searching -------------------------------------------------------------------------------
 
@@ -104,8 +107,7 @@ class Examiner:
         """Return the most pressing problem of each suspect that has one, by the id of its job."""
         jobs, _ = await self.suspects(project_ids)
         most_pressing = {}
-        for job in jobs:
-            problems_of_job = await self.problems(job)
+        for job, problems_of_job in zip(jobs, await self.problems_of(jobs), strict=True):
             if problems_of_job:
                 most_pressing[job.id] = problems_of_job[0]
         return most_pressing
@@ -132,6 +134,14 @@ class Examiner:
             jobs = [by_id[job_id] for job_id in sorted(by_id)]
         next_after = ids[-1] if len(ids) == JUDGED else 0
         return jobs, next_after
+
+    async def problems_of(self, jobs: Sequence[Job]) -> list[list[Problem]]:
+        """Return the ``problems`` of each job. The jobs share their queries."""
+        return await together(self.problems(job) for job in jobs)
+
+    async def facts_of(self, jobs: Sequence[Job]) -> list[Facts]:
+        """Return the ``facts`` of each job. The jobs share their queries."""
+        return await together(self.facts(job) for job in jobs)
 
     # --- one job ---------------------------------------------------------------------------------
 
@@ -321,20 +331,24 @@ class Examiner:
         """Return whether a run within its usual duration uses a shared limit of this job."""
         if not job.definition.limits:
             return False
-        busy_limits = self._busy_limits_by_project.get(job.project_id)
-        if busy_limits is None:
-            busy_limits = await self._read_busy_limits(job.project_id)
-            self._busy_limits_by_project[job.project_id] = busy_limits
+        async with self._reading_limits:
+            busy_limits = self._busy_limits_by_project.get(job.project_id)
+            if busy_limits is None:
+                busy_limits = await self._read_busy_limits(job.project_id)
+                self._busy_limits_by_project[job.project_id] = busy_limits
         return not busy_limits.isdisjoint(job.definition.limits)
 
     async def _read_busy_limits(self, project_id: int) -> set[str]:
         where = RunFilter(project_ids=(project_id,), states=("running",))
         run_by_job = {run.key.job_id: run for run in await self._store.list_runs(where, ROWS)}
+        jobs = [
+            job for job in await self._store.get_jobs(list(run_by_job)) if job.definition.limits
+        ]
+        results_of_jobs = await together(
+            read_results(self._store, job.id, self._now_us) for job in jobs
+        )
         busy_limits: set[str] = set()
-        for job in await self._store.get_jobs(list(run_by_job)):
-            if not job.definition.limits:
-                continue
-            results = await read_results(self._store, job.id, self._now_us)
+        for job, results in zip(jobs, results_of_jobs, strict=True):
             if is_usual([run_by_job[job.id]], results, self._now_us):
                 busy_limits.update(job.definition.limits)
         return busy_limits

@@ -129,8 +129,9 @@ class Pauses:
         """Return when drains of the machines that could run a job have ended."""
         if self._resumes is None:
             agents = {node.name for node in await self.nodes() if node.is_agent}
+            entries = await self._store.recall([topic("resumed")])
             self._resumes = []
-            for _, key, labels in await self._store.recall([topic("resumed")]):
+            for _, key, labels in entries:
                 at_us, _, name = key.partition(" ")  # as `note_resumed` has written it
                 self._resumes.append(_Resume(int(at_us), labels.decode().split(), name in agents))
         return [resume.at_us for resume in self._resumes if resume.concerns(job)]

@@ -48,9 +48,7 @@ async def followers(
     new_runs: list[NewRun] = []
     chains = Chains(store, job.project_id)
     for link in due_links:
-        follower = await find_job(store, job.project_id, link.job)
-        if follower is None:
-            follower = await _renamed_follower(store, job, link)
+        follower = await _follower(store, job, link)
         if follower is None:
             text = "run %s: job %r can't follow %s: it does not exist"
             log.error(text, run.id, link.job, job.name)
@@ -71,6 +69,15 @@ async def followers(
             )
             new_runs.append(new_run)
     return tuple(new_runs)
+
+
+async def _follower(store: Store, job: Job, link: Then) -> Job | None:
+    """Return the job that a link leads to. Runs that end together share the search by name."""
+    for candidate in await store.named_jobs([(job.project_id, link.job)]):
+        if candidate.name == link.job:
+            return candidate
+    follower = await find_job(store, job.project_id, link.job)
+    return follower or await _renamed_follower(store, job, link)
 
 
 async def _renamed_follower(store: Store, job: Job, link: Then) -> Job | None:

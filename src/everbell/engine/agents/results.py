@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.core.attempts.outcomes import result_of, settle_attempt
+from everbell.core.batching import batching, together
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
@@ -65,7 +67,7 @@ class AgentResults:
         on_released: Callable[[], None],
     ) -> None:
         self._clock = clock
-        self._store = dependencies.store
+        self._store = batching(dependencies.store)
         self._writer = ResultWriter(dependencies.store)
         self._observer = dependencies.observer
         self._budget = dependencies.output_budget
@@ -82,21 +84,18 @@ class AgentResults:
 
     async def store(self, reports: Sequence[tuple[Run, Report]], sent_s: float) -> StoredReports:
         """Store reports that were sent at ``sent_s`` (monotonic). Raises StoreError."""
-        chunks: list[OutputChunk] = []
-        for run, report in reports:
-            chunks += await self._new_output(run, report)
+        outputs = await together(self._new_output(run, report) for run, report in reports)
+        chunks = list(chain.from_iterable(outputs))
         if chunks:
             await self._writer.append_output(chunks)
 
-        returned: list[Run] = []
-        finishes: list[Finish] = []
-        for run, report in reports:
-            if report.result is None:
-                continue
-            if report.result.state == "returned":
-                returned.append(run)
-            else:
-                finishes.append(await self._finish(run, report.result, sent_s))
+        results = [(run, report.result) for run, report in reports if report.result is not None]
+        returned = [run for run, result in results if result.state == "returned"]
+        finishes = await together(
+            self._finish(run, result, sent_s)
+            for run, result in results
+            if result.state != "returned"
+        )
 
         stored = StoredReports(ended=set(), retries={}, busy=set())
         if returned:

@@ -1,0 +1,37 @@
+"""Keeps a flood of queries from getting ahead of planning and claiming.
+
+A store serves its callers in order. If a thousand runs each asked it directly, every query of the
+run loop would wait behind all of them. Here they wait in front of the store instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from everbell.ports.store import Store
+
+CALLS_MAX = 6
+"""Calls that are in the store at once. A node has eight connections to PostgreSQL."""
+CALLS_OF_METHOD_MAX = 4
+"""The same for one method, so that a flood of one kind leaves turns for the other kinds."""
+
+
+class TakingTurns:
+    """Has the asynchronous methods of a store, but passes on only a few calls at a time."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._turns = asyncio.Semaphore(CALLS_MAX)
+
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        """Create a method when it is first used."""
+        turns_of_method = asyncio.Semaphore(CALLS_OF_METHOD_MAX)
+
+        async def method(*args: Any, **named: Any) -> Any:
+            async with turns_of_method, self._turns:
+                return await getattr(self._store, name)(*args, **named)
+
+        setattr(self, name, method)
+        return method

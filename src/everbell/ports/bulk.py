@@ -1,0 +1,70 @@
+"""The forms of small store operations that serve many runs at once; see ``core.batching``.
+
+Each needs the same number of round trips, however many items it receives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from everbell.domain.remembered import Topic
+from everbell.domain.run import Run, RunKey
+from everbell.ports.run_filter import RunFilter
+
+
+class Remembered(NamedTuple):
+    """A value of ``remember``."""
+
+    scope: Topic
+    key: str
+    value: bytes
+    at_us: int
+
+
+class Recall(NamedTuple):
+    """Asks for the values of a scope from a time on; ``key`` None = with any key."""
+
+    scope: Topic
+    key: str | None
+    since_us: int
+
+
+class Revision(NamedTuple):
+    """A new value, which is only stored if the present one is ``old``."""
+
+    new: Remembered
+    old: bytes
+
+
+class BulkStore(Protocol):
+    """A list of answers has one for each item, in the same order."""
+
+    async def remember_many(self, entries: Sequence[Remembered]) -> list[bytes | None]:
+        """Do ``remember`` for each entry. No two may have the same scope and key."""
+        ...
+
+    async def recall_many(self, recalls: Sequence[Recall]) -> list[list[Remembered]]:
+        """Return the values that each item asks for, in no particular order."""
+        ...
+
+    async def revise_many(self, revisions: Sequence[Revision]) -> list[bool]:
+        """Do ``revise`` for each item, as if one after the other."""
+        ...
+
+    async def get_runs(self, keys: Collection[RunKey]) -> dict[RunKey, Run]:
+        """Return those of these runs that exist."""
+        ...
+
+    async def read_inputs(self, keys: Collection[RunKey]) -> dict[RunKey, str]:
+        """Return the input of those of these runs that have any."""
+        ...
+
+    async def runs_of_jobs(
+        self, from_us_by_job: Mapping[int, int | None], where: RunFilter, limit: int
+    ) -> dict[int, list[Run]]:
+        """Do ``list_runs`` for each job, from its own first slot on; None = from any slot.
+
+        ``where`` names no job, and doesn't select future runs.
+        """
+        ...

@@ -1,0 +1,37 @@
+"""Remembers values in one round trip. ``stores.remembered`` has the other operations on them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.ports.bulk import Remembered
+from everbell.stores.postgres.session import Session
+
+_REMEMBER = """
+    WITH given AS (
+        SELECT * FROM unnest($1::text[], $2::text[], $3::bytea[], $4::bigint[])
+        AS g (scope, key, value, at_us)
+    ), inserted AS (
+        -- Sorted, so that two nodes lock the same rows in the same order.
+        INSERT INTO remembered SELECT * FROM given ORDER BY scope, key
+        ON CONFLICT DO NOTHING RETURNING scope, key
+    )
+    SELECT scope, key, NULL AS earlier FROM inserted
+    UNION ALL
+    SELECT scope, key, stored.value
+    FROM (SELECT scope, key FROM given EXCEPT SELECT scope, key FROM inserted) refused
+    CROSS JOIN LATERAL (
+        SELECT value FROM remembered WHERE scope = refused.scope AND key = refused.key OFFSET 0
+    ) stored
+"""
+
+
+async def remember_many(session: Session, entries: Sequence[Remembered]) -> list[bytes | None]:
+    """See BulkStore.remember_many."""
+    answers: dict[tuple[str, str], bytes | None] = {}
+    # A statement can't read a value that another node stores meanwhile, but the next one can.
+    while unanswered := [entry for entry in entries if (entry.scope, entry.key) not in answers]:
+        columns = zip(*unanswered, strict=True)
+        for scope, key, earlier in await session.fetch_all(_REMEMBER, *columns):
+            answers[scope, key] = earlier
+    return [answers[entry.scope, entry.key] for entry in entries]

@@ -1,0 +1,59 @@
+"""The bulk operations of the memory store: each repeats the single operation."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from everbell.domain.alerts.spells import spell_scope
+from everbell.domain.errors import NotFoundError
+from everbell.ports.bulk import Remembered
+
+
+class MemoryBulk:
+    """Implements ``BulkStore``, as a part of ``MemoryStore``."""
+
+    async def remember_many(self, entries):
+        return [await self.remember(*entry) for entry in entries]
+
+    async def recall_many(self, recalls):
+        by_scope = {wanted.scope: [] for wanted in recalls}
+        for (scope, key), (value, at_us) in self._data.remembered.items():
+            if scope in by_scope:
+                by_scope[scope].append(Remembered(scope, key, value, at_us))
+        return [
+            [
+                entry
+                for entry in by_scope[wanted.scope]
+                if entry.at_us >= wanted.since_us and wanted.key in {None, entry.key}
+            ]
+            for wanted in recalls
+        ]
+
+    async def revise_many(self, revisions):
+        return [
+            await self.revise(new.scope, new.key, new.at_us, old=old, new=new.value)
+            for new, old in revisions
+        ]
+
+    async def get_runs(self, keys):
+        runs = {}
+        for key in keys:
+            with suppress(NotFoundError):
+                runs[key] = await self.get_run(key)
+        return runs
+
+    async def read_inputs(self, keys):
+        return {key: text for key in keys if (text := await self.read_input(key))}
+
+    async def runs_of_jobs(self, from_us_by_job, where, limit):
+        return {
+            job_id: await self.list_runs(replace(where, job_id=job_id, from_us=from_us), limit)
+            for job_id, from_us in from_us_by_job.items()
+        }
+
+    async def jobs_with_failures_or_spells(self, job_ids):
+        scopes = {scope for scope, _ in self._data.remembered}
+        failing = {job.id for job in await self.get_jobs(job_ids) if job.failures}
+        return failing | {job_id for job_id in job_ids if spell_scope(job_id) in scopes}
