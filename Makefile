@@ -119,7 +119,7 @@ ifdef BASE
 bench-cluster: test-setup
 	$(BIN)/python bench/versions.py cluster $(BASE) --pairs $(PAIRS) $(ARGS)
 else
-bench-cluster: test-setup ## many nodes on PostgreSQL, against peers (ARGS=--quick: three minutes) or BASE
+bench-cluster: test-setup ## many nodes on PostgreSQL, 2 ms away, against peers (ARGS=--quick: five minutes) or BASE
 	@test -x $(VENV)/peers/bin/python || $(BIN)/python -m venv $(VENV)/peers
 	$(VENV)/peers/bin/python -m pip install --quiet -r requirements/bench-cluster.lock
 	$(BIN)/python bench/cluster.py $(ARGS)

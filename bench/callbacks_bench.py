@@ -24,6 +24,7 @@ from typing import Any, ClassVar
 import aiohttp
 import httptools
 import uvloop
+from default_alert import alert_command
 from installation import Installation, cpu_s, installation
 
 JOBS = 1000
@@ -114,9 +115,10 @@ async def bare(url: str, pipe: Connection, seconds: int) -> dict[str, Any]:
 
 
 def add_callbacks(made: Installation, url: str) -> None:
-    """Store the jobs that are due each second."""
+    """Store the jobs that are due each second, and an alert."""
     action = {"kind": "http", "url": url}
     job = {"schedule": "* * * * * *", "action": action, "misfire": {"policy": "skip"}}
+    made.command(*alert_command())
     with made.node():
         made.store(job | {"name": f"busy-{number}"} for number in range(JOBS))
 

@@ -1,9 +1,12 @@
 """Measures many nodes on PostgreSQL, and compares every figure with a reference from the same run.
 
-``make bench-cluster`` (``ARGS=--quick``: three minutes; ``ARGS="--only storm"``: a part). Uses a
+``make bench-cluster`` (``ARGS=--quick``: five minutes; ``ARGS="--only storm"``: a part). Uses a
 private durable PostgreSQL and a private Redis. All share this machine, so only ratios can be
 compared with other machines. The results are in ``bench/results/cluster.json``. For the method and
 its limits, see ``docs/explanation/performance.md``.
+
+Each project has a default alert. Nodes, peers and ceilings reach their database through a proxy
+that adds 2 ms to each round trip.
 """
 
 from __future__ import annotations
@@ -21,11 +24,14 @@ from pathlib import Path
 from statistics import median_low
 from typing import Any
 
+import mass_ends
 from cluster_ceiling import ceilings
 from cluster_faults import failover, spread
 from cluster_parts import SETTINGS, alike
 from cluster_steady import idle, lateness, precision, stored
 from cluster_storm import storm
+from distance import distant
+from rehearsal import rehearse
 
 from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
@@ -33,9 +39,11 @@ from support.redis_server import RedisServer
 HERE = Path(__file__).parent
 PEERS = HERE.parent / ".venv" / "peers" / "bin" / "python"
 RESULTS = HERE / "results" / "cluster.json"
-PARTS = ("storm", "roles", "idle", "failover", "spread")
+PARTS = ("storm", "roles", "idle", "failover", "spread", "ends", "rehearsal")
+"""What is measured by default. ``storm`` includes the part ``pgqueuer``."""
 # Celery beat compares its whole schedule at each start, which takes two minutes for 10,000 entries.
-SIZES = {"procrastinate": 5000, "apscheduler": 5000, "celery": 1000}
+# The other two make several round trips for each job.
+SIZES = {"procrastinate": 2000, "apscheduler": 2000, "celery": 1000}
 Row = tuple[str, str, str, str]
 
 
@@ -43,15 +51,19 @@ def _say(text: str) -> None:
     print(f"... {text}", file=sys.stderr, flush=True)
 
 
-def peer(name: str, count: int, server: PostgresServer, redis: RedisServer) -> dict[str, Any]:
-    """Measure one peer in its own environment, on its own database."""
+def _new_url(server: PostgresServer) -> str:
+    return server.url(server.new_database())
+
+
+def peer(name: str, count: int, direct_url: str) -> dict[str, Any]:
+    """Measure one peer in its own environment, as far from its database as our nodes are."""
     _say(f"storm of {count}: {name}")
-    url = server.url(server.new_database())
-    words = [str(PEERS), str(HERE / "cluster_peers.py"), name, str(count), url, str(redis.port)]
     outside = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
-    done = subprocess.run(
-        words, capture_output=True, text=True, check=False, timeout=240, env=outside
-    )
+    with distant(direct_url) as database:
+        words = [str(PEERS), str(HERE / "cluster_peers.py"), name, str(count), database.url]
+        done = subprocess.run(
+            words, capture_output=True, text=True, check=False, timeout=240, env=outside
+        )
     if done.returncode:
         sys.exit(f"{name} failed:\n{done.stderr[-2000:]}")
     found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
@@ -69,10 +81,11 @@ def storms(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
             found["ceiling"].append(ceilings(server, count))
             found["one"].append(storm(server, count, alike(1)))
             found["three"].append(storm(server, count, alike(3)))
-            found["peers"].append(peer("pgqueuer", count, server, redis))
+            found["peers"].append(peer("pgqueuer", count, _new_url(server)))
         for name, most in SIZES.items():
             small = min(most, count // 4 if quick else count)
-            found["peers"].append(peer(name, small, server, redis))
+            url = f"redis://127.0.0.1:{redis.port}/1" if name == "celery" else _new_url(server)
+            found["peers"].append(peer(name, small, url))
     finally:
         redis.close()
     return found
@@ -124,12 +137,49 @@ def spreads(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
     return spread(server, 15 if quick else 34, 10 if quick else 30)
 
 
+def against_pgqueuer(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
+    """Measure only the storms of one node and of pgqueuer, in turn."""
+    count = 5000 if quick else 10_000
+    ours = []
+    theirs = []
+    for _ in range(1 if quick else 3):
+        ours.append(storm(server, count, alike(1)))
+        theirs.append(peer("pgqueuer", count, _new_url(server)))
+    figures = {
+        "jobs": count,
+        "our_starts_per_s": _middle(ours, "starts_per_s"),
+        "our_durable_per_s": _middle(ours, "durable_per_s"),
+        "its_starts_per_s": _middle(theirs, "starts_per_s"),
+        "its_own_pace_per_s": _middle(theirs, "own_pace_per_s"),
+    }
+    return figures | {"ratio": round(figures["our_starts_per_s"] / figures["its_starts_per_s"], 2)}
+
+
+def ends(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
+    """Measure callbacks that fail together, and callbacks that succeed together."""
+    figures = {}
+    for outcome in ("fail", "succeed"):
+        scenario = mass_ends.Scenario(jobs=500 if quick else 2000, outcome=outcome)
+        _say(f"{scenario.jobs} callbacks {outcome} together")
+        figures[outcome] = mass_ends.measure(scenario, _new_url(server))
+    return figures
+
+
+def rehearsal(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
+    """Measure an ordinary production."""
+    _say("rehearsal with two nodes and an agent")
+    return asyncio.run(rehearse(server, 200 if quick else 2000))
+
+
 MEASURES: dict[str, Callable[..., dict[str, Any]]] = {
     "storm": storms,
     "roles": roles,
     "idle": steady,
     "failover": failovers,
     "spread": spreads,
+    "ends": ends,
+    "rehearsal": rehearsal,
+    "pgqueuer": against_pgqueuer,
 }
 
 
@@ -149,6 +199,9 @@ def table(found: dict[str, Any]) -> Iterator[Row]:
         yield from _failover_rows(found["failover"])
     if "spread" in found:
         yield from _spread_rows(found["spread"])
+    for part in ("ends", "rehearsal", "pgqueuer"):
+        for name, value in found.get(part, {}).items():
+            yield (f"{part}: {name}", json.dumps(value), "", "")
 
 
 def _storm_rows(found: dict[str, Any]) -> Iterator[Row]:
@@ -168,7 +221,7 @@ def _storm_rows(found: dict[str, Any]) -> Iterator[Row]:
         yield (what, f"{pace} starts/s", cpu, f"lost {lost}, doubled {doubled}")
         for key, label in (("starts_per_s", "pgqueuer"), ("own_pace_per_s", "its own pace")):
             theirs = _middle(queue, key)
-            yield ("", "", f"{label} {theirs}/s", f"{pace / theirs:.2f}x (target 1.4x)")
+            yield ("", "", f"{label} {theirs}/s", f"{pace / theirs:.2f}x (target 2.5x)")
         durable, whole = _middle(rows, "durable_per_s"), _middle(rows, "whole_per_s")
         ours_too = f"{durable}/s to the last durable end, {whole}/s from the first claim"
         for label, theirs in bare.items():
@@ -283,13 +336,13 @@ def measure(parts: list[str], *, quick: bool) -> dict[str, Any]:
 def main() -> None:
     """Measure, store and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="smaller numbers, about three minutes")
-    parser.add_argument("--only", default=",".join(PARTS), help=f"some of {','.join(PARTS)}")
+    parser.add_argument("--quick", action="store_true", help="smaller numbers, about five minutes")
+    parser.add_argument("--only", default=",".join(PARTS), help=f"some of {','.join(MEASURES)}")
     parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
     parts = given.only.split(",")
-    if unknown := set(parts) - set(PARTS):
-        parser.error(f"--only knows {', '.join(PARTS)}, not {', '.join(sorted(unknown))}")
+    if unknown := set(parts) - set(MEASURES):
+        parser.error(f"--only knows {', '.join(MEASURES)}, not {', '.join(sorted(unknown))}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # servers and nodes are ended first
     found = measure(parts, quick=given.quick)
     rows = list(table(found))

@@ -9,6 +9,7 @@ only writes the same rows, without guards and reads.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 import subprocess
@@ -20,6 +21,7 @@ from typing import Any
 import asyncpg
 import uvloop
 from cluster_parts import at, fill, function, now_us, settled
+from distance import distant
 
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision
@@ -215,14 +217,19 @@ async def _prepared(server: PostgresServer, count: int, instant: int) -> tuple[s
 def ceilings(server: PostgresServer, count: int) -> dict[str, Any]:
     """Return the runs per second that each reaches."""
     instant = (now_us() // US + 60) * US
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with (
+        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
+        contextlib.ExitStack() as proxies,
+    ):
         url, copies = runner.run(_prepared(server, count, instant))
+        url = proxies.enter_context(distant(url)).url
+        copies = [proxies.enter_context(distant(copy)).url for copy in copies]
         begun = time.perf_counter()
         tapes = runner.run(through_the_store(url, [BATCH] * (count // BATCH), instant))
         through = time.perf_counter() - begun
         alone = runner.run(statements(copies[0], tapes))
         bare = runner.run(written_rows(copies[1], count, instant))
-    by_pgbench = pgbench(copies[2], server.directory / "script.sql", tapes)
+        by_pgbench = pgbench(copies[2], server.directory / "script.sql", tapes)
     return {
         "jobs": count,
         "batch": BATCH,

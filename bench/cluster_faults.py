@@ -92,7 +92,7 @@ def failover(server: PostgresServer, trials: int) -> dict[str, Any]:
             turn = number % 3
             found_waits.append(_trial(log, found[turn]))
             place = found[turn].place
-            found[turn] = Node(url, f"n{turn}", place, "--log", str(log)).ready()
+            found[turn] = Node(found[0].url, f"n{turn}", place, "--log", str(log)).ready()
             time.sleep(3)
         to_s = now_us() // US - 2
         time.sleep(1)
@@ -180,7 +180,7 @@ def spread(server: PostgresServer, steady_s: float, measure_s: float) -> dict[st
         time.sleep(measure_s)
         loads, counts = _loads(log, begun, kinds)
         before = asyncio.run(_owners(url))
-        found.append(Node(url, "n3", found[0].place, "--log", str(log)).ready())
+        found.append(Node(found[0].url, "n3", found[0].place, "--log", str(log)).ready())
         _settled(url, steady_s)
         after = asyncio.run(_owners(url))
         begun = now_us()

@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 
 import asyncpg
 import psutil
+from default_alert import store_alert
+from distance import distant
 
 from everbell.domain.job import US, Definition, Misfire, PythonAction, compile_schedule
 from everbell.domain.records import Project
@@ -68,6 +70,7 @@ class Node:
 
     def __init__(self, url: str, name: str, place: Path, *more: str) -> None:
         self.name = name
+        self.url = url
         self.place = place
         self._process = subprocess.Popen(
             [sys.executable, str(HERE / "cluster_node.py"), url, name, *more],
@@ -132,12 +135,12 @@ class Node:
 
 @contextlib.contextmanager
 def nodes(url: str, each: Sequence[Sequence[str]]) -> Iterator[list[Node]]:
-    """Yield running nodes, one for each list of options, in separate directories."""
-    with tempfile.TemporaryDirectory(prefix="everbell-bench-") as place:
+    """Yield running nodes, one for each list of options, which reach the database by a proxy."""
+    with tempfile.TemporaryDirectory(prefix="everbell-bench-") as place, distant(url) as database:
         found: list[Node] = []
         try:
             for number, more in enumerate(each):
-                node = Node(url, f"n{number}", Path(place), *more)
+                node = Node(database.url, f"n{number}", Path(place), *more)
                 found.append(node)
                 node.ready()  # before the next one, because the first one creates the tables
             yield found
@@ -186,7 +189,7 @@ def at(name: str, instant_us: int, action: PythonAction) -> Definition:
 
 
 async def fill(url: str, definitions: Sequence[Definition], first_us: int | None = None) -> None:
-    """Store many jobs. ``first_us``: their next slot, instead of the one in their schedule."""
+    """Store many jobs and an alert. ``first_us``: the jobs' next slot, whatever their schedule."""
     store = await PostgresStore.open(url)
     try:
         now = now_us()
@@ -211,6 +214,7 @@ async def fill(url: str, definitions: Sequence[Definition], first_us: int | None
                     )
                 )
             await store.add_jobs(fresh, now)
+        await store_alert(store, project.id)
     finally:
         await store.close()
 

@@ -1,7 +1,7 @@
 """The storm of ``cluster_storm.py`` for another scheduler, with the same servers.
 
 Runs with the interpreter of ``.venv/peers`` (requirements/bench-cluster.lock):
-``cluster_peers.py PEER COUNT POSTGRES_URL REDIS_PORT``. N jobs are due at the same time, and record
+``cluster_peers.py PEER COUNT DATABASE_OR_BROKER_URL``. N jobs are due at the same time, and record
 it; prints one line of JSON. Each scheduler has its best settings without giving up its default
 guarantees, see ``docs/explanation/performance.md``.
 """
@@ -167,7 +167,7 @@ def _celery() -> Any:
     return app
 
 
-def celery(count: int, redis_port: str) -> dict[str, Any]:
+def celery(count: int, broker_url: str) -> dict[str, Any]:
     """Beat, and a prefork worker with two children, over Redis."""
     due = int(time.time()) + 8.0
     with tempfile.TemporaryDirectory() as place:
@@ -175,7 +175,7 @@ def celery(count: int, redis_port: str) -> dict[str, Any]:
         log.touch()
         env = {
             **os.environ,
-            "BENCH_BROKER": f"redis://127.0.0.1:{redis_port}/1",
+            "BENCH_BROKER": broker_url,
             "BENCH_LOG": str(log),
             "BENCH_DUE": str(due),
             "BENCH_COUNT": str(count),
@@ -212,10 +212,10 @@ TITLES = {
 
 def main() -> None:
     """Measure one peer."""
-    peer, count, url, redis_port = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4]
+    peer, count, url = sys.argv[1], int(sys.argv[2]), sys.argv[3]
     logging.disable(logging.CRITICAL)
     if peer == "celery":
-        print(json.dumps(celery(count, redis_port)))
+        print(json.dumps(celery(count, url)))
         return
     measure: Callable[[int, str], Any] = globals()[peer]
     if peer == "apscheduler":

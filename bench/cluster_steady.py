@@ -140,7 +140,7 @@ def precision(server: PostgresServer, url: str, schedules: int, seconds: int) ->
         found[0].kill()
         killed = now_us()
         time.sleep(OUTAGE_S)
-        found[0] = Node(url, "n0", place, *more).ready()
+        found[0] = Node(found[0].url, "n0", place, *more).ready()
         back = now_us()
         time.sleep(8)
         to_s = now_us() // US - 2

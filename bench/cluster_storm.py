@@ -2,7 +2,7 @@
 
 Starts per second are counted from that time to the last start; durable: to the last stored end;
 whole: to the last stored end, from the first moment at which a claim is possible. The server is
-durable (fsync on) and shares the machine with the nodes.
+durable (fsync on) and shares the machine with the nodes, but a proxy puts it 2 ms away.
 """
 
 from __future__ import annotations

@@ -21,6 +21,7 @@ from statistics import median
 from typing import Any
 
 import psutil
+from default_alert import alert_command
 
 from support.nodes import NodeProcess
 
@@ -89,6 +90,7 @@ def everbell(line: str, stamps: Path, jobs: int) -> tuple[float, float]:
         listed = [{"name": f"job-{n}", "schedule": SCHEDULE, "action": action} for n in range(jobs)]
         Path(place, "jobs.json").write_text(json.dumps({"jobs": listed}))
         node.cli("apply", "-f", "jobs.json", "--yes")
+        node.cli(*alert_command())
         with running([sys.executable, "-m", "everbell", "start"], Path(place)) as process:
             begun = time.time()
             while not stamps.exists() or stamps.stat().st_mtime < begun:

@@ -15,11 +15,12 @@ from multiprocessing.connection import Connection
 
 import callbacks_bench
 import uvloop
+from default_alert import alert_command, store_alert
 from installation import cpu_s, installation
 from msgspec.structs import replace
 
 from everbell import Everbell, bootstrap
-from everbell.ports.store import NewJob, Store
+from everbell.ports.store import NewJob, RunFilter, Store
 
 JOBS = 10_000
 LEAD_S = 5
@@ -84,14 +85,15 @@ async def burst(directory: str) -> Figures:
     app = Everbell("bench", database=f"sqlite:///{directory}/bench.db", settings=settings)
     app.add(starts.note_async, "0 0 29 2 *", name="model")
     async with app.running():
-        assert app.node is not None
         await asyncio.sleep(1.2)  # one heartbeat after its start, a program checks its jobs
+        await store_alert(app.services.store, project_id=1)
         starts.due_s = int(time.time()) + LEAD_S
         await add_copies(app.services.store, starts.due_s, JOBS)
         gc.collect()
         before_s = time.process_time()
         await starts.wait()
-        await app.node.engine.finisher.flush()
+        while await app.services.store.list_runs(RunFilter(states=("claimed", "running")), 1):
+            await asyncio.sleep(0.05)
         return starts.figures(time.process_time() - before_s)
 
 
@@ -125,6 +127,7 @@ def calls_of_node(url: str, pipe: Connection, count: int) -> Figures:
     action = {"kind": "http", "url": url}
     job = {"schedule": "* * * * * *", "action": action, "misfire": {"policy": "skip"}}
     with installation() as site, site.node() as process:
+        site.command(*alert_command())
         site.store(job | {"name": f"busy-{number}"} for number in range(count))
         first_s = int(time.time()) + callbacks_bench.SETTLE_S
         time.sleep(first_s - 0.02 - time.time())

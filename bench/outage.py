@@ -1,6 +1,6 @@
 """What outages and overload do to the callbacks of one node with default settings.
 
-Each part has a new installation:
+Each part has a new installation, with a default alert in each project:
 
 normal   a fifth of the callbacks, without an outage
 small    1,000 callbacks to a service that is down, beside a healthy job
@@ -22,6 +22,8 @@ from functools import partial
 
 import outage_backlog
 import outage_neighbours
+from default_alert import alert_command
+from distance import distant
 from installation import Installation, installation
 
 from support.postgres_server import PostgresServer
@@ -35,8 +37,11 @@ def new_site(*, postgres: bool) -> Iterator[Installation]:
         settings = {}
         if postgres:
             server = stack.enter_context(contextlib.closing(PostgresServer(durable=True)))
-            settings["database_url"] = server.url(server.new_database())
-        yield stack.enter_context(installation(**settings))
+            database = stack.enter_context(distant(server.url(server.new_database())))
+            settings["database_url"] = database.url
+        site = stack.enter_context(installation(**settings))
+        site.command(*alert_command())
+        yield site
 
 
 def main() -> None:
@@ -44,7 +49,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--runs", type=int, default=100_000)
-    parser.add_argument("--postgres", action="store_true")
+    parser.add_argument("--postgres", action="store_true", help="2 ms away")
     parser.add_argument("--one-time", action="store_true", help="a job for each run")
     parser.add_argument("--only", choices=PARTS, nargs="+", default=PARTS)
     options = parser.parse_args()

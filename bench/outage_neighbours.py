@@ -13,6 +13,7 @@ from typing import Any
 
 import psutil
 from aiohttp import web
+from default_alert import alert_job
 from installation import Installation
 from outage_backlog import callback, copy_runs
 
@@ -66,6 +67,7 @@ def owners(site: Installation, names: Sequence[str], *, has_many: bool) -> list[
         return [{} for _ in names]
     for name in names:
         site.request("/api/v1/projects", {"name": name})
+    site.store(alert_job() | {"project": name} for name in names)
     return [{"project": name} for name in names]
 
 

@@ -13,6 +13,7 @@ import time
 from contextlib import closing
 from statistics import median
 
+from default_alert import alert_command
 from installation import installation
 
 JOBS = 20_000
@@ -27,6 +28,7 @@ def rate(processes: int, seconds: int) -> int:
             (str(made.place), os.environ.get("PYTHONPATH", ""))
         )
         job = {"schedule": "* * * * * *", "action": {"kind": "python", "function": "idle:nothing"}}
+        made.command(*alert_command())
         with made.node("--processes", str(processes)):
             made.request("/api/v1/holds", {"scope": "all"})
             made.store(job | {"name": f"idle-{number}"} for number in range(JOBS))

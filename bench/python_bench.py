@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
+from default_alert import store_alert
 
 from everbell import Everbell, at
 from everbell.bootstrap import tune_process
@@ -90,11 +91,13 @@ async def storm(mode: str, count: int) -> dict[str, Any]:
         begun = time.monotonic()
         async with app.running():
             sync_s = time.monotonic() - begun
+            await store_alert(app.services.store, project_id=1)
             gc.freeze()
             cpu_s = time.process_time()
             while len(starts) < count and time.time() < due_s + 60:
                 await asyncio.sleep(0.05)
             assert app.node is not None
+            await app.node.engine.run_loop.wait_until_idle()
             await app.node.engine.finisher.flush()
             cpu_s = time.process_time() - cpu_s
             ledger_us = time.time_ns() // 1000 - due_s * 1_000_000

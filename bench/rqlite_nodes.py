@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster_parts import part
+from default_alert import alert_command
 
 from everbell.domain.job import US
 from support.proof.checker import Bounds
@@ -36,6 +37,7 @@ def _cluster(jobs: int) -> Iterator[Machines]:
     ):
         (Path(place) / "everbell.toml").write_text('callbacks.private_addresses = "allow"')
         machines.start()
+        machines.members[0].cli(*alert_command())
         action = {"kind": "http", "url": machines.receiver.url()}
         job = {"schedule": "* * * * * *", "action": action, "overlap": "allow"}
         job["misfire"] = {"policy": "all"}

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
+from default_alert import store_alert
 
 from everbell.bootstrap import tune_process
 from everbell.config.schema import Engine, Settings
@@ -93,6 +94,7 @@ async def _jobs(
         )
     for first in range(0, count, 1000):
         await world.store.add_jobs(fresh[first : first + 1000], now)
+    await store_alert(world.store, project.id)
 
 
 def engine_of(world: NodeDependencies) -> NodeEngine:
@@ -115,6 +117,7 @@ async def storm(count: int) -> dict[str, Any]:
         gc.freeze()
         while len(recorder.starts) < count and time.time_ns() // 1000 < instant + 60_000_000:
             await asyncio.sleep(0.05)
+        await engine.run_loop.wait_until_idle()
         await engine.finisher.flush()
         finished = time.time_ns() // 1000
         rows = 0
