@@ -125,6 +125,9 @@ class ChangeWatcher(Service):
         self._polled_s = polled.monotonic_us / US
         inflight.on_polled(polled)
         self._start_ready()
+        if has_changed and not self.is_fresh():
+            # The verification took so long that no run may start. Fewer claims make it faster.
+            await claims.return_backlog()
         self._is_idle = self._has_wakeups and not inflight.unstarted() and not inflight.running
         return IDLE_S if self._is_idle else self.period_s
 

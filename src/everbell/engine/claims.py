@@ -30,7 +30,6 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
-from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
@@ -51,8 +50,6 @@ RETRIES_KEPT = 1000
 """If more retries wait than this, the others wait in the database."""
 _BEFORE_ALL_RUNS_US = 0
 """Seen from this time, every run that was requested for a specific time is a future run."""
-JOBS_PER_READ = 250
-"""The jobs of waiting runs are read in such batches, because reads of due slots wait meanwhile."""
 
 
 class Claims:
@@ -123,10 +120,8 @@ class Claims:
         if not due:
             return
         job_ids = sorted({run.key.job_id for run in due})
-        jobs: dict[int, Job] = {}
-        for first in range(0, len(job_ids), JOBS_PER_READ):
-            batch = await self._store.get_jobs(job_ids[first : first + JOBS_PER_READ])
-            jobs |= {job.id: job for job in batch}
+        # One read, however many jobs: no run starts if a verification takes over a second.
+        jobs = {job.id: job for job in await self._store.get_jobs(job_ids)}
         inflight.drop([run for run in due if run.key.job_id not in jobs])
         with_job = [run for run in due if run.key.job_id in jobs]
         stopped = [run for run in with_job if not may_start(run, jobs[run.key.job_id], holds)]
@@ -285,8 +280,12 @@ class Claims:
 
     async def return_late(self) -> None:
         """Return runs that wait too long for a limit: another node may have room for them."""
-        if not self._inflight.count("ready") or not self._events.may_start():
-            return
+        # During an outage, runs wait for the database and not for a limit, so they stay here.
+        if self._inflight.count("ready") and self._events.may_start():
+            await self.return_backlog()
+
+    async def return_backlog(self) -> None:
+        """Return the due runs that have waited too long here, whatever they have waited for."""
         ready = self._inflight.ready
         late = ready.mark_late(self._clock.now_us())
         if not late:
