@@ -30,14 +30,17 @@ READS = frozenset(
         "has_several_projects", "read_input", "recall",
         "still_claimed", "cancel_flags", "read_output", "get_run", "attempts", "list_runs",
         "suspects", "blocked_lanes", "shard_uses", "sum_runs", "list_lingering",
-        "count_future_runs",
+        "count_future_runs", "get_runs", "read_inputs", "jobs_with_failures_or_spells",
         "last_runs", "current_nodes",
         "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
         "read_links", "stand_ins", "unlinked_runs", "list_failed", "count_failed", "list_expired",
-        "settled_work", "pending_reports",
+        "settled_work", "pending_reports", "recall_many", "runs_of_jobs",
+        "jobs_with_failures_or_spells",
     }
 )  # fmt: skip
+CONNECTIONS = 8
+"""The size of each process's pool, as with PostgreSQL. The heartbeat has a further connection."""
 PATIENCE_S = 3.0
 """How long a process waits for an answer: half a lease, as with PostgreSQL."""
 Way = Literal["open", "silent", "deaf", "mute"]
@@ -76,6 +79,9 @@ class Faults(msgspec.Struct, kw_only=True):
     """How the store treats one process. This changes during the simulation."""
 
     latency_s: float = 0.0
+    """The longest random delay in each direction. Most delays are much shorter."""
+    round_trip_s: float = 0.0
+    """What every call takes besides that."""
     unavailable: float = 0.0
     unknown: float = 0.0
     outage: bool = False
@@ -146,6 +152,7 @@ class Shared:
 class FaultyStore:
     """A store as seen by one process: slow, sometimes unavailable, or with a lost answer.
 
+    A call waits for one of ``CONNECTIONS``, and keeps it until the answer arrives.
     ``point`` is called as ``before:method`` and ``after:method``; it may never return (a crash).
     """
 
@@ -159,6 +166,7 @@ class FaultyStore:
         self._faults = faults
         self._point = point
         self._own_writes = 0
+        self._pool = asyncio.Semaphore(CONNECTIONS)
         self.way: Way = "open"
 
     @property
@@ -199,15 +207,25 @@ class FaultyStore:
 
     async def change_counter(self) -> int:
         """Count the writes of others."""
-        await self._delay()
-        self._refuse()
-        await self._swallow("change_counter", "open")
-        return self._shared.writes - self._own_writes
+        async with self._pool:
+            await self._delay()
+            self._refuse()
+            await self._swallow("change_counter", "open")
+            counter = self._shared.writes - self._own_writes
+            if self._faults.round_trip_s:
+                await asyncio.sleep(self._faults.round_trip_s / 2)
+            return counter
 
     async def close(self) -> None:
         """Do nothing, because other processes use the store too."""
 
     async def _call(self, verb: str, real: Any, *args: Any, **kwargs: Any) -> Any:
+        if verb == "heartbeat":
+            return await self._send(verb, real, *args, **kwargs)
+        async with self._pool:
+            return await self._send(verb, real, *args, **kwargs)
+
+    async def _send(self, verb: str, real: Any, *args: Any, **kwargs: Any) -> Any:
         await self._delay()
         self._refuse()
         await self._swallow(verb, "deaf")
@@ -253,8 +271,11 @@ class FaultyStore:
         raise StoreUnknownOutcome(message)
 
     async def _delay(self) -> None:
+        delay_s = self._faults.round_trip_s / 2
         if self._faults.latency_s:
-            await asyncio.sleep(self._chance.random() ** 3 * self._faults.latency_s)
+            delay_s += self._chance.random() ** 3 * self._faults.latency_s
+        if delay_s:
+            await asyncio.sleep(delay_s)
 
     def _refuse(self) -> None:
         if self._faults.outage or self._chance.random() < self._faults.unavailable:
