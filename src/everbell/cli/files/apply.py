@@ -29,7 +29,7 @@ from everbell.cli.messages import (
 from everbell.cli.output import count, local_time, print_json
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import count_option
-from everbell.client.errors import ApiError, Invalid, TooLarge
+from everbell.client.errors import AnswerLost, ApiError, Invalid, ServerFailed, TooLarge
 from everbell.domain.fields import PLAN_DAYS
 
 SHOWN_TIMES = 3
@@ -117,12 +117,16 @@ def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
     except ApiError as error:
         raise _with_places(error, places) from None
     except KeyboardInterrupt:
-        if not body.get("plan"):
-            say("some changes may be stored; the same command completes them")
+        _warn_of_partial_changes(body)
         raise
     if answer["data"]["applied"] and answer["data"]["added"]:
         note_if_no_node(api)
     return answer
+
+
+def _warn_of_partial_changes(body: dict[str, Any]) -> None:
+    if not body.get("plan"):
+        say("some changes may be stored; the same command completes them")
 
 
 def _request(
@@ -134,6 +138,9 @@ def _request(
     if len(parts) <= WHOLE_PARTS_MAX:
         try:
             return api.call("jobs_apply", body=body)
+        except (AnswerLost, ServerFailed):
+            _warn_of_partial_changes(body)
+            raise
         except TooLarge:
             if len(parts) == 1:
                 raise

@@ -9,12 +9,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
-from everbell.cli.files.job_file.parts import PART_JOBS
+from everbell.cli.files.job_file.parts import divide
 from everbell.cli.messages import say
 from everbell.client.errors import ApiError
 
 POINTER = re.compile(r"(?<![\w.~-])/jobs/(\d+)")  # not inside a path, such as /srv/jobs/1
 NOTES_MAX = 100
+PART_CHANGES = 100
+"""The jobs that one request changes or removes. Unlike new jobs, each takes a transaction, and the
+request must end within ``api.TIMEOUT_S`` even if the database is some milliseconds away."""
 
 
 def apply_in_parts(
@@ -31,8 +34,11 @@ def apply_in_parts(
     removals = _removals(api, body, checked.ids)
     for ids in removals:
         checked.add(_call(api, body, (), plan=True, remove=ids))
+    plan = checked.merged(len(body["jobs"]))
     if body.get("plan"):
-        return checked.merged(len(body["jobs"]))
+        return plan
+    if plan["data"]["changed"] > PART_CHANGES:
+        parts = divide(body["jobs"], body.get("project"), PART_CHANGES)
     applied = _Answers()
     done = 0
     try:
@@ -44,8 +50,12 @@ def apply_in_parts(
             report("removing jobs")
             applied.add(_call(api, body, (), plan=False, remove=ids))
     except BaseException:
-        removed = "no job was removed" if done < len(parts) else "not all jobs were removed"
-        say(f"incomplete: {done} of {len(parts)} parts are stored, and {removed}")
+        if done < len(parts):
+            # The server may have stored some of this part, or may still be storing it.
+            stopped = f"stopped in part {done + 1} of {len(parts)}"
+            say(f"incomplete: {stopped}; some changes may be stored, but no job was removed")
+        else:
+            say("incomplete: all parts are stored, but some jobs may not be removed yet")
         say("run the same command again to finish")
         raise
     return applied.merged(len(body["jobs"]))
@@ -87,7 +97,7 @@ def _removals(api: Api, body: dict[str, Any], listed: set[int]) -> list[list[int
         for job in page["data"]
         if job["owner"] == body["owner"] and job["id"] not in listed and "copy_of" not in job
     ]
-    return [ids[at : at + PART_JOBS] for at in range(0, len(ids), PART_JOBS)]
+    return [ids[at : at + PART_CHANGES] for at in range(0, len(ids), PART_CHANGES)]
 
 
 class _Answers:

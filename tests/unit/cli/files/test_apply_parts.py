@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from everbell.cli.api import Api
+from everbell.cli.files import apply_parts
 from everbell.cli.files.job_file import parts
 from everbell.client.errors import AnswerLost
 from everbell.shapes.job import JobIn
@@ -114,7 +115,7 @@ def test_an_interrupted_apply_removes_nothing_and_can_be_repeated(small, monkeyp
     monkeypatch.setattr(Api, "call", failing)
     wanted = [job(number) for number in range(12)]
     assert apply(small, wanted) != 0
-    assert "2 of 3 parts are stored, and no job was removed" in small.err
+    assert "part 3 of 3; some changes may be stored, but no job was removed" in small.err
     assert (len(stored()), "job-old" in stored()) == (11, True)
     assert apply(small, wanted) == 0
     assert stored().keys() == {it["name"] for it in wanted}
@@ -189,3 +190,41 @@ def test_a_variable_that_replaces_the_project_of_a_file_is_named(ready, monkeypa
 def test_a_path_in_an_error_is_not_read_as_a_pointer(ready):
     assert apply(ready, [job(1, name="/srv/jobs/01-dump")] * 2) == 2
     assert "'/srv/jobs/01-dump' is used" in ready.err.splitlines()[0]
+
+
+@pytest.mark.parametrize("count", [3, 12], ids=["one request", "parts"])
+def test_an_apply_that_times_out_says_that_changes_may_be_stored(small, monkeypatch, count):
+    call = Api.call
+
+    def timing_out(api, operation, *words, **fields):
+        answer = call(api, operation, *words, **fields)
+        if operation == "jobs_apply" and answer["data"]["applied"]:
+            raise AnswerLost("timed out")
+        return answer
+
+    monkeypatch.setattr(Api, "call", timing_out)
+
+    assert apply(small, [job(number) for number in range(count)]) != 0
+
+    assert stored()
+    assert "some changes may be stored" in small.err
+
+
+def test_many_changes_and_removals_are_stored_in_smaller_parts(small, monkeypatch):
+    assert apply(small, [job(number) for number in range(10)]) == 0
+    call = Api.call
+    step_counts = []
+
+    def counting(api, operation, *words, **fields):
+        answer = call(api, operation, *words, **fields)
+        if operation == "jobs_apply" and answer["data"]["applied"]:
+            step_counts.append(len(answer["data"]["steps"]))
+        return answer
+
+    monkeypatch.setattr(Api, "call", counting)
+    monkeypatch.setattr(apply_parts, "PART_CHANGES", 2)
+
+    assert apply(small, [job(number, timeout=7) for number in range(6)]) == 0
+
+    assert small.out.endswith("0 added, 6 changed, 4 removed, 0 unchanged\n")
+    assert max(step_counts) == 2

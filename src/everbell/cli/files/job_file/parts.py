@@ -16,12 +16,16 @@ _Name = tuple[str, str]
 """The project of a job as the file spells it, and a name."""
 
 
-def divide(jobs: Sequence[Any], project: object = None) -> list[list[int]]:
+def divide(
+    jobs: Sequence[Any], project: object = None, max_jobs: int = PART_JOBS
+) -> list[list[int]]:
     """Return the indexes of the jobs of each part. ``project`` is that of jobs without one.
 
     The server checks each part alone. So a part also has the jobs that its own refer to, even if
     another part has them too, and those with the same name. Cycles are whole if they fit.
+    Only such related jobs can make a part larger than ``max_jobs``.
     """
+    max_jobs = min(max_jobs, PART_JOBS)
     sizes = [len(msgspec.json.encode(job)) for job in jobs]
     related = _related(jobs, str(project or "default"))
     parts: list[list[int]] = []
@@ -33,7 +37,7 @@ def divide(jobs: Sequence[Any], project: object = None) -> list[list[int]]:
             continue
         group = _group(first, related, sizes, checked)
         more = sum(sizes[index] for index in group - part)
-        if part and (len(part) + len(group - part) > PART_JOBS or used + more > PART_BYTES):
+        if part and (len(part) + len(group - part) > max_jobs or used + more > PART_BYTES):
             parts.append(sorted(part))
             part = set()
             used = 0
