@@ -142,7 +142,7 @@ async def create_jobs(call: Call) -> Response:
         if is_earlier_route:
             raise earlier_routes.name_taken(error) from None
         raise error from None
-    shown = await views.jobs(call.services, call.actor, created)
+    shown = await views.jobs(call.services, call.actor, created, are_new=not is_replay)
     notes += await job_warnings.of_jobs(call.services, call.actor, created)
     notes += job_warnings.of_new(job.definition for job in created)
     extra: dict[str, Any] = {"notes": notes} if notes else {}

@@ -13,15 +13,15 @@ from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
 from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql
 
-_COLUMNS = (
+COLUMNS = (
     "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before, after"
 )
-APPEND = f"INSERT INTO audit ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+APPEND = f"INSERT INTO audit ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
 
 
 def entry_values(entry: AuditEntry) -> list[Any]:
     """Return the parameters of ``APPEND``."""
-    return [getattr(entry, column) for column in _COLUMNS.split(", ")]
+    return [getattr(entry, column) for column in COLUMNS.split(", ")]
 
 
 async def list_audit(
@@ -43,8 +43,8 @@ async def list_audit(
         if value is not None:
             conditions.append(f"{comparison} {parameters.add(value)}")
     query = (
-        f"SELECT id, {_COLUMNS} FROM audit WHERE {' AND '.join(conditions)}"
+        f"SELECT id, {COLUMNS} FROM audit WHERE {' AND '.join(conditions)}"
         f" ORDER BY id DESC LIMIT {parameters.add(limit)}"
     )
     entry_rows = await sql.rows(query, *parameters.values)
-    return [AuditEntry(**rows.named(f"id, {_COLUMNS}", row)) for row in entry_rows]
+    return [AuditEntry(**rows.named(f"id, {COLUMNS}", row)) for row in entry_rows]

@@ -12,7 +12,7 @@ from typing import Any
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
-from everbell.stores import places
+from everbell.stores import places, rows
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Parameters, Sql
 
@@ -65,10 +65,15 @@ async def name_limits(sql: Sql, jobs: Sequence[Job]) -> None:
     parameters = Parameters(sql.dialect)
     is_given = parameters.one_of([job.id for job in jobs])
     await sql.execute(f"DELETE FROM job_limits WHERE job_id {is_given}", *parameters.values)
-    insert = "INSERT INTO job_limits (project_id, name, job_id) VALUES ($1, $2, $3)"
-    for job in jobs:
-        for name in dict.fromkeys(job.definition.limits):
-            await sql.execute(insert, job.project_id, name, job.id)
+    uses = [
+        (job.project_id, name, job.id)
+        for job in jobs
+        for name in dict.fromkeys(job.definition.limits)
+    ]
+    if uses:
+        given = sql.dialect.given("project name:text job")
+        insert = f"INSERT INTO job_limits (project_id, name, job_id) SELECT * FROM {given}"
+        await sql.execute(insert, rows.json_list(uses))
     await sql.execute(
         "UPDATE jobs SET limited = EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = jobs.id)"
         f" WHERE id {is_given}",

@@ -52,12 +52,18 @@ async def list_projects(
     """See DefinitionStore.list_projects."""
     parameters = Parameters(sql.dialect)
     condition = f"id > {parameters.add(page.after_id)} AND {parameters.limited_to('id', ids)}"
-    total = await sql.value(f"SELECT count(*) FROM projects WHERE {condition}", *parameters.values)
+    condition_values = list(parameters.values)
     query = (
         f"SELECT {_COLUMNS} FROM projects WHERE {condition} ORDER BY id"
         f" LIMIT {parameters.add(page.limit)} OFFSET {parameters.add(page.offset)}"
     )
     project_rows = await sql.rows(query, *parameters.values)
+    total = len(project_rows)
+    has_room = total < page.limit
+    has_all_ids = ids is not None and total == len(ids)
+    if page.offset or not (has_room or has_all_ids):
+        counting = f"SELECT count(*) FROM projects WHERE {condition}"
+        total = await sql.value(counting, *condition_values)
     return [Project(**rows.named(_COLUMNS, row)) for row in project_rows], total
 
 

@@ -86,7 +86,8 @@ async def keep_action(sql: Sql, action: EarlierAction) -> None:
     """Store the action that a change has replaced, and erase the oldest one of its job."""
     insert = f"INSERT INTO earlier_actions ({_ACTION}) VALUES ($1, $2, $3, $4)"
     await sql.execute(insert, *astuple(action))
-    await erase_actions(sql, action.job_id, KEPT_ACTIONS)
+    if action.version > KEPT_ACTIONS:  # each version has left at most one action
+        await erase_actions(sql, action.job_id, KEPT_ACTIONS)
 
 
 async def earlier_actions(sql: Sql, job_id: int) -> list[EarlierAction]:

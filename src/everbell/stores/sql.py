@@ -127,14 +127,13 @@ async def find_row(sql: Sql, query: str, key: int | str, columns: tuple[str, ...
 
     ``query`` has no WHERE yet.
     """
-    candidates: list[tuple[str, int | str]] = []
     row_id = rows.possible_id(key)
     if row_id is not None:
-        candidates.append(("id", row_id))
-    if isinstance(key, str):
-        candidates += [(column, key) for column in columns]
-    for column, value in candidates:
-        row = await sql.row(f"{query} WHERE {column} = $1", value)
+        row = await sql.row(f"{query} WHERE id = $1", row_id)
         if row is not None:
             return row
-    return None
+    if not isinstance(key, str):
+        return None
+    matches = [f"{column} = $1" for column in columns]
+    preference = ", ".join(f"{match} DESC" for match in matches)
+    return await sql.row(f"{query} WHERE {' OR '.join(matches)} ORDER BY {preference} LIMIT 1", key)

@@ -93,15 +93,18 @@ def credential(it: Credential, secret: str | None = None) -> CredentialOut:
     )
 
 
-async def jobs(services: Services, actor: Actor, stored: Sequence[Job]) -> list[JobOut]:
+async def jobs(
+    services: Services, actor: Actor, stored: Sequence[Job], *, are_new: bool = False
+) -> list[JobOut]:
     """Show jobs, with their projects and latest runs.
 
     The values of headers and variables are only shown to users who can change the job.
+    ``are_new``: this request has created the jobs, so they have no runs to read.
     """
     owners = await by_ids(services, {job.project_id for job in stored})
     ids = [job.id for job in stored]
     now_us = services.clock.now_us()
-    last_runs = await services.store.last_runs(ids, now_us) if stored else {}
+    last_runs = await services.store.last_runs(ids, now_us) if stored and not are_new else {}
     controlled_ids = await control.controlled(services, actor, stored)
     shown_jobs = []
     for job in stored:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from everbell.domain.database.stored import fitting
 from everbell.domain.job import Job
 from everbell.ports.store import JobFilter, JobOrder, Page
+from everbell.stores import rows
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.job_lists import count_query, is_after, job_terms, order_by
 from everbell.stores.postgres.jobs import get_jobs
@@ -36,9 +37,13 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
     # because otherwise the plan looks up the definition of every job.
     plain_condition = " AND ".join(["true", *of_jobs, *of_definitions])
     narrowed_condition = plain_condition
-    if of_definitions and where.order != "id" and not (where.failing or where.running):
+    is_lookup = where.name is not None and where.order == "id" and page == Page(limit=1)
+    is_sorted = where.order != "id" and not (where.failing or where.running)
+    if of_definitions and (is_lookup or is_sorted):
         matching = f"SELECT job_id FROM definitions WHERE {' AND '.join(of_definitions)}"
         narrowed_condition = " AND ".join([f"id = ANY (ARRAY({matching}))", *of_jobs])
+    if is_lookup:
+        return await _first_match(sql, narrowed_condition, parameters)
 
     counting = count_query(f"{_JOBS} WHERE {narrowed_condition}", page.most_counted)
     total = await sql.value(counting, *parameters.values)
@@ -57,6 +62,20 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
         query = _by_name(condition, where.order, page, total)
     ids = [row["id"] for row in await sql.rows(query, *parameters.values)]
     return await _read_page(sql, ids, page.max_bytes), total
+
+
+async def _first_match(
+    sql: PostgresSql, condition: str, parameters: Parameters
+) -> tuple[list[Job], int]:
+    """Return the first of a few matches, and their number, with one query."""
+    query = (
+        f"SELECT {rows.JOB}, count(*) OVER () AS total FROM {_JOBS}"
+        f" WHERE {condition} ORDER BY id LIMIT 1"
+    )
+    row = await sql.row(query, *parameters.values)
+    if row is None:
+        return [], 0
+    return [rows.job(row)], row["total"]
 
 
 def _definition_terms(where: JobFilter, parameters: Parameters) -> list[str]:

@@ -42,6 +42,10 @@ async def refuse_new_parts(
 
     ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
     """
+    changes = list(changes)
+    # Examining one job takes less time than reading the nodes. For many, it takes more.
+    if len(changes) <= 1 and not any(any(new_parts(wanted)) for wanted, _ in changes):
+        return
     oldest = oldest_format(await services.store.current_nodes(), services.clock.now_us())
     if oldest == FORMAT:
         return

@@ -25,6 +25,7 @@ from everbell.domain.jobs.edits import (
     first_slot,
     restarted,
 )
+from everbell.domain.jobs.job_rules import UUID
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Project
 from everbell.domain.urls.job_urls import after_versions
@@ -178,8 +179,10 @@ async def find(
         searches = [_with_name, _with_id]
     elif isinstance(as_key(key), int):
         searches = [_with_id]
-    else:
+    elif UUID.match(str(key)):
         searches = [_with_id, _with_name]
+    else:
+        searches = [_with_name, _with_id]
     for search in searches:
         job = await search(services, key, owner)
         if job is not None:

@@ -48,7 +48,7 @@ async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
         if now_s - counted_s > RECOUNT_S or stored_count + new_count > max_jobs:
             where = JobFilter(project_ids=(project_id,))
             counted_s = now_s
-            _, stored_count = await services.store.list_jobs(where, Page(limit=1))
+            _, stored_count = await services.store.list_jobs(where, Page(limit=0))
         total = stored_count + new_count
         if total > max_jobs:
             raise too_many_jobs(total, max_jobs)
