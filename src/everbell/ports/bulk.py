@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from everbell.domain.job import JobVersion
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Run, RunKey
+from everbell.ports.output import OutputChunk
 from everbell.ports.run_filter import RunFilter
 
 
@@ -67,4 +69,14 @@ class BulkStore(Protocol):
 
         ``where`` names no job, and doesn't select future runs.
         """
+        ...
+
+    async def versions_of_jobs(self, job_ids: Sequence[int]) -> dict[int, list[JobVersion]]:
+        """Do ``job_versions`` for each job."""
+        ...
+
+    async def output_ends(
+        self, attempt_by_run: Mapping[RunKey, int], size_bytes: int
+    ) -> dict[RunKey, list[OutputChunk]]:
+        """Do ``read_output`` for the last ``size_bytes`` of one attempt of each run."""
         ...

@@ -27,6 +27,7 @@ from everbell.stores import (
     limits,
     links,
     needs,
+    output,
     projects,
     remembered,
     rewind,
@@ -125,6 +126,7 @@ class CommonStore(ABC):
     get_job = _reads(jobs.get_job)
     jobs_with_work = _reads(jobs.jobs_with_work)
     job_versions = _reads(jobs.job_versions)
+    versions_of_jobs = _reads(jobs.versions_of_jobs)
     add_hold = _writes(holds.add_hold, affects_claims=True)
     list_holds = _reads(holds.list_holds)
     list_releases = _reads(holds.list_releases)
@@ -168,6 +170,7 @@ class CommonStore(ABC):
     get_runs = _reads(history.get_runs)
     read_input = _reads(history.read_input)
     read_inputs = _reads(history.read_inputs)
+    output_ends = _reads(output.output_ends)
     attempts = _reads(history.attempts)
     count_runs = _reads(history.count_runs)
     sum_runs = _reads(history.sum_runs)

@@ -17,12 +17,11 @@ from everbell.stores.sql import Parameters, Sql, find_row
 
 # The first version of a job has the text CURRENT until the job is edited, which saves space.
 _VERSIONS = f"""
-    SELECT v.version, since_us, v.enabled, name,
+    SELECT v.job_id, v.version, since_us, v.enabled, name,
         CASE v.definition WHEN '{CURRENT}' THEN d.definition ELSE v.definition END
     FROM job_versions v
     JOIN jobs ON jobs.id = v.job_id
     LEFT JOIN definitions d ON d.job_id = v.job_id
-    WHERE v.job_id = $1 ORDER BY v.version
 """
 
 
@@ -57,8 +56,16 @@ async def jobs_with_work(sql: Sql, ids: Sequence[int]) -> dict[int, bool]:
 
 async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
     """See DefinitionStore.job_versions."""
-    versions = []
-    for number, since_us, enabled, name, text in await sql.rows(_VERSIONS, job_id):
+    versions = await versions_of_jobs(sql, [job_id])
+    return versions[job_id]
+
+
+async def versions_of_jobs(sql: Sql, job_ids: Sequence[int]) -> dict[int, list[JobVersion]]:
+    """See BulkStore.versions_of_jobs."""
+    parameters = Parameters(sql.dialect)
+    query = f"{_VERSIONS} WHERE v.job_id {parameters.one_of(job_ids)} ORDER BY v.job_id, v.version"
+    versions: dict[int, list[JobVersion]] = {job_id: [] for job_id in job_ids}
+    for job_id, number, since_us, enabled, name, text in await sql.rows(query, *parameters.values):
         definition, _ = decode(text, name)
         version = JobVersion(
             job_id=job_id,
@@ -67,7 +74,7 @@ async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
             enabled=bool(enabled),
             definition=outline(definition),
         )
-        versions.append(version)
+        versions[job_id].append(version)
     return versions
 
 

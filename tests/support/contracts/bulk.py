@@ -14,6 +14,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.run import UNFINISHED, RunKey
 from everbell.ports.health import PendingReport
 from everbell.ports.store import RunFilter
+from support.contracts.history import chunk
 from support.contracts.making import NOW, SEC, add_job, claimed, decision, end, mark, new_run
 
 KEYS = ("", "7", "é'\"")
@@ -137,3 +138,34 @@ class BulkContract:
         found = await store.jobs_with_failures_or_spells([healthy.id, failing.id, reported.id, 99])
 
         assert found == {failing.id, reported.id}
+
+    async def test_versions_of_several_jobs(self, store):
+        plain = await add_job(store, "plain")
+        edited = await add_job(store, "edited")
+        await store.change_job(replace(edited, enabled=False), 1, NOW + 1)
+        ids = [edited.id, plain.id, 999]
+
+        versions = await store.versions_of_jobs(ids)
+
+        assert [len(versions[job_id]) for job_id in ids] == [2, 1, 0]
+        assert versions == {job_id: await store.job_versions(job_id) for job_id in ids}
+
+    async def test_merged_ends_of_output(self, store):
+        job = await add_job(store)
+        long, retried, silent = [(await claimed(store, job)).key for _ in range(3)]
+        await store.append_output(
+            [
+                chunk(long, 0, b"abcd"),
+                chunk(long, 4, b"\x00\xff"),
+                chunk(long, 10, "é".encode()),  # after bytes that were dropped
+                chunk(retried, 0, b"first"),
+                chunk(retried, 0, b"second", attempt=2),
+            ]
+        )
+
+        def read_end(store, case):
+            key, attempt, size = case
+            return store.read_output(key, attempt, -size, size)
+
+        cases = product((long, retried, silent), (1, 2), (1, 2, 4, 7, 9, 99))
+        await assert_same_answers(store, read_end, cases)

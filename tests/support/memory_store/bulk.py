@@ -57,3 +57,12 @@ class MemoryBulk:
         scopes = {scope for scope, _ in self._data.remembered}
         failing = {job.id for job in await self.get_jobs(job_ids) if job.failures}
         return failing | {job_id for job_id in job_ids if spell_scope(job_id) in scopes}
+
+    async def versions_of_jobs(self, job_ids):
+        return {job_id: await self.job_versions(job_id) for job_id in job_ids}
+
+    async def output_ends(self, attempt_by_run, size_bytes):
+        return {
+            key: await self.read_output(key, attempt, -size_bytes, size_bytes)
+            for key, attempt in attempt_by_run.items()
+        }

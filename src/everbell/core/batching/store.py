@@ -21,6 +21,7 @@ from everbell.domain.remembered import Topic
 from everbell.domain.run import Run, RunKey, unknown_run
 from everbell.ports.bulk import Recall, Remembered, Revision
 from everbell.ports.health import PendingReport
+from everbell.ports.output import OutputChunk
 from everbell.ports.store import RunFilter, Store
 
 SHARED_READS = frozenset(
@@ -45,6 +46,14 @@ class _RunsRequest(NamedTuple):
     limit: int
 
 
+class _OutputEnd(NamedTuple):
+    """A call of ``read_output`` for the last bytes of an attempt."""
+
+    key: RunKey
+    attempt: int
+    size_bytes: int
+
+
 class _BatchingStore:
     """Each public method is that of ``Store``. The private method after it answers a batch."""
 
@@ -55,6 +64,7 @@ class _BatchingStore:
         self._jobs_by_name = Batches(self._named_jobs)
         self._runs = Batches(self._get_runs)
         self._inputs = Batches(self._read_inputs)
+        self._output_ends = Batches(self._read_output_ends)
         self._links = Batches(self._read_links)
         self._run_lists = Batches(self._list_runs)
         self._runs_of_slots = Batches(self._slot_runs)
@@ -116,6 +126,20 @@ class _BatchingStore:
     async def _read_inputs(self, keys: list[RunKey]) -> list[str]:
         inputs = await self._store.read_inputs(keys)
         return [inputs.get(key, "") for key in keys]
+
+    async def read_output(
+        self, key: RunKey, attempt: int, offset: int, limit_bytes: int
+    ) -> list[OutputChunk]:
+        is_whole_end = offset < 0 and limit_bytes == -offset
+        if not is_whole_end:
+            return await self._store.read_output(key, attempt, offset, limit_bytes)
+        end = _OutputEnd(key, attempt, limit_bytes)
+        return await self._output_ends.ask(end, group=(attempt, limit_bytes))
+
+    async def _read_output_ends(self, ends: list[_OutputEnd]) -> list[list[OutputChunk]]:
+        attempt_by_run = {end.key: end.attempt for end in ends}
+        chunks = await self._store.output_ends(attempt_by_run, ends[0].size_bytes)
+        return [list(chunks[end.key]) for end in ends]
 
     async def read_links(self, keys: Sequence[RunKey]) -> list[tuple[RunKey, RunKey]]:
         return await self._links.ask(keys)
