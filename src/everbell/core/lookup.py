@@ -35,6 +35,16 @@ async def find_job(
     return job if job.project_id == project_id else None
 
 
+async def jobs_by_name(
+    store: Store, names: Iterable[tuple[int, str]]
+) -> dict[tuple[int, str], Job]:
+    """Return the jobs with these project ids and names, with one query."""
+    # No job's name has control characters, and PostgreSQL refuses a query with NUL.
+    wanted = {(project_id, name) for project_id, name in names if name.isprintable()}
+    jobs = await store.named_jobs(sorted(wanted)) if wanted else []
+    return {(job.project_id, job.name): job for job in jobs}
+
+
 async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
     """Yield all jobs that match, in order of id, from pages of limited size."""
     size = Page(limit=1000, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed

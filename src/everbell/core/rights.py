@@ -65,6 +65,11 @@ class Chains:
             if after is not None:
                 self._by_name[after.name] = after
 
+    def add_follower(self, job: Job) -> None:
+        """Spare the query for a follower that the caller has read, unless the edits change it."""
+        if job.id not in self._edited:
+            self._by_name.setdefault(job.name, job.definition)
+
     async def rights(self, definition: Definition) -> Rights:
         """Return the rights that it takes to control a job, as ``rights_for`` does.
 

@@ -11,7 +11,7 @@ from functools import partial
 import msgspec
 
 from everbell import compat
-from everbell.core.health.failures import last_line
+from everbell.core.health.failures import last_lines
 from everbell.domain.audit import AuditEntry
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.health.health import Problem
@@ -427,7 +427,7 @@ async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongR
 async def stalls(services: Services, found: Sequence[Problem]) -> tuple[StallOut, ...]:
     """Show why jobs need attention."""
     projects = await by_ids(services, {problem.job.project_id for problem in found})
-    lines = [await last_line(services.store, problem.run) for problem in found]
+    lines = await last_lines(services.store, [problem.run for problem in found])
     return tuple(
         StallOut(
             job_id=problem.job.id,

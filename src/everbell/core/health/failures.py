@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from everbell.core.attempts.output import readable
+from everbell.core.batching import batching, together
 from everbell.core.lookup import node_names
 from everbell.domain.attempts.cause import cause_in, cause_line
 from everbell.domain.health.health import last_success
@@ -26,6 +27,8 @@ LINE_LENGTH = 200
 """A longer cause is cut to this many characters."""
 SEARCHED_BYTES = 65_536
 """How much of the end of the output is searched for the cause."""
+READ_TOGETHER = 10
+"""How many outputs one query reads. They are searched without a pause, which delays other work."""
 SUCCESSES = 5
 """How many successes are read: a later retry of the same slot may be among them."""
 _OWN_NOTE = "everbell: "
@@ -38,6 +41,16 @@ async def last_line(store: Store, run: Run | None) -> str:
     """Return what ``read_cause`` does, or "" if the run's error already contains that line."""
     line = await read_cause(store, run)
     return "" if run is None or is_in_error(run, line) else line
+
+
+async def last_lines(store: Store, runs: Sequence[Run | None]) -> list[str]:
+    """Return the ``last_line`` of each run. The runs share their queries."""
+    merging = batching(store)
+    lines: list[str] = []
+    for first in range(0, len(runs), READ_TOGETHER):
+        group = runs[first : first + READ_TOGETHER]
+        lines += await together(last_line(merging, run) for run in group)
+    return lines
 
 
 def is_in_error(run: Run, line: str) -> bool:

@@ -72,13 +72,13 @@ async def search(
     stalls = [problem for problem in problem_by_job.values() if problem.is_stall]
     stalls.sort(key=lambda stall: stall.since_us)
     shown = {stall.job.id: stall for stall in stalls[:limit]}
+    unexamined = [job for job in failing if job.id not in problem_by_job]
+    if len(shown) < limit:
+        for problem in await _most_pressing(examiner, unexamined):
+            problem_by_job[problem.job.id] = problem
     for job in failing:
-        if job.id in shown or len(shown) >= limit:
-            continue
-        if job.id in problem_by_job:
+        if job.id in problem_by_job and len(shown) < limit:
             shown[job.id] = problem_by_job[job.id]
-        elif problems := await examiner.problems(job):
-            shown[job.id] = problems[0]
     return Attention(
         total=enabled_count + disabled_count,
         problems=list(shown.values()),
@@ -106,12 +106,7 @@ async def first_problems(store: Store, jobs: Sequence[Job], now_us: int) -> list
 
 
 async def _most_pressing(examiner: Examiner, jobs: Sequence[Job]) -> list[Problem]:
-    most_pressing = []
-    for job in jobs:
-        problems = await examiner.problems(job)
-        if problems:
-            most_pressing.append(problems[0])
-    return most_pressing
+    return [problems[0] for problems in await examiner.problems_of(jobs) if problems]
 
 
 async def last_successes(services: Services, limit: int) -> dict[int, int]:

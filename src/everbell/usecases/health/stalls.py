@@ -35,10 +35,13 @@ async def stalls_after(
     examiner = Examiner(store, now_us)
     suspects, after = await examiner.suspects(project_ids, after)
     stalled: list[Problem] = []
-    for job in suspects:
-        stalled += [problem for problem in await examiner.problems(job) if problem.is_stall]
-        if len(stalled) == limit:
-            return stalled, job.id
+    # In groups, so that a list that is full early doesn't examine all suspects.
+    for first in range(0, len(suspects), SHOWN):
+        jobs = suspects[first : first + SHOWN]
+        for job, problems in zip(jobs, await examiner.problems_of(jobs), strict=True):
+            stalled += [problem for problem in problems if problem.is_stall]
+            if len(stalled) == limit:
+                return stalled, job.id
     return stalled, after
 
 

@@ -90,5 +90,7 @@ async def _examine_suspects(services: Services, where: JobFilter, after_id: int)
     if 0 < stopped_at_id <= after_id:
         # Earlier pages have covered the whole first batch.
         suspects, stopped_at_id = await examiner.suspects(where.project_ids, after_id)
-    failing_ids = [job.id for job in suspects if job.id > after_id and await examiner.problems(job)]
+    jobs = [job for job in suspects if job.id > after_id]
+    problem_lists = await examiner.problems_of(jobs)
+    failing_ids = [job.id for job, problems in zip(jobs, problem_lists, strict=True) if problems]
     return _Examined(tuple(failing_ids), stopped_at_id)

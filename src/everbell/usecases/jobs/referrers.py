@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.lookup import all_jobs, find_job
+from everbell.core.lookup import all_jobs, find_job, jobs_by_name
 from everbell.domain.digits import whole_number
 from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
 from everbell.ports.store import JobFilter, Store
@@ -85,11 +85,14 @@ async def broken_references(store: Store) -> list[tuple[Job, str]]:
         for job in await _referring(store, None)
         for name in (*(then.job for then in job.definition.then), *_watched(job.definition))
         if job.enabled
-    ]
+    ][:CHECKED_MAX]
+    existing = await jobs_by_name(store, [(job.project_id, name) for job, name in named])
+    # The few other references may be ids or uuids.
     return [
         (job, name)
-        for job, name in named[:CHECKED_MAX]
-        if await find_job(store, job.project_id, name) is None
+        for job, name in named
+        if (job.project_id, name) not in existing
+        and await find_job(store, job.project_id, name) is None
     ]
 
 

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from everbell.domain.job import US, Job, JobVersion, Record
 from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
 from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
+from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.run_state import DueRuns
-from everbell.usecases.machines.machines import without_machine
 
 SETTLE_US = 5 * US
 """Slots in the last seconds are not checked: their runs may not be stored yet."""
@@ -27,6 +27,8 @@ PAGE_SLOTS = 500
 PAGE_ROWS = 500
 FEW_FROM = 10
 """From this many jobs on, one query for all of them is tried first."""
+FEW_ROWS = 40
+"""A job with this many runs or versions gets its own queries. A daily job keeps 30 runs."""
 REQUEST_WORK = 50_000
 """Slots and runs after which a request ends; the next request continues from its cursor."""
 REQUEST_JOBS = 500
@@ -119,12 +121,12 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     cursor = request.cursor
     queue = list[Job]()
     has_more = True
-    prefetched: dict[int, list[Run]] = {}
+    prefetched: dict[int, _Prefetched] = {}
     while work_left > 0 and jobs < REQUEST_JOBS:
         # 1. Take the next job, or the one at which the last request stopped.
         if not queue:
             queue = await _next_jobs(services, actor, request, cursor)
-            prefetched = await _few_runs(services, queue)
+            prefetched = await _prefetch(services.store, queue)
         if not queue:
             has_more = False
             break
@@ -138,14 +140,14 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         # 2. Compare its slots with its runs, and repeat that if the job has changed meanwhile.
         times = _Times(first_us=first_us, to_us=to_us, history_us=history_us)
         check = _JobCheck(services, cluster, job, times, work_left)
-        await check.run(look_ahead_us, prefetched.get(job.id))
+        await check.run(look_ahead_us, prefetched.get(job.id, _Prefetched()))
         if not all(finding.why for finding in check.findings):
             current = await services.store.get_jobs([job.id])
             if not current:
                 check.findings.clear()
             elif prefetched or _position(current[0]) != _position(job):
                 check = _JobCheck(services, cluster, current[0], times, check.work_left)
-                await check.run(look_ahead_us)
+                await check.run(look_ahead_us, _Prefetched())
         # 3. Add up the results, and remember where to continue.
         work_left = check.work_left
         slots += check.slots
@@ -183,17 +185,27 @@ def _position(job: Job) -> tuple[int, int | None]:
     return job.version, job.next_slot_us
 
 
-async def _few_runs(services: Services, jobs: Sequence[Job]) -> dict[int, list[Run]]:
-    """Return all runs of each job, newest first, with one query; nothing if there are many."""
-    runs_by_job: dict[int, list[Run]] = {job.id: [] for job in jobs}
+class _Prefetched(Record, frozen=True):
+    """All versions of a job, and all its runs, newest first; None = they haven't been read."""
+
+    versions: Sequence[JobVersion] | None = None
+    runs: Sequence[Run] | None = None
+
+
+async def _prefetch(store: Store, jobs: Sequence[Job]) -> dict[int, _Prefetched]:
+    """Read the versions and the runs of the jobs that have few, with one query for each kind."""
     if len(jobs) < FEW_FROM:
         return {}
-    runs = await services.store.list_runs(
-        RunFilter(job_ids=tuple(runs_by_job), future=None), PAGE_ROWS
-    )
-    for run in runs:
-        runs_by_job[run.key.job_id].append(run)
-    return runs_by_job if len(runs) < PAGE_ROWS else {}
+    versions = {job.id: [_first_version(job)] for job in jobs if job.version == 1}
+    if edited_ids := [job.id for job in jobs if 1 < job.version < FEW_ROWS]:
+        versions |= await store.versions_of_jobs(edited_ids)
+    from_any_slot = {job.id: None for job in jobs}
+    newest = await store.runs_of_jobs(from_any_slot, RunFilter(future=None), FEW_ROWS)
+    complete = {job_id: runs for job_id, runs in newest.items() if len(runs) < FEW_ROWS}
+    return {
+        job.id: _Prefetched(versions=versions.get(job.id), runs=complete.get(job.id))
+        for job in jobs
+    }
 
 
 async def _next_jobs(
@@ -231,7 +243,12 @@ class _Cluster:
 
     def no_node(self, job: Job) -> str:
         """Return why no node takes the job's runs; "" if one does."""
-        return no_node_text(list(self._nodes.values()), self.now_us, job)
+        nodes = list(self._nodes.values())
+        text = no_node_text(nodes, self.now_us, job)
+        if text or not job.definition.run_on:
+            return text
+        texts = no_machine_texts([job.definition], nodes, self.now_us, job.project_id)
+        return texts.get(job.name, "")
 
     def blocked(self, job: Job) -> str:
         """Return why the job can't run now; "" if it can."""
@@ -282,23 +299,13 @@ class _JobCheck:
         self.resumed: Counter[str] = Counter()
         self.findings: list[Finding] = []
 
-    async def run(self, look_ahead_us: int, prefetched: Sequence[Run] | None = None) -> None:
-        """Check up to the last slot, or until no work is left.
-
-        ``prefetched``: all runs of the job, newest first; None = read them.
-        """
-        self._prefetched = prefetched
-        job = self._job
-        versions = [_first_version(job)]
-        if prefetched is None or job.version > 1:
-            versions = await self._store.job_versions(job.id)
+    async def run(self, look_ahead_us: int, prefetched: _Prefetched) -> None:
+        """Check up to the last slot, or until no work is left."""
+        self._prefetched = prefetched.runs
+        versions = prefetched.versions or await self._store.job_versions(self._job.id)
         at_us = self._first_us
         if not versions or at_us >= self._to_us:
             return
-        no_machine = await without_machine(
-            self._store, [job.definition], self._cluster.now_us, job.project_id
-        )
-        self._no_node = self._no_node or no_machine.get(self._job.name, "")
         account = Account(
             self._job,
             versions,

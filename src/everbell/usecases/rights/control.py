@@ -8,7 +8,8 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from everbell.core.rights import Chains
+from everbell.core.lookup import jobs_by_name
+from everbell.core.rights import LOOKUPS_MAX, Chains
 from everbell.domain.errors import ForbiddenError
 from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.kinds import kind_of
@@ -28,6 +29,16 @@ from everbell.usecases.rights.users import User, limited_users
 def _chains_by_project(store: Store) -> Callable[[int], Chains]:
     """Return a function that keeps each project's chains, so that no follower is read twice."""
     return cache(partial(Chains, store))
+
+
+async def _chains_with_followers(store: Store, jobs: Sequence[Job]) -> Callable[[int], Chains]:
+    """Return ``_chains_by_project``, after one query for the direct followers of these jobs."""
+    chains_of = _chains_by_project(store)
+    names = [(job.project_id, link.job) for job in jobs for link in job.definition.then]
+    followers = await jobs_by_name(store, names[:LOOKUPS_MAX])
+    for follower in followers.values():
+        chains_of(follower.project_id).add_follower(follower)
+    return chains_of
 
 
 async def controlled(services: Services, actor: Actor, jobs: Sequence[Job]) -> set[int]:
@@ -115,7 +126,7 @@ def require_rights(actor: Actor, definition: Definition, needed: Rights) -> None
 
 async def stopped_links(store: Store, jobs: Sequence[Job]) -> list[str]:
     """Return a sentence for each follower that doesn't start, because its link wasn't allowed."""
-    chains_of = _chains_by_project(store)
+    chains_of = await _chains_with_followers(store, jobs)
     return [
         stopped_link_text(job.name, name)
         for job in jobs
@@ -129,7 +140,7 @@ async def unchecked_jobs(store: Store, rules: Sequence[str], jobs: Sequence[Job]
     These are alerts, and jobs whose links have no recorded rights. They keep running.
     ``rules`` are the access rules.
     """
-    chains_of = _chains_by_project(store)
+    chains_of = await _chains_with_followers(store, jobs)
     users_by_project: dict[int, list[User]] = {}
     unchecked = []
     for job in jobs:
