@@ -131,15 +131,20 @@ class WaitingRuns(Service):
 
         A run that waits for other jobs doesn't count as overlapping with a new slot.
         """
+        index_by_job = {}
         for index, job in enumerate(due):
             entry = self._catalog.latest(job.id) if job.queued else None
             if entry is not None and entry.job.definition.needs is not None:
-                now_us = self.clock.now_us()
-                where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=now_us)
-                queued = await self._store.list_runs(where, QUEUE_MAX)
-                first_attempts = [run for run in queued if run.attempt == 1]
-                not_waiting = [run for run in first_attempts if not is_waiting(run, now_us)]
-                due[index] = replace(job, queued=len(not_waiting))
+                index_by_job[job.id] = index
+        if not index_by_job:
+            return due
+        now_us = self.clock.now_us()
+        where = RunFilter(states=("queued",), future=False, now_us=now_us)
+        queued = await self._store.runs_of_jobs(dict.fromkeys(index_by_job), where, QUEUE_MAX)
+        for job_id, index in index_by_job.items():
+            first_attempts = [run for run in queued[job_id] if run.attempt == 1]
+            not_waiting = [run for run in first_attempts if not is_waiting(run, now_us)]
+            due[index] = replace(due[index], queued=len(not_waiting))
         return due
 
     async def step(self) -> float:

@@ -22,6 +22,9 @@ BURST_GAP_S = 1.0
 TURNS_PER_GROUP = 4
 """How many turns of the event loop pass after a group of callbacks, so that the next group can
 reuse its connections."""
+YIELDED_TURNS = 16
+"""The same while many failures wait for their alert. The first message needs a few hundred turns,
+which would otherwise come after the whole burst. A turn without work takes almost no time."""
 SLOW_S = 0.2
 """If those turns take longer, the node is overloaded. Each callback that finds no open connection
 then needs a handshake, which costs far more than the call. Many of them at once would delay the
@@ -29,9 +32,18 @@ node's polls and heartbeats, and use up the timeouts of the callbacks."""
 
 
 class Pacer:
-    """Calls ``start`` in a later turn of the event loop. Several requests result in one call."""
+    """Calls ``start`` in a later turn of the event loop. Several requests result in one call.
 
-    def __init__(self, clock: Clock, start: Callable[[], None]) -> None:
+    ``has_urgent_work`` returns whether other work needs the CPU more than the burst does.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        start: Callable[[], None],
+        has_urgent_work: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._has_urgent_work = has_urgent_work
         self._size = GROUP_MIN
         self._is_pausing = False
         self._clock = clock
@@ -42,7 +54,7 @@ class Pacer:
 
     def group_size(self) -> int:
         """Return how many callbacks one call of ``start`` may begin."""
-        if self._clock.monotonic() - self._paused_at_s > BURST_GAP_S:
+        if self._clock.monotonic() - self._paused_at_s > BURST_GAP_S or self._has_urgent_work():
             self._size = GROUP_MIN
         return self._size
 
@@ -63,7 +75,7 @@ class Pacer:
         """Call ``start`` when the group that has just started has had its turns."""
         if self._is_pausing:
             return
-        self._start_after(turns=TURNS_PER_GROUP)
+        self._start_after(turns=YIELDED_TURNS if self._has_urgent_work() else TURNS_PER_GROUP)
         self._is_pausing = True
         self._paused_at_s = self._clock.monotonic()
 

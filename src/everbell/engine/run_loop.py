@@ -165,7 +165,7 @@ class RunLoop(Service):
             inflight=parts.inflight,
             labels=worker_labels,
         )
-        self._pacer = Pacer(clock, self.start_ready)
+        self._pacer = Pacer(clock, self.start_ready, parts.successors.has_many_failures)
 
         self._share: Share | None = None
         self._can_start = True

@@ -45,6 +45,8 @@ CACHED_S = 5.0
 FAILURES_MAX = 250
 """How many failures of a project are judged at once. They advance in step, so with more, the first
 message would be later. With fewer, each query would serve fewer runs."""
+MANY_FAILURES = 50
+"""So many at once are an outage, and not the few failures that any burst has."""
 
 
 class _End(Record, frozen=True, kw_only=True):
@@ -83,6 +85,7 @@ class Successors(Service):
         self._alert_reads = Batches(self._read_alerts)
         self._failure_turns = WeakValueDictionary[int, asyncio.Semaphore]()
         """By project, while it has failures to judge."""
+        self._unjudged_failures = 0
         self._alerts: dict[int, list[Job]] = {}
         """The cache: the alerts of each project that has any. It expires at ``_read_again_s``."""
         self._read_again_s = -math.inf
@@ -149,11 +152,25 @@ class Successors(Service):
             alerts=alerts,
         )
         if state == "succeeded":
-            return (*then, *await self._messages_about_success(end))
-        if state not in FAILED:
-            return (*then, *await self._messages(end, is_short=False))
-        async with self._failure_turns.setdefault(job.project_id, asyncio.Semaphore(FAILURES_MAX)):
-            return (*then, *await self._messages(end, is_short=False))
+            message_runs = await self._messages_about_success(end)
+        elif state in FAILED:
+            message_runs = await self._messages_about_failure(end)
+        else:
+            message_runs = await self._messages(end, is_short=False)
+        return (*then, *message_runs)
+
+    def has_many_failures(self) -> bool:
+        """Return whether so many failures wait for their messages that new starts should yield."""
+        return self._unjudged_failures >= MANY_FAILURES
+
+    async def _messages_about_failure(self, end: _End) -> list[NewRun]:
+        turns = self._failure_turns.setdefault(end.job.project_id, asyncio.Semaphore(FAILURES_MAX))
+        self._unjudged_failures += 1
+        try:
+            async with turns:
+                return await self._messages(end, is_short=False)
+        finally:
+            self._unjudged_failures -= 1
 
     async def _messages_about_success(self, end: _End) -> list[NewRun]:
         screening = await self._screenings.ask(end)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from copy import copy
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any, NamedTuple, cast
 
@@ -184,22 +184,29 @@ class _BatchingStore:
     async def recall(
         self, scopes: Collection[Topic], since_us: int = 0, *, key: str | None = None
     ) -> list[tuple[str, str, bytes]]:
-        recalls = [Recall(scope, key, since_us) for scope in sorted(set(scopes))]
-        entries = await self._recalls.ask(recalls)
-        recent = (entry for entry in entries if entry.at_us >= since_us)
-        return sorted((entry.scope, entry.key, entry.value) for entry in recent)
+        recalls = tuple(Recall(scope, key, since_us) for scope in sorted(set(scopes)))
+        return list(await self._recalls.ask(recalls))
 
-    async def _recall(self, recall_lists: list[list[Recall]]) -> list[list[Remembered]]:
+    async def _recall(
+        self, recall_lists: list[tuple[Recall, ...]]
+    ) -> list[list[tuple[str, str, bytes]]]:
         """Read each scope once, from the earliest time that any caller asks for."""
         earliest: dict[tuple[Topic, str | None], Recall] = {}
         for wanted in sorted(chain(*recall_lists), key=lambda wanted: wanted.since_us):
             earliest.setdefault((wanted.scope, wanted.key), wanted)
         answers = await self._store.recall_many(list(earliest.values()))
         entries = dict(zip(earliest, answers, strict=True))
-        return [
-            [entry for wanted in recalls for entry in entries[wanted.scope, wanted.key]]
-            for recalls in recall_lists
-        ]
+
+        @cache  # hundreds of callers may ask for the thousands of events of one period
+        def answer(recalls: tuple[Recall, ...]) -> list[tuple[str, str, bytes]]:
+            return sorted(
+                (entry.scope, entry.key, entry.value)
+                for wanted in recalls
+                for entry in entries[wanted.scope, wanted.key]
+                if entry.at_us >= wanted.since_us
+            )
+
+        return [answer(recalls) for recalls in recall_lists]
 
     async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:
         return await self._entries.ask(Remembered(scope, key, value, now_us))

@@ -13,7 +13,7 @@ from typing import Any
 from everbell.ports.store import Store
 
 CALLS_MAX = 6
-"""Calls that are in the store at once. A node has eight connections to PostgreSQL."""
+"""Calls that are in the store at once. By default, a node has eight connections to PostgreSQL."""
 CALLS_OF_METHOD_MAX = 4
 """The same for one method, so that a flood of one kind leaves turns for the other kinds."""
 

@@ -130,7 +130,7 @@ class Pauses:
         if self._resumes is None:
             agents = {node.name for node in await self.nodes() if node.is_agent}
             entries = await self._store.recall([topic("resumed")])
-            self._resumes = []
+            self._resumes = []  # only now, or a concurrent caller would take it for the answer
             for _, key, labels in entries:
                 at_us, _, name = key.partition(" ")  # as `note_resumed` has written it
                 self._resumes.append(_Resume(int(at_us), labels.decode().split(), name in agents))

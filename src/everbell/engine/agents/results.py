@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, groupby
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -36,6 +36,11 @@ PIECE_BYTES = 64
 """About what the database needs for a piece of output, besides its data."""
 MAX_ATTEMPTS = 200
 """An agent that keeps reporting its own shutdown gets no further attempts after this many."""
+
+
+class _End(NamedTuple):
+    run: Run
+    result: Result
 
 
 class StoredReports(NamedTuple):
@@ -89,13 +94,22 @@ class AgentResults:
         if chunks:
             await self._writer.append_output(chunks)
 
-        results = [(run, report.result) for run, report in reports if report.result is not None]
-        returned = [run for run, result in results if result.state == "returned"]
-        finishes = await together(
-            self._finish(run, result, sent_s)
-            for run, result in results
-            if result.state != "returned"
+        returned: list[Run] = []
+        ends_by_job: dict[int, list[_End]] = {}
+        for run, report in reports:
+            if report.result is None:
+                continue
+            if report.result.state == "returned":
+                returned.append(run)
+            else:
+                ends_by_job.setdefault(run.key.job_id, []).append(_End(run, report.result))
+        await self._catalog.load(
+            [(job_id, ends[0].run.version) for job_id, ends in ends_by_job.items()]
         )
+        finishes_by_job = await together(
+            self._finishes(ends, sent_s) for ends in ends_by_job.values()
+        )
+        finishes = list(chain.from_iterable(finishes_by_job))
 
         stored = StoredReports(ended=set(), retries={}, busy=set())
         if returned:
@@ -209,6 +223,13 @@ class AgentResults:
         # The project may have used up its budget after the agent was given its limit.
         is_over_budget = result.output_bytes > self.output_limit(run.project_id)
         return is_over_budget and await self._stored_output_bytes(run) < result.output_bytes
+
+    async def _finishes(self, ends_of_job: list[_End], sent_s: float) -> list[Finish]:
+        """Judge equal results together, but a failure after the success before it, and so on."""
+        finishes: list[Finish] = []
+        for _, equal in groupby(ends_of_job, key=lambda end: end.result.state):
+            finishes += await together(self._finish(run, result, sent_s) for run, result in equal)
+        return finishes
 
     async def _finish(self, run: Run, result: Result, sent_s: float) -> Finish:
         """Return what is stored about a result, with its times by this node's clock."""

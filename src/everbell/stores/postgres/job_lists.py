@@ -37,6 +37,7 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
     # because otherwise the plan looks up the definition of every job.
     plain_condition = " AND ".join(["true", *of_jobs, *of_definitions])
     narrowed_condition = plain_condition
+    # This is how `find_job` asks for one job by its name.
     is_lookup = where.name is not None and where.order == "id" and page == Page(limit=1)
     is_sorted = where.order != "id" and not (where.failing or where.running)
     if of_definitions and (is_lookup or is_sorted):
