@@ -130,7 +130,9 @@ class Successors(Service):
         end, the run is first written to its job's health record.
         """
         state = settlement.state
-        then = await followers(self._store, run, job, state, now_us)
+        then: tuple[NewRun, ...] = ()
+        if job.definition.then:
+            then = await followers(self._store, run, job, state, now_us)
         if kind_of(job.definition.action).sends_messages:
             return then  # the end of a message causes no further message here
         if await self._may_be_overlooked(run, settlement, now_us):
