@@ -109,6 +109,9 @@ class FakeStore:
     async def list_runs(self, where: RunFilter, limit: int) -> list[Run]:
         return []
 
+    async def runs_of_jobs(self, from_us_by_job, where: RunFilter, limit: int):
+        return {job_id: [] for job_id in from_us_by_job}
+
     async def list_holds(self) -> list[Hold]:
         return []
 
@@ -122,9 +125,9 @@ class FakeStore:
     async def recall(self, scopes: Sequence[str], key: str) -> list[tuple[str, str, bytes]]:
         return []
 
-    async def read_input(self, key: RunKey) -> str:
+    async def read_inputs(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
         await self._maybe()
-        return ""
+        return {}
 
     async def append_output(self, chunks: Sequence[OutputChunk]) -> None:
         await self._maybe()

@@ -79,10 +79,10 @@ async def test_results_keep_their_order_over_several_batches():
 
 
 async def test_a_flood_of_one_method_leaves_turns_for_another():
-    class SlowOutput:
+    class SlowAttempts:
         reads = 0
 
-        async def read_output(self):
+        async def attempts(self):
             self.reads += 1
             await has_answered.wait()
 
@@ -90,9 +90,9 @@ async def test_a_flood_of_one_method_leaves_turns_for_another():
             return []
 
     has_answered = asyncio.Event()
-    slow = SlowOutput()
+    slow = SlowAttempts()
     store = batching(slow)
-    flood = asyncio.gather(*(store.read_output() for _ in range(100)))
+    flood = asyncio.gather(*(store.attempts() for _ in range(100)))
 
     assert await store.list_holds() == []
 
