@@ -112,6 +112,12 @@ class FakeStore:
     async def runs_of_jobs(self, from_us_by_job, where: RunFilter, limit: int):
         return {job_id: [] for job_id in from_us_by_job}
 
+    async def recall_many(self, recalls):
+        return [[] for _ in recalls]
+
+    async def remember_many(self, entries):
+        return [None] * len(entries)
+
     async def list_holds(self) -> list[Hold]:
         return []
 

@@ -226,14 +226,14 @@ def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_
 
 def test_a_manual_run_starts_although_the_last_poll_is_too_old_whenever_its_input_arrives():
     async def story(small):
-        read = small.store.read_input
+        read = small.store.read_inputs
 
         async def slowly(*arguments):
             await passes(0.2)
             small.cluster.lives[0].engine.watcher._polled_s -= 2
             return await read(*arguments)
 
-        small.store.read_input = slowly
+        small.store.read_inputs = slowly
         await small.start(await small.job("a"))
         await passes(10)
         return small.calls
