@@ -116,7 +116,7 @@ class FakeStore:
         return [[] for _ in recalls]
 
     async def remember_many(self, entries):
-        return [None] * len(entries)
+        return [await self.remember(*entry) for entry in entries]
 
     async def list_holds(self) -> list[Hold]:
         return []
@@ -127,9 +127,6 @@ class FakeStore:
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:
         return None if scope == ATTENTION else value
-
-    async def recall(self, scopes: Sequence[str], key: str) -> list[tuple[str, str, bytes]]:
-        return []
 
     async def read_inputs(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
         await self._maybe()
