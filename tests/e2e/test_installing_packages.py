@@ -35,8 +35,9 @@ def state(machine, name):
     return set(machine.run("systemctl", "show", "--value", properties, name).split())
 
 
-def test_only_the_services_that_the_set_up_installs_stay_off():
+def test_only_the_services_that_the_set_up_installs_stay_off(monkeypatch):
     with booted() as machine:
+        monkeypatch.delenv("TMPDIR", raising=False)  # the machine doesn't have that folder
         machine.run("rm", "-f", "/usr/sbin/policy-rc.d")  # container images forbid all services
         machine.run("dpkg", "--install", build_package(machine, "earlier"))
 
