@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from everbell.bootstrap import node_start
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
+from everbell.domain.cluster.formats import FORMAT
+from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.errors import DiskFull, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
@@ -214,5 +216,56 @@ def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(monkeyp
         ]
         for watch in watches:
             watch.cancel()
+
+    play(story)
+
+
+LOST = "Everbell node db2 is missing from the cluster"
+
+
+def lose_machine(world):
+    """Let the store report a machine, for as long as the returned list has it."""
+    lost = [LostMachine("db2", world.clock.now_us(), may_fail=0)]
+
+    async def lost_machines():
+        return lost
+
+    world.database.lost_machines = lost_machines
+    return lost
+
+
+def test_the_default_project_hears_of_a_lost_machine_after_five_minutes_and_of_its_return():
+    async def story(world):
+        shop = await projects.create(world.services, LOCAL, "shop")
+        await alert(world, "ops", "alert")
+        await alert(world, "tenant", "tenant", shop.id)
+        lost = lose_machine(world)
+        async with watched(world):
+            await world.clock.sleep(290)
+            assert heard(world, "alert") == []
+            await world.clock.sleep(70)
+            assert heard(world, "alert") == [LOST]
+            lost.clear()
+            await world.clock.sleep(60)
+        assert heard(world, "alert")[1:] == [
+            "Everbell node db2 is back, or was replaced or removed"
+        ]
+        assert "no more members may fail" in str(world.about_node)
+        assert heard(world, "tenant") == []
+
+    play(story)
+
+
+@pytest.mark.parametrize(("older_format", "titles"), [(FORMAT, []), (6, [LOST])])
+def test_only_the_oldest_node_that_knows_lost_machines_reports_them(older_format, titles):
+    async def story(world):
+        await alert(world, "ops", "alert")
+        [own] = await world.store.current_nodes()
+        older = replace(own, id="older", name="older", pid=2, started_us=1, format=older_format)
+        await world.store.heartbeat(replace(older, lease_until_us=own.lease_until_us + 10**9))
+        lose_machine(world)
+        async with watched(world):
+            await world.clock.sleep(360)
+        assert heard(world, "alert") == titles
 
     play(story)

@@ -1,4 +1,4 @@
-"""Finds the problems of this node, missing roles and clones, and reports them to alerts directly.
+"""Finds the problems of this node and of its cluster, and reports them to alerts directly.
 
 Other messages are stored runs, so they need a database that can be written, and a worker.
 """
@@ -17,10 +17,12 @@ from everbell.core.alerts.alerts import read_alerts
 from everbell.core.clones import second_instances
 from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.alerts.alerts import has_event, quiet_at
+from everbell.domain.cluster.cluster_warnings import group_of
+from everbell.domain.cluster.lost_machines import reporter
 from everbell.domain.errors import DiskFull, NotFoundError, RefusedError, StoreError
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.records import Project
+from everbell.domain.records import Node, Project
 from everbell.domain.run import Run, RunKey
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.node import NodeEngine
@@ -31,6 +33,7 @@ from everbell.ports.executor import AttemptRequest
 from everbell.telemetry.disk import DatabaseDisk, Reserve
 from everbell.usecases.context import Services
 from everbell.usecases.health.late_work import role_problems
+from everbell.usecases.health.lost_machines import lost_machine_problems
 from everbell.usecases.projects.projects import DEFAULT_PROJECT
 
 log = logging.getLogger(__name__)
@@ -184,8 +187,22 @@ class OwnAlerts:
                     problems = await role_problems(store, now_us, name)
                     if self._engine.agents.has_sessions:  # saves a query on servers without agents
                         problems += await second_instances(store, now_us)
+                    problems += await self._lost_machines(heartbeat.last_sent, now_us)
                     self._cluster_problems = problems
             await self._clock.sleep(CHECK_S)
+
+    async def _lost_machines(self, own_node: Node, now_us: int) -> list[ServerProblem]:
+        """Return the lost machines that this node has to report."""
+        store = self._engine.dependencies.store
+        oldest = reporter(await store.current_nodes(), now_us)
+        # Of several processes that were started together, only one watches.
+        if oldest is not None and group_of(oldest) == group_of(own_node):
+            await store.check_members(now_us)
+            return await lost_machine_problems(store, now_us)
+        # If another node has become the oldest, a problem that this one has reported isn't over.
+        reported = {key.node for key in self._problems if key.code == "lost_machine"}
+        lost = await lost_machine_problems(store, now_us) if reported else []
+        return [problem for problem in lost if problem.node in reported]
 
     async def _read_recipients(self) -> dict[str, _Recipient]:
         """Return the addresses, with secrets filled in, that want to know when jobs stop."""
@@ -247,6 +264,8 @@ class OwnAlerts:
         if address not in self._recipients:
             return True
         alert, project, quiet = self._recipients[address]
+        if problem.code == "lost_machine" and project.name != DEFAULT_PROJECT:
+            return True  # the jobs of other projects continue
         now_us = self._clock.now_us()
         if quiet_at(quiet, alert.definition.timezone, now_us):
             return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.job import Record
@@ -136,8 +137,19 @@ class ClusterStore(Protocol):
         """Return the machines that keep copies of the database; None = it doesn't report any."""
         ...
 
+    async def check_members(self, now_us: int) -> None:
+        """Store which members of the ``replication`` are unreachable, for ``lost_machines``."""
+        ...
+
+    async def lost_machines(self) -> list[LostMachine]:
+        """Return the machines that the cluster lacks, the earliest first. SQLite has none."""
+        ...
+
     async def prune_nodes(self, before_us: int) -> int:
-        """Delete nodes that left or died before ``before_us``; return how many."""
+        """Delete nodes that left or died before ``before_us``; return how many.
+
+        The rows that ``lost_machines`` needs stay.
+        """
         ...
 
     async def drain(self, name: str, reason: str, now_us: int) -> bool:

@@ -21,7 +21,7 @@ class ServerProblemOut(Out, frozen=True, kw_only=True):
     """A problem of a node, an agent or the cluster.
 
     ``code``: ``cannot_write``, ``low_disk``, ``cannot_start_python``, ``offline``,
-    ``second_instance`` (of an agent), ``no_scheduler`` or ``no_worker``.
+    ``lost_machine``, ``second_instance`` (of an agent), ``no_scheduler`` or ``no_worker``.
     ``node`` is empty for the last two, and for a credential of one project.
     """
 

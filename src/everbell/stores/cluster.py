@@ -7,6 +7,7 @@ new work, is stored by name. Heartbeats and the detection of dead nodes are in e
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from everbell.domain.cluster.resources import Uses, uses_in
@@ -55,7 +56,9 @@ async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reaso
     await sql.execute(update, node_id, now_us, until_us, reason)
 
 
-async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) -> int:
+async def prune_nodes(
+    sql: Sql, before_us: int, *, keeps_names: bool = False, kept_ids: Sequence[str] = ()
+) -> int:
     """See ClusterStore.prune_nodes. With ``keeps_names``, the newest node of each name stays."""
     await forget_ended_nodes(sql)
     later_nodes = "SELECT 1 FROM nodes n WHERE n.heartbeat_us > nodes.heartbeat_us"
@@ -68,8 +71,10 @@ async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) ->
         DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < :before
         AND NOT ({is_still_needed})
         AND NOT (:keeps_names AND {is_last_of_name})
+        AND id NOT IN (SELECT g.node FROM {sql.dialect.given("node:text", ":kept")})
     """
-    return await sql.change(*named(delete, before=before_us, keeps_names=keeps_names))
+    kept = rows.json_list([node_id] for node_id in kept_ids)
+    return await sql.change(*named(delete, before=before_us, keeps_names=keeps_names, kept=kept))
 
 
 async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:

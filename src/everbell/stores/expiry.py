@@ -130,6 +130,7 @@ WITHOUT_RULE = {
     "shard_loads": _FIXED_SIZE,
     "signing_salts": "deleted with its project",
     "spare_leases": _WITH_NODE,
+    "unreachable_members": "deleted when the member is back or removed",
 }
 """Why each other table needs no rule by age."""
 

@@ -9,6 +9,7 @@ from everbell.domain.machines.machines import visible_labels
 from everbell.domain.records import LIVING
 from everbell.usecases import agents
 from everbell.usecases.cluster import nodes, shares
+from everbell.usecases.health import lost_machines
 from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.lists import project_field, project_of, wanted
@@ -45,6 +46,7 @@ async def list_nodes(visit: Visit) -> Response:
         visit,
         "nodes.html",
         cluster=cluster,
+        lost=await lost_machines.of_cluster(visit.services, visit.actor),
         shares=node_shares,
         visible_labels=visible_labels,
         alive=alive[:SHOWN],

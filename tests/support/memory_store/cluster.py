@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
 from everbell.domain.records import LIVING, Node
@@ -22,6 +23,13 @@ class MemoryCluster:
     _data: Data
     sees_deaths = False
     unseen_s = 0.0
+
+    async def check_members(self, now_us: int) -> None:
+        """See ClusterStore."""
+
+    async def lost_machines(self) -> list[LostMachine]:
+        """See ClusterStore."""
+        return []
 
     async def replication(self) -> None:
         """See ClusterStore."""

@@ -127,6 +127,8 @@ class Since:
     """They store the start of every run that has had a crash."""
     CLEAR_PHRASES: Final = 6
     """They store ``the first and last weekday`` with the noun after each ordinal."""
+    LOST_MACHINES: Final = 7
+    """They report the machines that the cluster has lost."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))

@@ -175,6 +175,7 @@ RECREATED = frozenset(
         "lingering_limits",
         "shard_loads",
         "spare_leases",
+        "unreachable_members",
     }
 )
 """Tables that nodes fill again after a migration."""

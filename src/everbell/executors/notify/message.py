@@ -136,6 +136,10 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
         "this node sends no chat messages, and runs no functions in subprocesses",
         "can start its own Python again",
     ),
+    "lost_machine": _NodeWording(
+        "the other machines do its work, except for jobs that are bound to it",
+        "is back, or was replaced or removed",
+    ),
     "second_instance": _NodeWording(
         "the agent's jobs may run on the wrong machine", "no longer has a second instance"
     ),

@@ -1460,7 +1460,8 @@ CREATE TABLE nodes (
     clock_offset_s double precision,
     presence bigint,
     certain_us bigint DEFAULT 0 NOT NULL,
-    labels text[] DEFAULT '{}'::text[] NOT NULL
+    labels text[] DEFAULT '{}'::text[] NOT NULL,
+    has_crashed boolean DEFAULT false NOT NULL
 );
 
 CREATE TABLE output (

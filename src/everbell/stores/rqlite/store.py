@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import apsw
 
+from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.database.upgrade import Announce, unannounced
@@ -32,6 +33,7 @@ from everbell.stores.rqlite.client import CHANGES, Client
 from everbell.stores.rqlite.decisions import decide
 from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare, remove_statistics
+from everbell.stores.rqlite.unreachable import read_unreachable, store_unreachable
 from everbell.stores.selection import Key
 from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
 from everbell.stores.sqlite.errors import translate, translated
@@ -207,6 +209,21 @@ class RqliteStore(SqlStore):
         except StoreUnavailable:
             return None  # the user in database.url may lack rqlite's permission "status"
 
+    async def check_members(self, now_us: int) -> None:
+        """See ClusterStore."""
+        replication = await self.replication()
+        if replication is None:
+            return
+        stored = {machine.name: machine.may_fail for machine in await self.lost_machines()}
+        if stored != dict.fromkeys(replication.unreachable, replication.may_fail):
+            await self._uncounted.call(
+                lambda sql: run_shared(sql, store_unreachable, replication, now_us)
+            )
+
+    async def lost_machines(self) -> list[LostMachine]:
+        """See ClusterStore."""
+        return await self._reader.call(lambda sql: run_shared(sql, read_unreachable))
+
     async def leave(self, node_id: str, now_us: int) -> None:
         """See ClusterStore."""
         await self._uncounted.call(lambda sql: cluster.leave(sql, node_id, now_us))
@@ -224,6 +241,7 @@ class RqliteStore(SqlStore):
             ids_with_name = [node.id for node in await self.list_nodes() if node.name == name]
             if ids_with_name == [node_id]:
                 await self._client.remove_member(name)
+                await self.check_members(now_us)
         await super().remove_node(node_id, now_us)
 
     async def prune_nodes(self, before_us: int, *, keeps_names: bool = False) -> int:

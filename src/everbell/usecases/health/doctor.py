@@ -28,6 +28,7 @@ from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
+from everbell.usecases.health.lost_machines import lost_machine_problems
 from everbell.usecases.jobs import job_warnings
 from everbell.usecases.jobs.referrers import broken_references
 from everbell.usecases.machines import container_labels
@@ -177,7 +178,7 @@ def check_nodes(
 async def check_work(
     store: Store, now_us: int, rules: Sequence[str] = (), history_days: float = math.inf
 ) -> list[Finding]:
-    """Find jobs that fail or can't start, long runs, clones, broken references and alerts.
+    """Find jobs that fail or can't start, long runs, clones, lost machines and broken references.
 
     ``rules`` are the access rules, whose people count like keys.
     """
@@ -186,6 +187,8 @@ async def check_work(
         findings.append(
             Finding(WARN, "agents", f"{problem.node} {problem.trouble}", problem.detail)
         )
+    for problem in await lost_machine_problems(store, now_us):
+        findings.append(Finding(WARN, "nodes", problem.title, problem.detail))
     if changed := await other_user(store):
         text = f"{len(changed)} imported jobs don't run as the user of their crontab"
         hint = "choose the user: `everbell job edit NAME --user root`"

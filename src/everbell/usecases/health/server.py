@@ -15,6 +15,7 @@ from everbell.domain.records import Node
 from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.health import lost_machines
 from everbell.usecases.health.late_work import role_problems
 
 
@@ -36,7 +37,11 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
     if all(
         problem.code != "cannot_write" for problem in node_problems
     ):  # else live nodes look dead
-        node_problems = [*await role_problems(services.store, now_us), *node_problems]
+        node_problems = [
+            *await role_problems(services.store, now_us),
+            *await lost_machines.of_cluster(services, actor),
+            *node_problems,
+        ]
         node_problems += await second_instances(services.store, now_us)
     if actor.project_id is not None:
         codes = dict.fromkeys(problem.code for problem in node_problems)

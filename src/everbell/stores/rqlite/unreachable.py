@@ -1,0 +1,29 @@
+"""Remembers since when members have been unreachable: rqlite only reports that they are."""
+
+from __future__ import annotations
+
+from everbell.domain.cluster.lost_machines import LostMachine
+from everbell.domain.cluster.replication import Replication
+from everbell.stores import rows
+from everbell.stores.sql import Sql
+
+
+async def read_unreachable(sql: Sql) -> list[LostMachine]:
+    """See ClusterStore.lost_machines."""
+    if not await sql.has_table("unreachable_members"):
+        return []
+    query = "SELECT name, since_us, may_fail FROM unreachable_members ORDER BY since_us, name"
+    return [LostMachine(*row) for row in await sql.rows(query)]
+
+
+async def store_unreachable(sql: Sql, replication: Replication, now_us: int) -> None:
+    """Replace the stored members. One that is still unreachable keeps its time."""
+    names = rows.json_list(replication.unreachable)
+    delete = "DELETE FROM unreachable_members WHERE name NOT IN (SELECT value FROM json_each($1))"
+    await sql.execute(delete, names)
+    # Without a WHERE, SQLite would take ON CONFLICT for a part of a join.
+    upsert = """
+        INSERT INTO unreachable_members SELECT value, $2, $3 FROM json_each($1) WHERE true
+        ON CONFLICT (name) DO UPDATE SET may_fail = excluded.may_fail
+    """
+    await sql.execute(upsert, names, now_us, replication.may_fail)

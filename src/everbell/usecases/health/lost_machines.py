@@ -1,0 +1,41 @@
+"""Reports the machines that a cluster has lost, before a further loss stops its jobs."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
+from everbell.domain.health.server import ServerProblem
+from everbell.domain.times import time_text
+from everbell.ports.store import Store
+from everbell.usecases.context import Actor, Services
+
+
+async def of_cluster(services: Services, actor: Actor) -> list[ServerProblem]:
+    """Return the problems of lost machines. An actor of one project gets none."""
+    actor.require("read")
+    if actor.project_id is not None:
+        return []
+    return await lost_machine_problems(services.store, services.clock.now_us())
+
+
+async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem]:
+    """Return a problem for each machine that has been lost for ``LOST_US``. Raises StoreError."""
+    return [
+        ServerProblem("lost_machine", machine.name, _detail(machine))
+        for machine in await store.lost_machines()
+        if machine.since_us <= now_us - LOST_US
+    ]
+
+
+def _detail(machine: LostMachine) -> str:
+    since = time_text(machine.since_us)
+    if machine.may_fail is None:
+        remove = f"everbell node remove {quote(machine.name)}"
+        return f"it died at {since}; start it again or start another node, or remove it: {remove}"
+    if machine.may_fail == 0:
+        reserve = "no more members may fail, or all jobs stop"
+    else:
+        members = "member" if machine.may_fail == 1 else "members"
+        reserve = f"{machine.may_fail} more {members} may fail"
+    return f"this member of rqlite has been unreachable since {since}; {reserve}"
