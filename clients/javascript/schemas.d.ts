@@ -1188,7 +1188,7 @@ export interface StatusOut {
   server_problems?: Array<ServerProblemOut>
 }
 
-/** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `cannot_start_python`, `offline`, `second_instance` (of an agent), `no_scheduler` or `no_worker`. `node` is empty for the last two, and for a credential of one project. */
+/** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `cannot_start_python`, `offline`, `lost_machine`, `second_instance` (of an agent), `two_primaries`, `no_scheduler` or `no_worker`. `node` is empty for the last three, and for a credential of one project. */
 export interface ServerProblemOut {
   code: string
   node: string

@@ -13,6 +13,7 @@ from everbell.bootstrap import node_start
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.cluster.lost_machines import LostMachine
+from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
@@ -114,6 +115,33 @@ def test_one_kind_of_write_that_fails_or_hangs_is_enough(write, hangs):
             delattr(world.database, write)
             await world.clock.sleep(60)
         assert heard(world, "alert") == [DOWN, BACK]
+
+    play(story)
+
+
+def test_a_running_node_reports_a_second_primary_and_its_end():
+    async def story(world):
+        servers = [WritableServer(address="db1", system=7, timeline=1, has_live_node=True)]
+
+        async def probe():
+            primaries.writable = list(servers)
+
+        primaries = SimpleNamespace(writable=[], probe=probe)
+        services = dataclasses.replace(world.services, primaries=primaries)
+        await alert(world, "ops", "alert")
+        watches = node_start.start_watches(world.node, services)
+        await world.clock.sleep(121)
+        assert heard(world, "alert") == []
+        servers.append(WritableServer(address="db2", system=7, timeline=2, has_live_node=False))
+        await world.clock.sleep(120)
+        servers.pop()
+        await world.clock.sleep(120)
+        assert heard(world, "alert") == [
+            "Everbell's cluster has two primaries",
+            "Everbell's cluster no longer has two primaries",
+        ]
+        for watch in watches:
+            watch.cancel()
 
     play(story)
 

@@ -40,6 +40,7 @@ from everbell.executors.registry import build_executors
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import Executor, ProgramMail
 from everbell.ports.load import LoadMeter
+from everbell.ports.primaries import HasPrimaries
 from everbell.ports.store import SharedStore
 from everbell.ports.wakeups import HasWakeups, ReportsWrites
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
@@ -113,6 +114,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
     identity = _identity(settings, address, pid or os.getpid(), program, directory)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     transports = _transports(store, redis)
+    primaries = store.primaries if isinstance(store, HasPrimaries) else None
     request_store = store.for_requests() if isinstance(store, SharedStore) else store
     store = instruments.over(store, clock)
     request_store = instruments.over(request_store, clock)
@@ -153,6 +155,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
         background=partial(offload, "background"),
         identity=identity_provider(settings, clock),
         agent_desk=AgentDesk(engine.dispatcher, store),
+        primaries=primaries,
         own_problems=partial(
             own_problems, engine, identity.name, DatabaseDisk(disk, identity.name), python
         ),

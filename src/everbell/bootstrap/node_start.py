@@ -17,6 +17,8 @@ from everbell.core.machines import watch_labels
 from everbell.domain.errors import ConfigError
 from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
+from everbell.ports.clock import Clock
+from everbell.ports.primaries import Primaries
 from everbell.ports.store import Store
 from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
@@ -26,6 +28,8 @@ from everbell.usecases.machines.machines import keep_copies
 from everbell.usecases.rights.credentials import with_exec
 
 log = logging.getLogger(__name__)
+
+PROBE_PRIMARIES_S = 60.0
 
 
 async def refuse_shared_user(settings: Settings, store: Store) -> None:
@@ -76,6 +80,8 @@ def start_watches(
     ]
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))
+    if services.primaries is not None:
+        watches.append(loop.create_task(_watch_primaries(services.primaries, services.clock)))
     if is_first:
         notify = engine.dependencies.executors["notify"]
         if isinstance(notify, NotifyExecutor):
@@ -91,6 +97,13 @@ def start_watches(
     for watch in watches:
         watch.add_done_callback(_log_crash)
     return watches
+
+
+async def _watch_primaries(primaries: Primaries, clock: Clock) -> None:
+    while True:
+        await clock.sleep(PROBE_PRIMARIES_S)
+        with log_errors("check the hosts of the database"):
+            await primaries.probe()
 
 
 def _log_crash(watch: asyncio.Task[None]) -> None:

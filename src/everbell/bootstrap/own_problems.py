@@ -34,6 +34,7 @@ from everbell.telemetry.disk import DatabaseDisk, Reserve
 from everbell.usecases.context import Services
 from everbell.usecases.health.late_work import role_problems
 from everbell.usecases.health.lost_machines import lost_machine_problems
+from everbell.usecases.health.two_primaries import primary_problems
 from everbell.usecases.projects.projects import DEFAULT_PROJECT
 
 log = logging.getLogger(__name__)
@@ -188,6 +189,7 @@ class OwnAlerts:
                     if self._engine.agents.has_sessions:  # saves a query on servers without agents
                         problems += await second_instances(store, now_us)
                     problems += await self._lost_machines(heartbeat.last_sent, now_us)
+                    problems += primary_problems(self._services.primaries, name)
                     self._cluster_problems = problems
             await self._clock.sleep(CHECK_S)
 

@@ -19,6 +19,7 @@ from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import DatabaseMissing, MissingInProcess
 from everbell.domain.job import Action
 from everbell.ports.executor import Executor
+from everbell.ports.primaries import HasPrimaries
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.telemetry.disk import DatabaseDisk
@@ -118,6 +119,7 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
         encryption_keys=secrets.keys_of_values,
         checks={kind: partial(check, kind) for kind in _KINDS},
         own_problems=DatabaseDisk(loaded.database_directory).problems,
+        primaries=store.primaries if isinstance(store, HasPrimaries) else None,
     )
 
 

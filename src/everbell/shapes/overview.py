@@ -21,8 +21,8 @@ class ServerProblemOut(Out, frozen=True, kw_only=True):
     """A problem of a node, an agent or the cluster.
 
     ``code``: ``cannot_write``, ``low_disk``, ``cannot_start_python``, ``offline``,
-    ``lost_machine``, ``second_instance`` (of an agent), ``no_scheduler`` or ``no_worker``.
-    ``node`` is empty for the last two, and for a credential of one project.
+    ``lost_machine``, ``second_instance`` (of an agent), ``two_primaries``, ``no_scheduler`` or
+    ``no_worker``. ``node`` is empty for the last three, and for a credential of one project.
     """
 
     code: str

@@ -21,6 +21,7 @@ from everbell.ports.agents import Dispatch
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.identity import IdentityProvider
 from everbell.ports.observer import Change, Hints
+from everbell.ports.primaries import Primaries
 from everbell.ports.store import Store
 from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.recent import Recent
@@ -60,6 +61,7 @@ class Services:
     ``background`` returns one for a step of work that outlasts its request, see ``recent``.
     ``warn`` receives each warning about a change: an interface shows it, or else it is logged.
     ``own_problems`` returns what is wrong with this process or its disk, without the database.
+    ``primaries`` is set if the URL of the database lists several hosts.
     """
 
     store: Store
@@ -82,6 +84,7 @@ class Services:
     agent_desk: AgentDesk | None = None
     warn: Callable[[str], None] = logging.getLogger(__name__).warning
     own_problems: Callable[[], list[ServerProblem]] = list
+    primaries: Primaries | None = None
 
     @property
     def keys_of_values(self) -> tuple[bytes, ...]:

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 
 from everbell.domain.errors import StoreUnavailable
+from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.hosts import hosts_of
 from everbell.stores.postgres.pool import Pool
@@ -22,7 +23,7 @@ async def port_reached(url):
         con.terminate()
 
 
-async def test_the_promoted_standby_is_used_from_then_on(monkeypatch):
+async def test_the_promoted_standby_is_used_from_then_on(monkeypatch, tmp_path):
     with contextlib.ExitStack() as stack:
         primary = PostgresServer()
         stack.callback(primary.close)
@@ -41,6 +42,10 @@ async def test_the_promoted_standby_is_used_from_then_on(monkeypatch):
             patched.setenv("PGHOST", "127.0.0.1,127.0.0.1")
             patched.setenv("PGPORT", f"{standby.port},{primary.port}")
             assert await port_reached("postgresql://cron@/postgres") == primary.port
+        services = tmp_path / "pg_service.conf"
+        services.write_text(f"[a]\nhost=127.0.0.1,127.0.0.1\nport={standby.port},{primary.port}\n")
+        monkeypatch.setenv("PGSERVICEFILE", str(services))
+        assert await port_reached("postgresql://cron@/postgres?service=a") == primary.port
 
         primary.stop()
         standby.promote()
@@ -56,3 +61,28 @@ async def test_the_promoted_standby_is_used_from_then_on(monkeypatch):
         assert "restart" in refused.value.hint
         hosts_of.cache_clear()
         assert await port_reached(direct) == primary.port
+
+
+async def test_a_probe_finds_the_promoted_standby_without_moving_there():
+    async with contextlib.AsyncExitStack() as stack:
+        primary = PostgresServer()
+        stack.callback(primary.close)
+        database = primary.migrated_database()
+        standby = PostgresServer(primary=primary.url())
+        stack.callback(standby.close)
+        hosts = f"127.0.0.1:{standby.port},127.0.0.1:{primary.port},localhost:{primary.port}"
+        url = f"postgresql://postgres@{hosts}/{database}"
+        store = await PostgresStore.open(url)
+        stack.push_async_callback(store.close)
+        assert not store.primaries.writable  # opening has asked no host a second time
+
+        async def timelines():
+            await store.primaries.probe()
+            return [server.timeline for server in store.primaries.writable]
+
+        assert await timelines() == [1]
+        standby.promote()
+        assert await timelines() == [2, 1]
+        assert await port_reached(url) == primary.port
+        standby.stop()
+        assert await timelines() == [1]

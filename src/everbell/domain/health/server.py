@@ -13,6 +13,7 @@ ServerCode = Literal[
     "offline",
     "lost_machine",
     "second_instance",
+    "two_primaries",
     "no_scheduler",
     "no_worker",
 ]
@@ -25,6 +26,7 @@ _TROUBLES: dict[ServerCode, str] = {
     "offline": "is offline",
     "lost_machine": "is missing from the cluster",
     "second_instance": "has a second instance",
+    "two_primaries": "has two primaries",
     "no_scheduler": "has no node with the role scheduler",
     "no_worker": "has no node with the role worker",
 }
@@ -49,7 +51,7 @@ class ServerProblem(Record, frozen=True):
     @property
     def is_of_cluster(self) -> bool:
         """Whether ``node`` has only noticed the problem."""
-        return self.code in NO_ROLE.values()
+        return self.code == "two_primaries" or self.code in NO_ROLE.values()
 
     @property
     def title(self) -> str:

@@ -143,6 +143,10 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
     "second_instance": _NodeWording(
         "the agent's jobs may run on the wrong machine", "no longer has a second instance"
     ),
+    "two_primaries": _NodeWording(
+        "until you stop one of them, changes may be lost and jobs may run twice",
+        "no longer has two primaries",
+    ),
     "no_scheduler": _NodeWording("no planned run starts", "no longer lacks a scheduler"),
     "no_worker": _NodeWording(
         "only agents run jobs, and no other messages are sent",
@@ -254,7 +258,7 @@ class Message(NamedTuple):
 
 
 def about_node(problem: ServerProblem, *, is_over: bool) -> Message:
-    """Return the message that a node sends about itself, an agent, or a role that no node has."""
+    """Return the message that a node sends about itself, an agent, or the cluster."""
     wording = _NODE_WORDING[problem.code]
     if problem.is_of_cluster:
         subject = "Everbell's cluster"

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,13 +11,12 @@ from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.ports.clock import Clock
 from everbell.stores.checkup import examine
 from everbell.stores.postgres import ownership
-from everbell.stores.postgres.connection import QUICK_S, Target, Tls, connect
+from everbell.stores.postgres.connection import Target, Tls, connect
 from everbell.stores.postgres.errors import translate, translate_refusal
-from everbell.stores.postgres.hosts import Hosts
 from everbell.stores.postgres.pool import FAILURES
 from everbell.stores.postgres.schema import check_schema, migrations, own_names, require_rights
 from everbell.stores.postgres.transaction import PostgresSql
-from everbell.stores.postgres.url import DriverUrl, for_driver
+from everbell.stores.postgres.writable_servers import list_writable_servers
 
 
 async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
@@ -35,27 +32,8 @@ async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
         raise translate(error, target.where, unknown=False) from error
     finally:
         con.terminate()
-    return replace(checkup, primaries=await _count_primaries(target))
-
-
-async def _count_primaries(target: Target) -> int:
-    """Return how many different servers in the URL accept writes."""
-    hosts = for_driver(target.url).for_each_host()
-    if len(hosts) == 1:
-        return 1
-
-    async def start_time(host: DriverUrl) -> object:
-        with contextlib.suppress(*FAILURES):
-            con = await connect(target, is_first=False, hosts=Hosts(host))
-            try:
-                return await con.fetchval("SELECT pg_postmaster_start_time()", timeout=QUICK_S)
-            finally:
-                con.terminate()
-        return None
-
-    # Two hosts may be poolers in front of the same server, so the servers' starts are compared.
-    start_times = await asyncio.gather(*map(start_time, hosts))
-    return len(set(start_times) - {None})
+    writable = await list_writable_servers(target)
+    return replace(checkup, primaries=max(len(writable), 1))
 
 
 async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:

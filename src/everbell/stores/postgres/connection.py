@@ -206,7 +206,7 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str, hosts
     more: dict[str, Any] = {} if trust is None else {"ssl": trust}
     attributes = asyncpg.connect_utils.SessionAttribute
     # `require_writable` is more reliable, but only the driver can choose in a list that it reads.
-    wanted = attributes.read_write if url.has_several_hosts else attributes.any
+    wanted = attributes.read_write if url.may_have_several_hosts else attributes.any
     con = await asyncpg.connect(
         url.text,
         connection_class=_Connection,

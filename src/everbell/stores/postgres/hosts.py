@@ -40,11 +40,14 @@ class Hosts:
 
     The last good host comes first, and one that was silent comes last. A host that refuses keeps
     its place, because trying it takes no time.
+
+    ``rivals`` has one writable host for each timeline that the first connection saw.
     """
 
     def __init__(self, url: DriverUrl) -> None:
         self._order = url.for_each_host()
         self.are_several = len(self._order) > 1
+        self.rivals: list[DriverUrl] = []
         self._last_good: DriverUrl | None = None
         self._highest_timeline_of_system: dict[int, int] = {}
 
@@ -75,6 +78,8 @@ class Hosts:
             succeeded = [task for task in tasks if _has_succeeded(task)]
             if not succeeded:
                 raise _most_telling([task.exception() or OSError() for task in tasks])
+            by_timeline = {task.result().timeline: hosts[tasks.index(task)] for task in succeeded}
+            self.rivals = list(by_timeline.values())
             chosen = _newest(succeeded)
             return self._accept(hosts[tasks.index(chosen)], chosen.result())
         finally:

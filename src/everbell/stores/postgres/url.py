@@ -64,11 +64,11 @@ class DriverUrl(NamedTuple):
         return authority.rpartition("@")[2] or ":".join(in_parameters)
 
     @property
-    def has_several_hosts(self) -> bool:
-        """Whether the driver gets a list of hosts, from this URL or from PGHOST."""
+    def may_have_several_hosts(self) -> bool:
+        """Whether the driver may get a list of hosts: from this URL, PGHOST or a service file."""
         authority = self.base.partition("://")[2].partition("/")[0]
         hosts = authority.rpartition("@")[2] or self.parameters.get("host")
-        return "," in (hosts or os.environ.get("PGHOST", ""))
+        return not hosts or "," in hosts
 
     def ignored_parameters(self) -> list[str]:
         """Return the parameters that the driver ignores, because the URL has that part too.

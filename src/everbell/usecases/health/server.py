@@ -17,6 +17,7 @@ from everbell.ports.store import JobFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import lost_machines
 from everbell.usecases.health.late_work import role_problems
+from everbell.usecases.health.two_primaries import primary_problems
 
 
 class _Machine(Record, frozen=True):
@@ -38,6 +39,7 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
         problem.code != "cannot_write" for problem in node_problems
     ):  # else live nodes look dead
         node_problems = [
+            *primary_problems(services.primaries),
             *await role_problems(services.store, now_us),
             *await lost_machines.of_cluster(services, actor),
             *node_problems,
