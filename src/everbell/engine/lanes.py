@@ -32,10 +32,13 @@ STUCK_US = 1_000_000
 """If no run of a lane starts for this long, its runs go back to the database for other nodes."""
 LONG_US = 5_000_000
 """A run that has waited this long goes back to the database, even if others of its lane start."""
+BACKLOG_US = 10_000_000
+"""A run that was this late when the node started is a backlog. A restart alone takes less."""
 PREFETCH_DIVISOR = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 SHORTEST_TIMER_S = 0.001
 """Timers count whole milliseconds, so a shorter one would fire before the limit has room."""
+_BREAKER_CODE = Wait.BREAKER.code
 _UNLIMITED = 1 << 30
 _FIRST_DUE = attrgetter("run.due_us", "run.key")
 
@@ -112,6 +115,7 @@ class WorkerQueue:
         self.crowded: dict[Lane, Steps] = {}
         self._clock = clock
         self._on_room = on_room
+        self._backlog_before_us = clock.now_us() - BACKLOG_US
         # May contain runs that were dropped since; they are ignored.
         self._lanes: OrderedDict[Lane, deque[LocalRun]] = OrderedDict()
         self._heads: dict[Lane, _Head] = {}
@@ -120,6 +124,9 @@ class WorkerQueue:
 
     def add(self, local: LocalRun) -> None:
         """Add a run to its lane in the local queue."""
+        # Age counts too, because a requested run that no node has claimed has no cause of waiting.
+        if local.run.due_us < self._backlog_before_us or local.run.waited_for == _BREAKER_CODE:
+            self.admission.on_backlog(local.steps, self._clock.monotonic())
         runs = self._lanes.get(local.lane)
         if runs is None:
             self._lanes[local.lane] = deque((local,))

@@ -140,6 +140,14 @@ class Admission:
         self._on_breaker_changed = on_breaker_changed
         self._busy_threads = 0
 
+    def on_backlog(self, steps: Steps, now_s: float) -> None:
+        """Note a run that may have waited behind the breaker of an earlier node."""
+        if not self._limits.breaker_failures:
+            return
+        for step in steps:
+            if step.origin and (breaker := self._destination(step, now_s).breaker):
+                breaker.doubt()
+
     def refusal(self, steps: Steps, now_s: float) -> Refusal | None:
         """Return why the first of a run's steps can't begin; None = it can. This takes nothing.
 
@@ -216,7 +224,7 @@ class Admission:
         if not (self._has_tickets and step.origin):
             return None
         destination = self._destination(step, now_s)
-        if destination.breaker is not None and destination.state != "closed":
+        if destination.breaker is not None and destination.needs_test:
             return 1 if destination.breaker.wait_s(now_s) <= SOON_S else 0
         if destination.rate is None:
             return None

@@ -28,15 +28,21 @@ class CircuitBreaker:
     After ``failures`` failed requests in a row it opens: nothing is sent for ``open_s`` seconds.
     Then it is half open: one request tests the target. If it succeeds, the breaker closes; if it
     fails, it opens again. Requests that began before the last change of state are ignored.
+
+    A new breaker is closed, although that of an earlier node may have been open. After ``doubt``,
+    it only lets as many requests through as would open it, until the first one succeeds.
     """
 
     __slots__ = (
         "_epoch",
         "_failures",
+        "_has_succeeded",
+        "_open_requests",
         "_open_s",
         "_probing",
         "_until_s",
         "consecutive_failures",
+        "is_in_doubt",
         "state",
     )
 
@@ -46,25 +52,38 @@ class CircuitBreaker:
         self._until_s = 0.0
         self._epoch = 0
         self._probing = False
+        self._has_succeeded = False
+        self._open_requests = 0
+        self.is_in_doubt = False
         self.state: BreakerState = "closed"
         self.consecutive_failures = 0
         """Failed requests in a row."""
+
+    def doubt(self) -> None:
+        """Note a sign that the target has been failing. It only counts before the first success."""
+        self.is_in_doubt = not self._has_succeeded
 
     def wait_s(self, now_s: float) -> float:
         """Return after how many seconds to try again; 0 = a request may be sent now."""
         if self.state == "open" and now_s < self._until_s:
             return self._until_s - now_s
-        return min(self._open_s, PROBE_WAIT_S) if self._probing else 0.0
+        awaits_result = self._probing
+        if self.is_in_doubt and self.state == "closed":
+            awaits_result = self._open_requests + self.consecutive_failures >= self._failures
+        return min(self._open_s, PROBE_WAIT_S) if awaits_result else 0.0
 
     def begin(self) -> int:
         """Start a request, after ``wait_s`` returned 0; return its epoch for the other methods."""
         if self.state == "open":
             self._change("half_open")
         self._probing = self.state == "half_open"
+        self._open_requests += 1
         return self._epoch
 
     def succeeded(self, epoch: int) -> None:
         """Record that the target responded."""
+        self._has_succeeded = True
+        self.is_in_doubt = False
         if epoch == self._epoch:
             self.consecutive_failures = 0
             if self.state == "half_open":
@@ -79,7 +98,8 @@ class CircuitBreaker:
                 self._change("open")
 
     def dropped(self, epoch: int) -> None:
-        """Record that a request ended before it showed anything about the target."""
+        """Record that a request is over, whether or not it showed anything about the target."""
+        self._open_requests -= 1
         if epoch == self._epoch:
             self._probing = False
 
@@ -147,6 +167,11 @@ class Destination:
         return "closed" if self.breaker is None else self.breaker.state
 
     @property
+    def needs_test(self) -> bool:
+        """Whether its breaker holds requests back until one succeeds."""
+        return self.breaker is not None and (self.state != "closed" or self.breaker.is_in_doubt)
+
+    @property
     def failures(self) -> int:
         """How many requests in a row have failed, if it has a breaker."""
         return 0 if self.breaker is None else self.breaker.consecutive_failures
@@ -195,7 +220,7 @@ class Ticket:
         self._epoch = 0 if destination.breaker is None else destination.breaker.begin()
         self._report_change(before)
         # The test of a paused destination carries one run, so that only one uses an attempt.
-        if batch is not None and destination.state == "closed":
+        if batch is not None and not destination.needs_test:
             destination.open_batches[batch] = self
 
     def add_holder(self, key: RunKey) -> None:
@@ -211,7 +236,7 @@ class Ticket:
             return
         self._end_reservation()
         if self._destination.breaker is not None:
-            self._destination.breaker.dropped(self._epoch)  # without effect after a result
+            self._destination.breaker.dropped(self._epoch)
 
     def close(self) -> None:
         """Let no further run share this ticket."""
