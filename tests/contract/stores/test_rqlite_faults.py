@@ -267,3 +267,15 @@ async def test_an_unexpected_reply_is_an_error_of_the_store(body: str) -> None:
                 await RqliteStore(connections, has_members=False).change_counter()
         finally:
             await connections.close()
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 50, 8192, -1])
+async def test_a_cut_backup_is_called_incomplete(sqlite_file, tmp_path, kept_bytes):
+    content = await asyncio.to_thread(Path(sqlite_file).read_bytes)
+
+    async def answer(_request):
+        return web.Response(body=content[:kept_bytes])
+
+    async with client_of(answer, 0) as opened:
+        with pytest.raises(StoreError, match="incomplete"):
+            await opened.download(tmp_path / "cut.db")

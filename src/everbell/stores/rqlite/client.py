@@ -53,7 +53,10 @@ _NO_LEADER = ("not leader", "leader not found", "leadership lost")
 _DISK = ("database or disk is full", "disk I/O error")
 """Errors of the leader alone: the other nodes may have stored the change."""
 _LONG = aiohttp.ClientTimeout(total=None, sock_connect=1.0, sock_read=60.0)
+_TRANSFER = "timeout=24h"
+"""Without this, a follower allows only 30 s to move the database from or to the leader."""
 _SHORT = aiohttp.ClientTimeout(total=1.0)
+_SQLITE_HEADER_BYTES = 100
 _QUERY = f"/db/query?timeout={LEADER_S}s&level="
 CHANGES: Statement = ["SELECT number FROM changes"]
 """Reads the *change counter*, which ordinary writes increase (``schema``)."""
@@ -87,6 +90,17 @@ class _TooLarge(_NotExecuted):
 
 class _UnknownOutcome(Exception):
     """There was no clear reply, so the statements may have been executed."""
+
+
+def _has_all_pages(path: Path) -> bool:
+    """Return whether an SQLite file is as long as its header says (sqlite.org/fileformat.html)."""
+    with path.open("rb") as file:
+        header = file.read(_SQLITE_HEADER_BYTES)
+    page_bytes = int.from_bytes(header[16:18])
+    if page_bytes == 1:  # stands for the largest size, which doesn't fit into two bytes
+        page_bytes = 65_536
+    page_count = int.from_bytes(header[28:32])
+    return path.stat().st_size >= max(page_count * page_bytes, _SQLITE_HEADER_BYTES)
 
 
 class Client:
@@ -253,10 +267,14 @@ class Client:
 
     async def download(self, target: Path) -> None:
         """Write the database to a new file. Raises StoreUnavailable, OSError."""
-        async with self._call("GET", "/db/backup", timeout=_LONG) as reply:
+        async with self._call("GET", f"/db/backup?{_TRANSFER}", timeout=_LONG) as reply:
             with target.open("xb") as file:
                 async for part in reply.content.iter_chunked(1 << 20):
                     file.write(part)
+        # A follower that loses the leader ends its response as if it were complete.
+        if not _has_all_pages(target):
+            message = f"the download of the database from rqlite is incomplete ({self.where})"
+            raise StoreUnavailable(message, hint="try again, if possible on the leader")
 
     async def upload(self, data: bytes) -> None:
         """Replace the database by the content of an SQLite file.
@@ -267,7 +285,8 @@ class Client:
         if not data.startswith(b"SQLite format 3\0"):
             raise StoreCorrupt("this is not an SQLite database", hint="name a backup")
         headers = {"Content-Type": "application/octet-stream"}
-        async with self._call("POST", "/db/load", data=data, headers=headers, timeout=_LONG):
+        path = f"/db/load?{_TRANSFER}"
+        async with self._call("POST", path, data=data, headers=headers, timeout=_LONG):
             pass
 
     @contextlib.asynccontextmanager
