@@ -12,6 +12,7 @@ from everbell.domain.agents.agents import (
     unsupported_kind,
 )
 from everbell.domain.cluster.formats import new_for_agent
+from everbell.domain.cluster.lost_machines import unreplaced
 from everbell.domain.job import Definition, Job
 from everbell.domain.machines.machines import CONTAINERS, label_wanted, matches
 from everbell.domain.records import Node
@@ -60,10 +61,25 @@ def _text(job: Definition, agents: list[Node], now_us: int, project: int | None)
 
 
 def is_drained(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
-    """Return whether a person has drained every machine that could run a job."""
+    """Return whether a person has drained every machine that could run a job.
+
+    A node that was stopped no longer counts. One that has crashed counts until it is replaced.
+    """
     machines = [
         node for node in nodes if not node.is_agent and (node.drained or is_online(node, now_us))
     ]
     machines += latest_sessions(nodes).values()
     able = [machine for machine in machines if node_runs(machine, job.definition, job.project_id)]
-    return bool(able) and all(machine.drained for machine in able)
+    are_all_drained = bool(able) and all(machine.drained for machine in able)
+    return are_all_drained and not _has_lost_node(job, nodes, now_us)
+
+
+def _has_lost_node(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
+    """Return whether a node that could run a job has crashed, and no such node has replaced it."""
+    latest = {node.name: node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}
+    able = [node for node in nodes if node_runs(latest[node.name], job.definition, job.project_id)]
+    crashed_ids = {node.id for node in able if node.state != "left" and not is_online(node, now_us)}
+    # A drained node that returns from its service is no replacement, so only its first row counts.
+    first = {node.name: node for node in sorted(able, key=lambda node: -node.started_us)}
+    counted = [node for node in able if not node.drained or node is first[node.name]]
+    return bool(unreplaced(counted, crashed_ids))
