@@ -36,7 +36,7 @@ from everbell.cli.output import print_json
 from everbell.config import git, published_key
 from everbell.config.passwords import without_password
 from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
-from everbell.domain.errors import EverbellError, UserError
+from everbell.domain.errors import EverbellError, StoreError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
 from everbell.domain.secrets.secrets import key_check
@@ -310,22 +310,28 @@ def _redis(loaded: Loaded) -> Iterable[Finding]:
         return
     from everbell.bootstrap.storage import redis_parts
 
-    async def check() -> str:
+    queues = loaded.settings.queues
+
+    async def check() -> Finding:
         clock = SystemClock()
         directory = loaded.directory
         async with redis_parts(loaded.settings.redis, clock, "doctor", directory) as parts:
-            return "" if parts is None or await parts.probe() else parts.problem
+            if parts is None:
+                return Finding(OK, "redis", "not used")
+            problem = await parts.why_unusable(queues) if await parts.probe() else parts.problem
+            if problem:
+                text, _, hint = problem.partition("; ")
+                return Finding(BAD, "redis", text, hint)
+            if queues.drivers and (policy := await parts.evicting_policy()):
+                text = f"Redis may delete whole queues when it is full: its policy is {policy}"
+                hint = "set its maxmemory-policy to noeviction or volatile-lru"
+                return Finding(WARN, "redis", text, hint)
+            return Finding(OK, "redis", "reachable")
 
     try:
-        problem = asyncio.run(check())
-    except UserError as error:
+        yield asyncio.run(check())
+    except (UserError, StoreError) as error:
         yield Finding(BAD, "redis", error.message, error.hint)
-        return
-    if problem:
-        text, _, hint = problem.partition("; ")
-        yield Finding(BAD, "redis", text, hint)
-    else:
-        yield Finding(OK, "redis", "reachable")
 
 
 def _in_memory(loaded: Loaded) -> Iterable[Finding]:

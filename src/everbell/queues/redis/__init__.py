@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from everbell.config.schema import Redis
+from everbell.config.schema import Queues, Redis
 from everbell.domain.errors import StoreError
 from everbell.ports.clock import Clock
+from everbell.queues.redis import checkup
 from everbell.queues.redis.connection import connector, shown
 from everbell.queues.redis.link import Link
 from everbell.queues.redis.messages import RedisMessages
@@ -24,6 +25,7 @@ class RedisParts:
     """Everything that one node uses of a Redis server."""
 
     def __init__(self, redis: Redis, link: Link, me: str, abandoned_s: float) -> None:
+        self._settings = redis
         self.link = link
         self.ready = RedisReadyQueue(link, redis.job_store, redis.job_processed, me, abandoned_s)
         self.messages = RedisMessages(link)
@@ -47,6 +49,14 @@ class RedisParts:
         except StoreError:
             return False
         return True
+
+    async def why_unusable(self, queues: Queues) -> str:
+        """Return why the server can't do a node's work; "" = it can. Raises StoreError."""
+        return await checkup.why_unusable(self.link, self._settings, queues)
+
+    async def evicting_policy(self) -> str:
+        """Return the policy that may delete queues; "" = none is known. Raises StoreError."""
+        return await checkup.evicting_policy(self.link)
 
     async def close(self) -> None:
         """Close all connections. May be called twice."""

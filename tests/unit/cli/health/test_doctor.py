@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.cli.health import doctor_checks
+from everbell.cli.health.doctor import BAD, OK, WARN
 from everbell.config.schema import Callbacks, Engine, Server, Settings
 from everbell.executors.launcher import connection
 from everbell.stores.sqlite import SqliteStore
@@ -22,6 +23,7 @@ from everbell.usecases.health.doctor import check_nodes
 from support.certificates import make_certificates
 from support.contracts import making
 from support.interfaces import Interfaces
+from support.redis_server import RedisServer
 
 pytestmark = pytest.mark.slow
 
@@ -323,6 +325,42 @@ def test_redis_is_asked(ready, redis_server, monkeypatch):
     assert cli("doctor") == 1
     assert "redis.password" in cli.out
     assert "wrong-word" not in cli.out
+
+
+def redis_level(cli):
+    cli("doctor", "--json")
+    [finding] = [found for found in json.loads(cli.out)["data"] if found["what"] == "redis"]
+    return finding["level"]
+
+
+@pytest.fixture
+def own_redis(monkeypatch):
+    server = RedisServer()
+    monkeypatch.setenv("EVERBELL_REDIS_ADDR", server.addr)
+    yield server
+    server.close()
+
+
+@pytest.mark.requires("redis-server")
+@pytest.mark.parametrize(
+    ("command", "without_queues", "with_queues"),
+    [
+        ("CONFIG SET maxmemory-policy allkeys-lru", OK, WARN),
+        ("CONFIG SET maxmemory-policy volatile-lru", OK, OK),
+        ("ACL SETUSER default -@all", BAD, BAD),
+        ("ACL SETUSER default -@write", BAD, BAD),
+        ("ACL SETUSER default resetkeys ~everbell:*", OK, BAD),
+        ("ACL SETUSER default -@all +@stream +@read +@write +@pubsub +eval +ping +select", OK, OK),
+    ],
+)
+def test_redis_must_fit_the_work(
+    ready, own_redis, monkeypatch, command, without_queues, with_queues
+):
+    own_redis.command("CONFIG", "SET", "maxmemory", "100mb")
+    own_redis.command(*command.split())
+    assert redis_level(ready) == without_queues
+    monkeypatch.setenv("EVERBELL_QUEUES_DRIVERS", "docker")
+    assert redis_level(ready) == with_queues
 
 
 def test_the_encryption_of_the_api(ready, monkeypatch):
