@@ -23,6 +23,7 @@ need systemd-analyze systemd
 need systemd-nspawn "systemd-container dbus"
 need start-stop-daemon dpkg
 need nginx nginx-light
+need uwsgi_python3 uwsgi-plugin-python3
 need caddy caddy
 need tinyproxy tinyproxy-bin
 need promtool prometheus
@@ -33,7 +34,6 @@ need jq jq
 need ps procps
 need chromium-headless-shell chromium-headless-shell
 if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
-    need uwsgi_python3 uwsgi-plugin-python3
     .venv/bin/python scripts/setup_newest.py .venv/newest
 fi
 

@@ -39,6 +39,7 @@ _PROGRAMS = (
     "systemd-analyze",
     "systemd-nspawn",
     "tinyproxy",
+    "uwsgi_python3",
 )
 
 

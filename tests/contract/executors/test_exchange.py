@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import socket
+import struct
 from typing import get_args
 
 import pytest
@@ -89,9 +91,35 @@ async def test_a_request_is_repeated_only_if_its_idle_connection_may_have_been_c
     async with target(respond) as url:
         for _ in range(earlier + 1):
             outcome = await call(http, HttpAction(url=url, method=method), runs_once=runs_once)
-    repeats = bool(earlier) and not runs_once and method not in {"POST", "PATCH"}
+    repeats = bool(earlier) and not runs_once
     assert len(received) == earlier + 1 + repeats
     assert outcome.state == ("succeeded" if repeats else "failed")
+
+
+@pytest.mark.parametrize(("is_reset", "state"), [(False, "succeeded"), (True, "failed")])
+async def test_a_response_without_a_length_must_not_end_in_a_reset(http, is_reset, state):
+    has_begun = asyncio.Event()
+
+    class Sink:
+        def write(self, stream, data):
+            has_begun.set()
+
+    async def respond(writer):
+        writer.write(b"HTTP/1.0 200 OK\r\n\r\none line\n")
+        await has_begun.wait()
+        linger = struct.pack("ii", is_reset, 0)  # lingering for 0 s closes with a reset
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+
+    async with target(respond) as url:
+        outcome = await call(http, HttpAction(url=url), Sink())
+    assert outcome.state == state
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])
+@pytest.mark.parametrize("headers", [{}, {"Content-Type": "text/csv"}])
+async def test_without_a_body_only_the_job_sets_a_content_type(http, server, method, headers):
+    await call(http, HttpAction(url=server.url, method=method, headers=headers))
+    assert server.seen[0].headers.get("content-type") == headers.get("Content-Type")
 
 
 async def test_the_status_of_a_failure_counts_even_if_its_body_hangs(http):

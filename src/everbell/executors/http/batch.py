@@ -19,7 +19,7 @@ from everbell.config.schema import Callbacks
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import US, HttpAction
 from everbell.domain.run import Outcome, Run
-from everbell.executors.deadline import Deadline, interrupted
+from everbell.executors.deadline import Deadline
 from everbell.executors.http import callback
 from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
@@ -159,8 +159,7 @@ class Batcher:
             others = "1 other run" if chunk.sent == 2 else f"{chunk.sent - 1} other runs"
             error = f"cancelled after it was sent to {place}, with {others}"
             return Outcome(state="cancelled", error=error)
-        settled = chunk.request.settled if deadline.timed_out else None
-        return settled or interrupted(deadline, place, work.timeout_s)
+        return chunk.request.interrupted_outcome(deadline, work.timeout_s)
 
     async def close(self) -> None:
         """Cancel all chunks and their runs. May be called twice."""

@@ -70,7 +70,7 @@ def _keyed(secret: bytes) -> hmac.HMAC:
 
 
 def headers_of(
-    work: AttemptRequest, headers: dict[str, str], body: bytes, now_s: int
+    work: AttemptRequest, headers: dict[str, str], body: bytes | None, now_s: int
 ) -> dict[str, str]:
     """Return all headers of one attempt; ``now_s`` is the attempt's time, seconds since the epoch.
 
@@ -81,13 +81,15 @@ def headers_of(
     if work.traceparent:
         job_headers = {key: value for key, value in headers.items() if key.lower() != "traceparent"}
         headers = job_headers | {"traceparent": work.traceparent}
-    has_custom_body = isinstance(work.action, HttpAction) and work.action.body is not None
-    is_text = has_custom_body and not body.lstrip().startswith((b"{", b"["))
-    return _typed(headers, TEXT if is_text else JSON) | {
+    if body is not None:  # some servers refuse a content type without a body
+        has_custom_body = isinstance(work.action, HttpAction) and work.action.body is not None
+        is_text = has_custom_body and not body.lstrip().startswith((b"{", b"["))
+        headers = _typed(headers, TEXT if is_text else JSON)
+    return headers | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
         "webhook-signature": _signatures(
-            work.webhook_secret, work.old_webhook_secret, name, now_s, body
+            work.webhook_secret, work.old_webhook_secret, name, now_s, body or b""
         ),
         "idempotency-key": name,
         "everbell-work-id": work.work_id or name,

@@ -33,14 +33,20 @@ TINY_BYTES_PER_S = 1e6
 
 
 class Sending:
-    """One request on its way. ``holds`` returns whether it may still be sent."""
+    """One request on its way. ``holds`` returns whether it may still be sent.
 
-    __slots__ = ("holds", "reader", "timeout_s")
+    ``pending_name`` is the host name whose lookup the request waits for.
+    ``written_s`` is the monotonic time when its body was written whole.
+    """
+
+    __slots__ = ("holds", "pending_name", "reader", "timeout_s", "written_s")
 
     def __init__(self, holds: Callable[[], bool], timeout_s: float) -> None:
         self.holds = holds
         self.timeout_s = timeout_s
         self.reader: AnswerReader | None = None
+        self.pending_name: str | None = None
+        self.written_s: float | None = None
 
 
 SENDING: ContextVar[Sending] = ContextVar("sending")
@@ -53,10 +59,14 @@ class AnswerReader(ResponseHandler):
     ``book`` reserves seconds of reading time, and returns when these are over.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, book: Callable[[float], float]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, book: Callable[[float], float], clock: Clock
+    ) -> None:
         super().__init__(loop)
         self._book = book
-        self.requests = 0
+        self._clock = clock
+        self.ended_s: float | None = None  # monotonic time when the connection was lost
+        self._requests = 0
         self._interim = 0  # responses with a status below 200
         self._received = 0  # bytes since the request
         self._head = 0  # `_received` when the latest head was complete
@@ -66,6 +76,16 @@ class AnswerReader(ResponseHandler):
         self._pause: asyncio.TimerHandle | None = None
 
     @property
+    def is_reused(self) -> bool:
+        """Whether the connection carried another request before the current one."""
+        return self._requests > 1
+
+    @property
+    def has_response_begun(self) -> bool:
+        """Whether any byte has arrived since the current request."""
+        return self._received > 0
+
+    @property
     def has_tiny_chunks(self) -> bool:
         """Whether the body is mostly overhead. A tiny chunk costs as much as a large one."""
         body = self._body
@@ -73,7 +93,7 @@ class AnswerReader(ResponseHandler):
 
     def set_response_params(self, **params: Any) -> None:
         """Prepare for the next response."""
-        self.requests += 1
+        self._requests += 1
         self._interim = 0
         self._received = 0
         self._head = 0
@@ -108,6 +128,7 @@ class AnswerReader(ResponseHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Parse the rest first, because it may complete the response."""
+        self.ended_s = self._clock.monotonic()
         if self._pause is not None:
             self._pause.cancel()
             rest = self._unparsed
@@ -115,6 +136,9 @@ class AnswerReader(ResponseHandler):
             self._pause = None
             if self.transport is not None:  # otherwise, the request was given up
                 super().data_received(rest)
+        if exc is not None and self._body is not None and not self._body.is_eof():
+            # aiohttp would take even a reset as the regular end of a body without a length.
+            self._body.set_exception(aiohttp.ClientPayloadError(str(exc)))
         super().connection_lost(exc)
 
     def _parse(self, data: bytes) -> None:
@@ -172,7 +196,7 @@ class Connector(aiohttp.TCPConnector):
         self._clock = clock
         self._booked_s = 0.0
         reader: Callable[..., ResponseHandler] = AnswerReader
-        self._factory = partial(reader, self._loop, self._book)
+        self._factory = partial(reader, self._loop, self._book, clock)
 
     def _book(self, seconds: float) -> float:
         self._booked_s = max(self._booked_s, self._loop.time()) + seconds
@@ -185,7 +209,7 @@ class Connector(aiohttp.TCPConnector):
         sending = SENDING.get()
         # aiohttp repeats a GET, PUT or DELETE whose connection closed without a response. That is
         # right only after a reused connection, which the target may just have closed as idle.
-        if sending.reader is not None and sending.reader.requests <= 1:
+        if sending.reader is not None and not sending.reader.is_reused:
             raise aiohttp.ServerDisconnectedError
         connection = await super().connect(req, traces, timeout)
         if not sending.holds():

@@ -65,6 +65,8 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     if isinstance(error, EndlessAnswer):
         return f"{place} sent interim responses (1xx) or headers endlessly"
     if isinstance(error, aiohttp.ClientConnectorDNSError | socket.gaierror):
+        if error.errno == socket.EAI_AGAIN:  # the name servers are silent, or report a failure
+            return f"the DNS lookup of {target.raw_host} failed: no usable answer"
         return f"no address found for host {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         inner = error.certificate_error

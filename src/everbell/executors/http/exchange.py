@@ -22,6 +22,7 @@ from everbell.domain.job import US
 from everbell.domain.jobs.action_rules import is_plain_v4
 from everbell.domain.run import Outcome
 from everbell.domain.runs.destinations import Ticket
+from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.connections import SENDING, Connector, Sending
 from everbell.executors.http.error_messages import (
@@ -32,15 +33,16 @@ from everbell.executors.http.error_messages import (
     where,
 )
 from everbell.executors.http.proxy import proxy_for
-from everbell.executors.http.resolver import GuardedResolver, SystemResolver
+from everbell.executors.http.resending import TimedBody, can_resend
+from everbell.executors.http.resolver import GuardedResolver, SystemResolver, TrackingResolver
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AfterCut, LeaseInDoubt, OutputSink
 
 MAX_RETRY_AFTER_S = 86400.0
 RETRYABLE = frozenset({408, 425, 429})
 KEEP_ALIVE_S = 1.5
-"""Idle connections are closed before common servers close them (after 2 s or 5 s). Otherwise a
-callback could be lost on a connection that the server is closing."""
+"""Idle connections are closed before common servers close them (after 2 s or 5 s), so that few
+requests have to be sent again."""
 STREAMS = ("audio/", "video/", "application/ogg", "multipart/x-mixed-replace")
 """Types of content that may never end, so only the stored part is read."""
 EVENTS = "text/event-stream"
@@ -66,6 +68,7 @@ class Request(Struct):
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
     the response are stored.
     ``settled`` becomes its outcome once so much has arrived that the response's end is irrelevant.
+    ``sending`` is its progress, once it has begun.
     """
 
     method: str
@@ -79,6 +82,17 @@ class Request(Struct):
     runs_once: bool
     timeout_s: float
     settled: Outcome | None = None
+    sending: Sending | None = None
+
+    def interrupted_outcome(self, deadline: Deadline, timeout_s: float) -> Outcome:
+        """Return the outcome of a run that was cancelled or timed out during this request."""
+        if deadline.timed_out and self.settled is not None:
+            return self.settled
+        name = None if self.sending is None else self.sending.pending_name
+        if deadline.timed_out and name is not None:
+            error = f"the DNS lookup of {name} failed: no answer within {timeout_s:g} s"
+            return Outcome(state="timed_out", error=error)
+        return interrupted(deadline, where(self.target), timeout_s)
 
 
 class Exchange:
@@ -119,23 +133,15 @@ class Exchange:
         if ticket is not None:
             ticket.on_sent(self._clock.monotonic())
         sending = Sending(request.holds, request.timeout_s)
+        request.sending = sending
         context_token = SENDING.set(sending)
         proxy = proxy_for(self._callbacks, request.target) if self._callbacks.proxy else None
         try:
             if proxy is not None:
                 await self._check_name(request.target)
-            signed = request.sign()
-            pool = self._pool(to_proxy=proxy is not None, is_fresh=request.runs_once)
-            response = await pool.request(
-                request.method,
-                request.target,
-                data=None if signed.body is None else aiohttp.BytesPayload(signed.body),
-                headers=signed.headers,
-                allow_redirects=False,
-                proxy=proxy,
-            )
+            response = await self._send_or_resend(request, sending, proxy)
         except (RefusedError, LeaseInDoubt):
-            raise  # the target was not called, so it hasn't failed
+            raise  # neither is a failure of the target
         except Exception as error:  # noqa: BLE001 - the executor boundary
             self._count_failure(request)
             return _unanswered(error, request.target, proxy)
@@ -162,6 +168,32 @@ class Exchange:
             else:
                 response.close()
         return outcome
+
+    async def _send_or_resend(
+        self, request: Request, sending: Sending, proxy: URL | None
+    ) -> aiohttp.ClientResponse:
+        try:
+            return await self._send_once(request, sending, proxy, is_fresh=request.runs_once)
+        except aiohttp.ClientConnectionError:
+            if not can_resend(request.method, sending):
+                raise
+        if not request.holds():
+            raise LeaseInDoubt
+        return await self._send_once(request, sending, proxy, is_fresh=True)
+
+    async def _send_once(
+        self, request: Request, sending: Sending, proxy: URL | None, *, is_fresh: bool
+    ) -> aiohttp.ClientResponse:
+        signed = request.sign()
+        pool = self._pool(to_proxy=proxy is not None, is_fresh=is_fresh)
+        return await pool.request(
+            request.method,
+            request.target,
+            data=None if signed.body is None else TimedBody(signed.body, sending, self._clock),
+            headers=signed.headers,
+            allow_redirects=False,
+            proxy=proxy,
+        )
 
     def _count_failure(self, request: Request) -> None:
         if request.ticket is not None:
@@ -216,7 +248,7 @@ class Exchange:
 
     def _resolver_of_names(self) -> AbstractResolver:
         if self._names is None:
-            self._names = self._resolver or SystemResolver()
+            self._names = TrackingResolver(self._resolver or SystemResolver())
         return self._names
 
     def _pool(self, *, to_proxy: bool, is_fresh: bool) -> aiohttp.ClientSession:
@@ -282,7 +314,8 @@ async def _read_response(
     sink.write("out", f"HTTP {status_text(response.status)}\n".encode() + text.feed(data))
     bytes_to_keep = limit - len(data)
     try:
-        while not content.at_eof():
+        # After a reset, the content has both an end and an error, which reading raises.
+        while not content.at_eof() or content.exception():
             reader = sending.reader
             has_enough = bytes_to_keep <= 0 or (reader is not None and reader.has_tiny_chunks)
             if has_enough:

@@ -19,11 +19,10 @@ from everbell.domain.jobs.action_rules import (
 )
 from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
-from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater, interrupted
+from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater
 from everbell.executors.http import callback
 from everbell.executors.http.addresses import AddressPolicy, check_literal
 from everbell.executors.http.batch import Batcher, Shared
-from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
@@ -95,8 +94,7 @@ class HttpExecutor:
         outcome = await deadline.run(self._exchange.send(request, sink))
         if outcome is not None:
             return outcome
-        settled = request.settled if deadline.timed_out else None
-        return settled or interrupted(deadline, where(target), work.timeout_s)
+        return request.interrupted_outcome(deadline, work.timeout_s)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -138,6 +136,6 @@ class HttpExecutor:
 
         def sign() -> Signed:
             now_s = self._clock.now_us() // US
-            return Signed(callback.headers_of(work, action.headers, body or b"", now_s), body)
+            return Signed(callback.headers_of(work, action.headers, body, now_s), body)
 
         return sign

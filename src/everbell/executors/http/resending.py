@@ -1,0 +1,50 @@
+"""Decides whether a POST or PATCH is sent again within its attempt.
+
+A server may close an idle connection at any time, even while the next request is on its way.
+aiohttp repeats the other methods itself, as far as ``connections.Connector`` lets it.
+"""
+
+from __future__ import annotations
+
+import aiohttp
+from aiohttp.abc import AbstractStreamWriter
+
+from everbell.executors.http.connections import Sending
+from everbell.ports.clock import Clock
+
+RESEND_WITHIN_S = 0.25
+"""A close that crossed the request arrives within one round trip. After a later close, the
+receiver has probably begun the work."""
+
+
+class TimedBody(aiohttp.BytesPayload):
+    """The body of a request, which records in ``sending`` when it was written whole."""
+
+    def __init__(self, body: bytes, sending: Sending, clock: Clock) -> None:
+        super().__init__(body)
+        self._sending = sending
+        self._clock = clock
+
+    async def write(self, writer: AbstractStreamWriter) -> None:
+        """Write the body. Older versions of aiohttp call this method."""
+        await super().write(writer)
+        self._sending.written_s = self._clock.monotonic()
+
+    async def write_with_length(
+        self, writer: AbstractStreamWriter, content_length: int | None
+    ) -> None:
+        """Write the body. Newer versions of aiohttp call this method."""
+        await super().write_with_length(writer, content_length)
+        self._sending.written_s = self._clock.monotonic()
+
+
+def can_resend(method: str, sending: Sending) -> bool:
+    """Return whether a request that lost its connection may be sent again on a new one."""
+    reader = sending.reader
+    if method not in ("POST", "PATCH") or reader is None:
+        return False
+    if not reader.is_reused or reader.has_response_begun:
+        return False
+    if sending.written_s is None:
+        return True
+    return reader.ended_s is not None and reader.ended_s - sending.written_s <= RESEND_WITHIN_S
