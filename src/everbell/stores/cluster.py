@@ -56,10 +56,15 @@ async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reaso
     await sql.execute(update, node_id, now_us, until_us, reason)
 
 
-async def prune_nodes(
-    sql: Sql, before_us: int, *, keeps_names: bool = False, kept_ids: Sequence[str] = ()
-) -> int:
+async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) -> int:
     """See ClusterStore.prune_nodes. With ``keeps_names``, the newest node of each name stays."""
+    return await prune_other_nodes(sql, before_us, (), keeps_names=keeps_names)
+
+
+async def prune_other_nodes(
+    sql: Sql, before_us: int, kept_ids: Sequence[str], *, keeps_names: bool
+) -> int:
+    """Do ``prune_nodes``, but keep the nodes with these ids too."""
     await forget_ended_nodes(sql)
     later_nodes = "SELECT 1 FROM nodes n WHERE n.heartbeat_us > nodes.heartbeat_us"
     is_last_of_host = f"NOT EXISTS ({later_nodes} AND n.host = nodes.host)"

@@ -77,6 +77,8 @@ async def machines(postgres_server):
         ("kill a, start a", []),
         ("kill a, start new", []),
         ("kill a, remove a", []),
+        ("kill a, stop b, start new", ["a"]),
+        ("kill a, start new, kill new, remove new", []),
         ("kill a, start web", ["a"]),
         ("kill a, stop b, start b", ["a"]),
         ("kill a, kill b, start new", ["a"]),

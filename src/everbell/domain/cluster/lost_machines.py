@@ -38,24 +38,25 @@ def is_server(node: Node) -> bool:
 def unreplaced(nodes: Sequence[Node], crashed_ids: Collection[str]) -> list[LostMachine]:
     """Return the crashed servers that no server has replaced, the earliest first.
 
-    Each name that wasn't up at the time of a crash replaces one server. So restarting the other
-    nodes replaces none, and two crashes need two new servers.
+    Each name that wasn't up when a server ended takes the place of one such server. So restarting
+    the other nodes replaces none, even under new names, and two crashes need two new servers.
     """
     lives_by_name: dict[str, list[Node]] = {}
     for node in sorted(filter(is_server, nodes), key=lambda node: node.heartbeat_us):
         lives_by_name.setdefault(node.name, []).append(node)
     last_lives = (lives[-1] for lives in lives_by_name.values())
-    crashed = [node for node in last_lives if node.id in crashed_ids and not node.drained]
+    ended = [node for node in last_lives if node.id in crashed_ids or not node.is_up]
 
     lost: list[LostMachine] = []
-    # The latest crash chooses first, because the fewest servers have started since.
-    for node in sorted(crashed, key=lambda node: node.heartbeat_us, reverse=True):
+    # The latest end chooses first, because the fewest servers have started since.
+    for node in sorted(ended, key=lambda node: node.heartbeat_us, reverse=True):
         for name, lives in lives_by_name.items():
             if _is_new_since(node.heartbeat_us, lives, crashed_ids):
                 del lives_by_name[name]
                 break
         else:
-            lost.insert(0, LostMachine(node.name, node.heartbeat_us))
+            if node.id in crashed_ids and not node.drained:
+                lost.insert(0, LostMachine(node.name, node.heartbeat_us))
     return lost
 
 

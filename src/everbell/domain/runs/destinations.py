@@ -97,7 +97,7 @@ class CircuitBreaker:
                 self._until_s = now_s + self._open_s
                 self._change("open")
 
-    def dropped(self, epoch: int) -> None:
+    def ended(self, epoch: int) -> None:
         """Record that a request is over, whether or not it showed anything about the target."""
         self._open_requests -= 1
         if epoch == self._epoch:
@@ -236,7 +236,7 @@ class Ticket:
             return
         self._end_reservation()
         if self._destination.breaker is not None:
-            self._destination.breaker.dropped(self._epoch)
+            self._destination.breaker.ended(self._epoch)
 
     def close(self) -> None:
         """Let no further run share this ticket."""

@@ -47,7 +47,7 @@ def test_one_failed_probe_opens_it_again():
 
 def test_a_probe_that_is_given_up_makes_room_for_the_next():
     breaker = opened()
-    breaker.dropped(begin(breaker, 10.0))
+    breaker.ended(begin(breaker, 10.0))
     assert breaker.wait_s(10.0) == 0
 
 
@@ -102,5 +102,5 @@ def test_any_order_of_requests(failures, open_s, steps):
             assert breaker.consecutive_failures < failures
     # It never locks for good: when all that is out is given up, time lets one pass.
     for epoch in out:
-        breaker.dropped(epoch)
+        breaker.ended(epoch)
     assert breaker.wait_s(now + open_s + 1) == 0
