@@ -44,7 +44,7 @@ def unreplaced(nodes: Sequence[Node], crashed_ids: Collection[str]) -> list[Lost
     lives_by_name: dict[str, list[Node]] = {}
     for node in sorted(filter(is_server, nodes), key=lambda node: node.heartbeat_us):
         lives_by_name.setdefault(node.name, []).append(node)
-    last_lives = (lives[-1] for lives in lives_by_name.values())
+    last_lives = (lives[-1] for lives in lives_by_name.values() if not lives[-1].drained)
     ended = [node for node in last_lives if node.id in crashed_ids or not node.is_up]
 
     lost: list[LostMachine] = []
@@ -55,7 +55,7 @@ def unreplaced(nodes: Sequence[Node], crashed_ids: Collection[str]) -> list[Lost
                 del lives_by_name[name]
                 break
         else:
-            if node.id in crashed_ids and not node.drained:
+            if node.id in crashed_ids:
                 lost.insert(0, LostMachine(node.name, node.heartbeat_us))
     return lost
 

@@ -66,7 +66,7 @@ def test_what_began_before_a_change_is_ignored():
 
 
 STEP = st.tuples(
-    st.sampled_from(["begin", "succeeded", "failed", "dropped"]),
+    st.sampled_from(["begin", "succeeded", "failed", "ended"]),
     st.integers(0, 5),
     st.floats(0, 4, allow_nan=False),
 )
