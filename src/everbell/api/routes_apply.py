@@ -14,7 +14,8 @@ from everbell import compat
 from everbell.api.call import Call, Endpoint, answer
 from everbell.compat.earlier.jobs import with_first_defaults
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.schedule.diff import EditGap, Load, Moves
+from everbell.domain.schedule.diff import Load, Moves
+from everbell.domain.schedule.edit_gap import EditGap
 from everbell.domain.secrets.references import escaped
 from everbell.serving.bodies import read_jobs
 from everbell.shapes.changes import field_out

@@ -13,7 +13,7 @@ from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.times import duration_text
 from everbell.shapes.changes import field_out
 from everbell.usecases.history import earlier_actions, versions
-from everbell.usecases.jobs import replanning
+from everbell.usecases.jobs.change_account import preview
 from everbell.usecases.rights import control
 from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
@@ -167,7 +167,7 @@ async def undo_version(visit: Visit) -> Response:
 async def _warnings(visit: Visit, job: Job, wanted: Definition) -> tuple[str, ...]:
     """Return what a change would do to the job's runs. Saving it reports an invalid schedule."""
     try:
-        return (await replanning.preview(visit.services, job, wanted, enabled=job.enabled)).notes
+        return (await preview(visit.services, job, wanted, enabled=job.enabled)).warnings
     except UserError:
         return ()
 

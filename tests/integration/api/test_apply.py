@@ -6,6 +6,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.shapes.job import JobIn
 from everbell.usecases.files.exports import without_defaults
 from everbell.usecases.jobs import jobs
+from support.contracts.making import claim, decision
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 DAILY = {"name": "daily", "schedule": "0 2 * * *", "action": HOOK}
@@ -53,6 +54,10 @@ async def test_new_jobs_get_the_uuids_of_an_import(world):
 async def test_a_change_is_reported_by_field_with_the_changed_run_times(world):
     await apply(world, DAILY, owner="shop")
     world.clock.us += 26 * HOUR  # 04:40 of the next day: the slot at 02:00 has run
+    job = await world.store.get_job((await stored(world))["daily"]["id"])
+    ran_us = job.next_slot_us
+    ran = decision(job, claims=(claim(ran_us),), next_us=ran_us + 24 * HOUR)
+    await world.store.decide("n1", [ran], ran_us)
     edited = {**DAILY, "schedule": "0 5 * * *", "timeout": 60, "tags": ["a"],
               "action": {**HOOK, "method": "GET"}}  # fmt: skip
     plan = await apply(world, edited, owner="shop", plan=True, days=2)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import json
 import re
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -18,11 +17,11 @@ from everbell.cli.connection import connect, note_if_no_node
 from everbell.cli.files.apply_parts import apply_in_parts, with_pointers
 from everbell.cli.files.job_file.body import JobFile, read_job_file
 from everbell.cli.files.job_file.parts import divide
+from everbell.cli.jobs.changed_fields import show_fields
 from everbell.cli.messages import (
     EXIT_PENDING,
     UsageError,
     confirm,
-    plain_json,
     say,
     show_notes,
 )
@@ -216,10 +215,7 @@ def _show_plan(answer: dict[str, Any]) -> None:
     for step in data["steps"]:
         mark = {"add": "+", "change": "~", "remove": "-"}[step["what"]]
         click.echo(f"{mark} {step['project']}/{step['job']}")
-        for change in step["fields"]:
-            click.echo(
-                f"    {change['field']}: {_value(change['before'])} -> {_value(change['after'])}"
-            )
+        show_fields(step["fields"])
         if step["moves"] is not None:
             _show_times(step)
     if data["steps"] and data["load_after"]:
@@ -230,13 +226,6 @@ def _show_plan(answer: dict[str, Any]) -> None:
         at = f" at {local_time(after['peak_at'], None)}" if after["peak_at"] else ""
         click.echo(f"starts per hour {rate}, {peak}{at}")
     click.echo(summary(data))
-
-
-def _value(value: Any) -> str:
-    if value is None:
-        return "none"
-    text = plain_json(json.dumps(value, ensure_ascii=False))
-    return text if len(text) <= 200 else text[:200] + "..."
 
 
 def _show_times(step: dict[str, Any]) -> None:
@@ -253,7 +242,3 @@ def _show_times(step: dict[str, Any]) -> None:
         click.echo(f"      before: {times(moves['before'])}")
     if step["what"] != "remove":
         click.echo(f"      after:  {times(moves['after'])}")
-    if (edit := moves["edit"]) is not None:
-        following = times([edit["next"]] if edit["next"] else [])
-        click.echo(f"      {edit['kind']} because of this change: {times(edit['slots'])}")
-        click.echo(f"      (last run {times([edit['last']])}, next run {following})")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Literal
 
 import msgspec
 
 from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.edit_gap import EditGap
 
 SLOTS_MAX = 10_000
 """Maximum slots of one schedule that are compared; a busier one is compared over a shorter time."""
@@ -18,26 +18,8 @@ TOTAL_MAX = 200_000
 """Maximum slots that are counted for the load of one plan, before and after each."""
 SHOWN_MAX = 20
 """How many slots of one kind are listed; the others are only counted."""
-LONG = 1.5
-SHORT = 0.5
-"""A gap at the edit is reported if it is this much longer, or shorter, than in both schedules."""
 MINUTE_US = 60_000_000
 HOUR_US = 3_600_000_000
-
-
-class EditGap(msgspec.Struct, frozen=True, kw_only=True):
-    """Slots that are missed or run twice because of the time of the edit.
-
-    ``missed``: the time from the last slot to the next is at least 1.5 times as long as in either
-    schedule. ``slots_us`` don't run: they are in the past for the new schedule, and the old
-    schedule no longer counts. ``doubled``: that time is at most half as long; the slot in
-    ``slots_us`` repeats what has just run.
-    """
-
-    kind: Literal["missed", "doubled"]
-    last_us: int
-    next_us: int | None
-    slots_us: tuple[int, ...]
 
 
 class Moves(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,14 +48,13 @@ def moves(
     after: Schedule | None,
     now_us: int,
     until_us: int,
-    since_us: int | None = None,
+    edit_gap: EditGap | None = None,
     *,
     most: int = SLOTS_MAX,
 ) -> Moves:
     """Compare the slots after ``now_us`` up to ``until_us``; a schedule of None has no slots.
 
-    ``since_us`` is when the old schedule took effect; it didn't run earlier slots. None = no run is
-    known, and the gap at the edit isn't reported. ``most`` limits the slots of each schedule.
+    ``most`` limits the slots of each schedule.
     """
     old = [] if before is None else before.slots_us(now_us, most + 1, until_us)
     new = [] if after is None else after.slots_us(now_us, most + 1, until_us)
@@ -94,44 +75,8 @@ def moves(
         gone=len(gone),
         new=len(added),
         kept=len(old_slots & new_slots),
-        edit_gap=None if since_us is None else _edit_gap(before, after, now_us, since_us),
+        edit_gap=edit_gap,
     )
-
-
-def _edit_gap(
-    before: Schedule | None, after: Schedule | None, now_us: int, since_us: int
-) -> EditGap | None:
-    """Compare the gap at the edit with the gaps of each schedule alone."""
-    if before is None or after is None:
-        return None
-    last_us = before.previous_us(now_us + 1)
-    next_us = after.next_us(now_us)
-    if last_us is None or last_us < since_us:
-        return None
-    dropped_us = before.next_us(now_us)
-    passed_us = after.previous_us(now_us + 1)
-    if next_us is None:
-        if dropped_us is None or passed_us is None or passed_us <= last_us:
-            return None
-        return _missed(after, last_us, now_us, None)
-    gap_us = next_us - last_us
-    gaps = []
-    if dropped_us is not None:
-        gaps.append(dropped_us - last_us)
-    if passed_us is not None:
-        gaps.append(next_us - passed_us)
-    if not gaps:
-        return None
-    if gap_us >= LONG * max(gaps) and passed_us is not None and passed_us > last_us:
-        return _missed(after, last_us, now_us, next_us)
-    if gap_us <= SHORT * min(gaps):
-        return EditGap(kind="doubled", last_us=last_us, next_us=next_us, slots_us=(next_us,))
-    return None
-
-
-def _missed(after: Schedule, last_us: int, now_us: int, next_us: int | None) -> EditGap:
-    lost = tuple(after.slots_us(last_us, SHOWN_MAX, now_us))
-    return EditGap(kind="missed", last_us=last_us, next_us=next_us, slots_us=lost)
 
 
 class Load(msgspec.Struct, frozen=True, kw_only=True):

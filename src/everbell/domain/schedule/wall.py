@@ -83,6 +83,10 @@ class WallSchedule(Schedule):
         coming = self._upcoming_changes(after_us // SECOND_US)
         return [*self._lint(), *self._gap_warning(coming), *self._overlap_warning(coming)]
 
+    def text_warnings(self) -> tuple[str, ...]:
+        """Return those warnings of ``lint`` that don't depend on the time zone."""
+        return self._lint()
+
     def on_days(self, days: DayTable, words: Callable[[str], str]) -> WallSchedule:
         """Return a schedule with the same times on other days; ``words`` rewrites the old words."""
         return WallSchedule(

@@ -20,14 +20,15 @@ from everbell.domain.job import (
     needed_names,
 )
 from everbell.domain.jobs.changes import FieldChange
-from everbell.domain.jobs.edits import change_notes, restarted
+from everbell.domain.jobs.edits import restarted
 from everbell.domain.jobs.partial import SeenJob, ShortJob
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
+from everbell.domain.schedule.edit_gap import EditGap
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Services
-from everbell.usecases.jobs import replanning
+from everbell.usecases.jobs.change_account import preview
 
 DAY_US = 86_400 * US
 LOAD_JOBS_MAX = 5_000
@@ -52,6 +53,7 @@ class Step(Record, frozen=True):
     moves: Moves | None = None
     next_us: int | None = None
     notes: tuple[str, ...] = ()
+    edit_gap: EditGap | None = None
 
 
 def in_order(steps: Sequence[Step]) -> list[Step]:
@@ -76,14 +78,15 @@ async def with_pins(services: Services, step: Step) -> Step:
     draft = step.draft
     if job is None or draft is None:
         return step
-    new, _, notes = await replanning.preview(services, job, draft.definition, enabled=draft.enabled)
-    pins = new.definition.pins
-    first_day = new.definition.first_day
+    account = await preview(services, job, draft.definition, enabled=draft.enabled)
+    pins = account.job.definition.pins
+    first_day = account.job.definition.first_day
     definition = msgspec.structs.replace(draft.definition, pins=pins, first_day=first_day)
     return msgspec.structs.replace(
         step,
         draft=msgspec.structs.replace(draft, definition=definition),
-        notes=(*change_notes(job.definition, definition), *notes),
+        notes=account.warnings,
+        edit_gap=account.edit_gap,
     )
 
 
@@ -121,8 +124,7 @@ def _moves(
     if old is None and new is None:
         return None
     check_budget(f"job {step.name!r:.80}")
-    since_us = None if step.job is None else step.job.created_us
-    moved = moves(old, new, now_us, until_us, since_us, most=slots_max)
+    moved = moves(old, new, now_us, until_us, step.edit_gap, most=slots_max)
     return moved if moved.gone or moved.new or moved.edit_gap else None
 
 

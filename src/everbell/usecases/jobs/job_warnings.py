@@ -19,6 +19,7 @@ from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.notes import joined_notes
+from everbell.domain.jobs.schedule_notes import schedule_notes
 from everbell.domain.jobs.script_hints import hides_failures
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.pipelines.needs import has_given_up, obstacle
@@ -89,6 +90,7 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
     for definition in definitions:
         name = f"job `{definition.name:.80}`"
         action = definition.action
+        advice += schedule_notes(None, definition)
         if definition.expect is None and hides_failures(action):
             advice.append(
                 f"{name} has a pipe, which succeeds even if its first program fails; run it with"

@@ -21,7 +21,6 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.edits import (
-    change_notes,
     first_slot,
     restarted,
 )
@@ -39,9 +38,9 @@ from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import deletions
+from everbell.usecases.jobs.change_account import account_for
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
-from everbell.usecases.jobs.replanning import carried
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects, quotas
@@ -481,16 +480,15 @@ async def _swap(
             return job
         readable = await _readable_version(services, job)
         changed = replace(changed, updated_us=now_us)
-        changed, undecided, notes = await carried(
-            services, readable, changed, now_us, ranges=not tried
-        )
+        account = await account_for(services, readable, changed, now_us, ranges=not tried)
+        changed = account.job
         if changed.enabled or not job.enabled:  # disabling must always work
             quotas.check_bytes(services, request.actor)
         replaced = await earlier_actions.replaced(services, request.actor, job, changed.definition)
         try:
             store = audited_store(services, request.actor, request.what, job)
             stored = await store.change_job(
-                changed, job.version, now_us, undecided, replaced=replaced
+                changed, job.version, now_us, account.undecided, replaced=replaced
             )
         except StoreConflict:
             job = await services.store.get_job(job.id)
@@ -499,11 +497,11 @@ async def _swap(
             continue
         services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])
+        for warning in account.warnings:
+            services.warn(warning)
         is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
         if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
-            notes = (*notes, _ENDED.format(stored.name))
-        for note in (*change_notes(job.definition, stored.definition), *notes):
-            services.warn(note)
+            services.warn(_ENDED.format(stored.name))
         return stored
     raise ConflictError(f"job {job.id} keeps changing", hint="try again")
 

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
 from everbell.domain.job import Job
-from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.shapes.job import Draft, Fallbacks, to_change
 from everbell.usecases import views
 from everbell.usecases.context import Actor, Services
@@ -45,10 +44,7 @@ async def change(
         return replace(draft, definition=whole)
 
     changed = await jobs.change(services, actor, job.id, edit, expected)
-    today = day_of(services.clock.now_us())
-    notes = removed_exclusion_notes(job.definition, changed.definition, today)
     if changed.name != job.name:
-        notes += await referrers.rename_notes(services, actor, changed)
-    for note in notes:
-        services.warn(note)
+        for note in await referrers.rename_notes(services, actor, changed):
+            services.warn(note)
     return changed

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.alerts.alerts import is_alert
-from everbell.domain.job import Definition, HttpAction, Job
+from everbell.domain.job import HttpAction, Job
 from everbell.domain.jobs.carry_over import (
     DAY_US,
     Carried,
@@ -18,7 +18,7 @@ from everbell.domain.jobs.carry_over import (
     forgotten_notes,
     replans,
 )
-from everbell.domain.jobs.edits import first_slot, restarted, with_stored_parts
+from everbell.domain.jobs.edits import first_slot, restarted
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.tags import removed_tags, tag_notes
 from everbell.domain.run import PLANNED, UNFINISHED
@@ -135,14 +135,6 @@ async def _replanned(
             if notes:
                 return original._replace(notes=(*original.notes, *notes))
     return original
-
-
-async def preview(services: Services, job: Job, wanted: Definition, *, enabled: bool) -> Carried:
-    """Return what storing a definition would do to the slots of a job. Raises as ``carried``."""
-    now_us = services.clock.now_us()
-    definition = restarted(job, with_stored_parts(wanted, job), now_us)
-    new = replace(job, definition=definition, enabled=enabled, quarantined="")
-    return await carried(services, job, new, now_us)
 
 
 async def _skipped(services: Services, job: Job, now_us: int) -> set[int]:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.diff import SHOWN_MAX, SLOTS_MAX, TOTAL_MAX, loads, moves
+from everbell.domain.schedule.edit_gap import Edit
 
 pytestmark = pytest.mark.slow
 
@@ -27,10 +28,20 @@ def times(found):
     return [datetime.fromtimestamp(at / 1e6, UTC).strftime("%d %H:%M") for at in found]
 
 
+def gap_of(old, new, now_us, created_us=LONG_AGO):
+    """Return the gap for a job that has run each slot since its creation."""
+    edit = Edit(old, new, now_us)
+    if old is None or new is None or not edit.may_matter():
+        return None
+    last_us = old.previous_us(now_us + 1)
+    ran_us = last_us if last_us > created_us else None
+    return edit.doubled(ran_us) or edit.missed(ran_us, created_us)
+
+
 def move(before, after, now="2026-05-06T12:00", days=7, since=LONG_AGO):
     now_us = us(now)
     old, new = (None if text is None else parse_schedule(text) for text in (before, after))
-    return moves(old, new, now_us, now_us + days * DAY, since)
+    return moves(old, new, now_us, now_us + days * DAY, gap_of(old, new, now_us, since))
 
 
 def test_equal_schedules_in_other_words_move_nothing():
@@ -97,7 +108,7 @@ def test_a_clock_change_in_the_window_moves_what_the_zone_moves():
     now = us("2026-03-28T12:00")
     old = parse_schedule("30 2 * * *", "Europe/Stockholm")
     new = parse_schedule("30 2 * * *", "Europe/Stockholm", dst_gap="skip")
-    found = moves(old, new, now, now + 2 * DAY, LONG_AGO)
+    found = moves(old, new, now, now + 2 * DAY)
     local = datetime.fromtimestamp(found.gone_us[0] / 1e6, ZoneInfo("Europe/Stockholm"))
     assert (found.gone, found.new, found.kept) == (1, 0, 1)
     assert local.isoformat() == "2026-03-29T03:00:00+02:00"
@@ -121,7 +132,7 @@ TEXTS = st.sampled_from(
 @given(TEXTS, TEXTS, st.integers(us("2026-01-01T00:00"), us("2027-01-01T00:00")))
 def test_every_slot_is_kept_gone_or_new_and_the_seam_is_true(before, after, now):
     old, new = parse_schedule(before), parse_schedule(after)
-    found = moves(old, new, now, now + DAY, LONG_AGO)
+    found = moves(old, new, now, now + DAY, gap_of(old, new, now))
     olds = set(old.slots_us(now, SLOTS_MAX + 1, found.until_us))
     news = set(new.slots_us(now, SLOTS_MAX + 1, found.until_us))
     assert found.kept == len(olds & news)
