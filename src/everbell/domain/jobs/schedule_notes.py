@@ -25,8 +25,10 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
         return []
     notes = []
     has_new_text = old is None or text != (old.override or old.schedule)
+    # The import of a crontab has the same notes, with the numbers of their lines.
+    is_imported = old is None and new.owner.startswith("crontab:")
     # Forms such as `@at` have no traps, and thousands of reminders each have their own text.
-    if has_new_text and not text.startswith("@"):
+    if has_new_text and not text.startswith("@") and not is_imported:
         subject = f"job `{new.name:.80}` has the schedule `{text:.80}`"
         notes += [f"{subject}: {warning}" for warning in _text_warnings(text)]
     if old is None or has_new_text or old.end_us != new.end_us:
