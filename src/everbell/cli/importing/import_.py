@@ -147,7 +147,7 @@ def crontab(
     now_us = SystemClock().now_us()
     reader = functools.cache(CrontabReader())
     tables, skipped = files.read_crontabs(
-        file, reader, zone, prefix, now_us, system=system, dialect=dialect
+        file, reader, zone, prefix, now_us, system=system, dialect=dialect, is_watched=watch
     )
     if not run_on:
         tables = _with_meanings(file, tables, reader)
@@ -158,6 +158,8 @@ def crontab(
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
     host, is_elsewhere = importing.machine(run_on, watch=watch)
+    if not (tz or is_elsewhere):
+        importing.check_zone(zone, is_moving=False)
     owner = files.owner_of(file, host, user)
     if watch:
         _watch(file, tables, reader, owner, project, dry_run=dry_run, prune=prune)
@@ -202,6 +204,7 @@ def crontab(
     if not dry_run:
         confirm_removals(api, request, places, yes=yes)
     answer = send(api, request, places)
+    importing.note_delayed_slots(answer, fitted.bodies)
     crontab_steps.add_alerts(api, fitted.alerts, body)
     _show_import(answer, request["jobs"][: len(bodies)], tables, skipped, "" if no_notes else file)
     return None

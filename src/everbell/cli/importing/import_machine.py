@@ -35,7 +35,7 @@ from everbell.cli.output import count, print_answer, print_json, some
 from everbell.client.errors import ClientError
 from everbell.compat.crontab import Choices, files
 from everbell.compat.crontab.installed import KnownCron, installed_cron
-from everbell.core.importing import differs_from_clock, local_zone
+from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
 from everbell.telemetry.clock import SystemClock
 
@@ -122,7 +122,7 @@ def _moving() -> Iterator[None]:
 def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     zone = local_zone()
     dry_run = options["dry_run"]
-    _check_zone(zone, is_moving=options["move"] and not dry_run)
+    importing.check_zone(zone, is_moving=options["move"] and not dry_run)
     cron = options["dialect"] or installed_cron()
     inventory = Sources(options["include"], options["exclude"], zone, SystemClock().now_us(), cron)
     crontabs = [table.crontab for table in inventory.tables]
@@ -152,6 +152,8 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
         answer = plan.send(dry_run=False)
     if dry_run or not options["move"]:
         plan.add_alerts(dry_run=dry_run)
+    unmoved = [] if options["move"] else plan.batches  # a move skips delayed slots
+    importing.note_delayed_slots(answer, [body for batch in unmoved for body in batch.bodies])
     rows = _rows(plan, answer)
     if state().form == "table":
         _show(rows, inventory, answer)
@@ -185,18 +187,6 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
         answer["data"] |= {"jobs": rows, "stays": inventory.stays, "findings": [*lines, *findings]}
         print_json(answer)
     return None if is_whole else EXIT_FAILED
-
-
-def _check_zone(zone: str, *, is_moving: bool) -> None:
-    """Warn if jobs would run at other hours than their originals; a move may raise UsageError."""
-    if not differs_from_clock(zone, record.ROOT / "etc/localtime", SystemClock().now_us()):
-        return
-    message = f"the jobs would have their times in {zone}, but /etc/localtime has another zone"
-    hint = "run this command with the zone of cron and systemd in TZ, such as TZ=Europe/Berlin"
-    # In a container, cron may have the same TZ as this command, and then ignores that file.
-    if is_moving and os.environ.get("TZ", "").removeprefix(":") != zone:
-        raise UsageError(message, hint=hint)
-    say(f"warning: {message}\n  hint: {hint}")
 
 
 def _warn_about_resource_limits() -> None:

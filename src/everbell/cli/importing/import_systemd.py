@@ -60,6 +60,8 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
     host, is_elsewhere = importing.machine(options["run_on"], watch=False)
     selected = _find(timers or (str(DEFAULT),))
     zone = options["tz"] or local_zone()
+    if not (options["tz"] or is_elsewhere):
+        importing.check_zone(zone, is_moving=False)
     keeps_users = not options["as_node"]
     imports, findings = read_timers(
         selected, host, zone, is_local=not is_elsewhere, keeps_users=keeps_users
@@ -78,12 +80,15 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
     fitted = fit_timers(
         imports, stored, nodes, host, options["run_on"], options["prefix"], keeps_users=keeps_users
     )
+    if not options["tz"]:
+        _keep_zones(fitted, stored)
     bodies = [body for timer_bodies in fitted.values() for body in timer_bodies]
     places = [timer.name for timer, timer_bodies in fitted.items() for _ in timer_bodies]
     request = {"jobs": bodies, "owner": owner, "prune": False, "plan": options["dry_run"]}
     if project:
         request["project"] = project
     answer = send(api, request, places)
+    importing.note_delayed_slots(answer, bodies)
     warn_about_repeats(bodies, stored, owner)
     if state().form != "table":
         print_json({**answer, "data": {**answer["data"], "findings": findings}})
@@ -93,6 +98,20 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
         for command in disable_commands(list(imports)):
             say(f"next: stop the timers, or they run twice: {command}")
     return None
+
+
+def _keep_zones(fitted: Mapping[Timer, list[dict[str, Any]]], stored: Mapping[str, Any]) -> None:
+    """Give bodies the time zones of their stored jobs, in place, unless the timer names one."""
+    for timer, bodies in fitted.items():
+        calendars = timer.units.load(timer.name).all("OnCalendar")
+        words = " ".join(calendars).lower().split()
+        for body in bodies:
+            name = body["name"]
+            zone = body["timezone"]
+            stored_zone = stored[name]["timezone"] if name in stored else zone
+            if stored_zone != zone and zone.lower() not in words:
+                note(f"`{name}` keeps its times in {stored_zone}; --tz {zone} changes that")
+                body["timezone"] = stored_zone
 
 
 def label(timer: Timer) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,15 +14,19 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.files.apply import summary
+from everbell.cli.importing.moving import record
 from everbell.cli.messages import UsageError, note, plain_json, say, show_notes
 from everbell.cli.output import print_answer
 from everbell.client.errors import Conflict, Forbidden, Invalid, NotFound
 from everbell.config.addresses import is_shared
 from everbell.config.agent_file import local_agent
 from everbell.config.service import USER, is_sandboxed
-from everbell.core.importing import binding, host_of
+from everbell.core.importing import binding, differs_from_clock, host_of
+from everbell.domain.job import US
 from everbell.domain.machines.machines import USER_LABEL, commands_user, is_isolated, switches_users
 from everbell.domain.records import LIVING
+from everbell.domain.times import time_text
+from everbell.telemetry.clock import SystemClock
 
 _CHANGE_USER = 1 << 6 | 1 << 7
 """CAP_SETGID and CAP_SETUID, see capabilities(7)."""
@@ -222,3 +227,39 @@ def stored_jobs(api: Api, project: str | None, query: Mapping[str, str] | None =
         return list(api.pages("jobs_list", {"project": project, **(query or {})})["data"])
     except NotFound:
         return []  # the import creates the default project, or reports that there is no such one
+
+
+def check_zone(zone: str, *, is_moving: bool) -> None:
+    """Warn if jobs would run at other hours than their originals; a move may raise UsageError."""
+    if not differs_from_clock(zone, record.ROOT / "etc/localtime", SystemClock().now_us()):
+        return
+    message = f"the jobs would have their times in {zone}, but /etc/localtime has another zone"
+    hint = "run this command with the zone of cron and systemd in TZ, such as TZ=Europe/Berlin"
+    # In a container, cron may have the same TZ as this command, and then ignores that file.
+    if is_moving and os.environ.get("TZ", "").removeprefix(":") != zone:
+        raise UsageError(message, hint=hint)
+    say(f"warning: {message}\n  hint: {hint}")
+
+
+def note_delayed_slots(answer: Mapping[str, Any], bodies: Sequence[Mapping[str, Any]]) -> None:
+    """Name each new job's past slot that is still within its random delay.
+
+    The original has another delay than the job, so that slot can run twice or not at all.
+    """
+    from everbell.domain.schedule import parse_schedule  # --help can do without it
+
+    now_us = SystemClock().now_us()
+    added = {step["job"] for step in answer["data"]["steps"] if step["what"] == "add"}
+    for body in bodies:
+        is_calendar = body["schedule"] and "@every" not in body["schedule"]
+        is_new_work = body["name"] in added and body.get("enabled", True)
+        if not (is_new_work and is_calendar and body.get("jitter")):
+            continue
+        schedule = parse_schedule(body["schedule"], body["timezone"])
+        slot_us = schedule.next_us(now_us - int(body["jitter"] * US))
+        if slot_us is not None and slot_us <= now_us:
+            note(
+                f"the original of `{body['name']}` may or may not have run its slot of"
+                f" {time_text(slot_us)}, which has a random delay; if the job would repeat that"
+                " slot, use `everbell job skip-next`; if neither runs it, use `everbell job run`"
+            )

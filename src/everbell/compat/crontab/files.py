@@ -34,6 +34,7 @@ def read_crontabs(  # noqa: PLR0913  (the options of an import)
     dialect: Dialect = "cron",
     cron: Cron | None = None,
     limits: Limits | None = None,
+    is_watched: bool = False,
 ) -> tuple[list[Crontab], list[str]]:
     """Return the crontabs of a file or directory, and the names that cron would skip.
 
@@ -41,7 +42,8 @@ def read_crontabs(  # noqa: PLR0913  (the options of an import)
     """
     path = Path(file)
     cron = cron or installed_cron()
-    names = Names()
+    # The job that watches a line is found again only by its name, so that name must not change.
+    names = Names(skips_sourced=not is_watched)
     if file == "-" or not path.is_dir():
         in_cron_d = path.absolute().parent.name == "cron.d"
         system = system or in_cron_d or str(path.absolute()) == "/etc/crontab"

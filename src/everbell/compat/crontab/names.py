@@ -25,6 +25,7 @@ _QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
 _GUARD = re.compile(
     r"(?:if\s+)?(?:!\s*)?(?:test\b|\[|command\s+-v\b|cd\b|sleep\b|perl\s+-e\s+-?sleep\b|:(?:\s|$))"
 )
+_SOURCING = re.compile(r"(?:\.|source)\s")
 _BEFORE = re.compile(
     r"[A-Za-z_]\w*=\S*\s+"
     r"|(?:exec|nohup|time|nice(?:\s+-n\s*-?\d+|\s+-\d+)?|ionice(?:\s+-[cn]\s*\d)*)\s+"
@@ -37,16 +38,20 @@ _REDIRECT = re.compile(r"\d?>>?&?\s*[^\s)]*|<\s*\S+|[(){}]")
 _OTHER = re.compile(r"[^A-Za-z0-9_.]+")
 
 
-def slug(command: str) -> str:
+def slug(command: str, *, skips_sourced: bool = True) -> str:
     """Return a name for a command: its program and first arguments, without checks and paths.
 
     ``test -x /usr/bin/tool && /usr/bin/tool -q > /dev/null`` becomes ``tool-q``.
+    ``skips_sourced``: a file that the shell reads with ``.`` counts only if there is no program.
     """
     # Quoted text is not split at the operators that it contains.
     whole = _QUOTED.sub(lambda quoted: _OTHER.sub("-", quoted[0]), command)
     parts = [part.strip(" \t(){}") for part in _PARTS.split(whole)]
     parts = [part for part in parts if part]
-    main_part = next((part for part in parts if not _GUARD.match(part)), parts[0] if parts else "")
+    parts = [part for part in parts if not _GUARD.match(part)] or parts
+    if skips_sourced:
+        parts = [part for part in parts if not _SOURCING.match(part)] or parts
+    main_part = parts[0] if parts else ""
     main_part = _without_leading(main_part, _BEFORE)
     if len(_joined(main_part)) > MAX_SLUG:  # a wrapper must not crowd out the program
         main_part = _without_leading(main_part, _BEFORE, _WRAPPER)
@@ -89,14 +94,15 @@ def digest(text: str) -> str:
 class Names:
     """Unique names for the commands of one import; the same crontab always gets the same names."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, skips_sourced: bool = True) -> None:
+        self._skips_sourced = skips_sourced
         self._first: dict[str, str] = {}
         self._used: set[str] = set()
         self._last_number: dict[str, int] = {}
 
     def take(self, prefix: str, command: str, comment: str = "") -> str:
         """Return a free name; a repeated command gets a number: ``tool``, ``tool-2``."""
-        name = title(comment) or slug(command)
+        name = title(comment) or slug(command, skips_sourced=self._skips_sourced)
         if prefix and not name.lower().startswith(prefix.lower()):
             name = f"{prefix}-{name}"
         if self._first.setdefault(name, command) != command:

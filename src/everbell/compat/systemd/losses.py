@@ -35,6 +35,8 @@ def left_out(unit: Unit) -> Iterator[str]:
     for key in unit.unread():
         if key in _WITHOUT_EFFECT or (key.startswith("Standard") and unit.last(key) in _TO_LOG):
             continue
+        if key == "Restart" and unit.last(key) == "no":
+            continue
         words = " ".join(unit.all(key)).split()
         services = [word for word in words if word.endswith(".service")]
         consequence = next(

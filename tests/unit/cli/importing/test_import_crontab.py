@@ -1,5 +1,6 @@
 """Imported lines behave as under cron, and importing again loses nothing."""
 
+import importlib.resources
 import json
 import os
 import pwd
@@ -250,3 +251,37 @@ def test_an_export_omits_days_and_variables_that_busybox_misreads(ready, cron_ro
 def test_a_delay_that_outlasts_its_variable_is_named(ready):
     imported(ready, "RANDOM_DELAY=30\n0 1 * * * true\n")
     assert "keeps its jitter" in imported(ready, "RANDOM_DELAY=0\n0 1 * * * true\n")[1]
+
+
+def test_a_sourced_file_names_only_watching_jobs(ready, tmp_path):
+    (tmp_path / "tab").write_text("@daily . /etc/shop.env && dump.sh\n")
+    assert ready("import", "crontab", "tab", "--watch") == 0
+    assert ready("import", "crontab", "tab") == 0
+    ready("job", "list", "-o", "name")
+    running, watching = sorted(ready.out.split())
+    assert running == "dump.sh"
+    assert watching.startswith("etc-shop.env-in-cron-")
+
+
+def test_a_job_that_is_named_after_a_sourced_file_keeps_its_name(ready, tmp_path):
+    (tmp_path / "tab").write_text("@daily . /etc/shop.env && dump.sh\n")
+    ready("import", "crontab", "tab")
+    ready("job", "edit", "1", "--name", "etc-shop.env")
+    assert ready("import", "crontab", "tab") == 0
+    ready("job", "list", "-o", "name")
+    assert ready.out.split() == ["etc-shop.env"]
+
+
+def test_a_copied_localtime_with_another_zone_gets_a_warning(ready, tmp_path, monkeypatch):
+    tokyo = importlib.resources.files("tzdata") / "zoneinfo/Asia/Tokyo"
+    etc = tmp_path / "machine/etc"
+    etc.mkdir(parents=True)
+    (etc / "localtime").write_bytes(tokyo.read_bytes())
+    monkeypatch.setattr("everbell.core.importing.ETC", etc)
+    monkeypatch.setattr("everbell.cli.importing.moving.record.ROOT", etc.parent)
+    monkeypatch.delenv("TZ", raising=False)
+    (tmp_path / "tab").write_text("@daily true\n")
+    assert ready("import", "crontab", "tab") == 0
+    assert "/etc/localtime has another zone" in ready.err
+    assert ready("import", "crontab", "tab", "--tz", "UTC") == 0
+    assert "localtime" not in ready.err

@@ -413,3 +413,28 @@ def test_a_timeout_that_outlasts_its_setting_is_named(ready):
     imported(ready)
     units(service=f"{TRUE}\nTimeoutStartSec=infinity")
     assert "keeps its timeout" in imported(ready)[1]
+
+
+def test_restart_no_loses_nothing(ready):
+    units(service=f"{TRUE}\nRestart=no")
+    _, said = imported(ready)
+    assert "Restart" not in said
+
+
+@pytest.mark.parametrize(("calendar", "zone"), [("daily", "Asia/Tokyo"), ("daily UTC", "UTC")])
+def test_a_job_keeps_its_zone_unless_one_is_named(ready, monkeypatch, calendar, zone):
+    monkeypatch.setenv("TZ", "UTC")
+    units()
+    assert ready("import", "systemd", "units", "--tz", "Asia/Tokyo") == 0
+    units(f"OnCalendar={calendar}")
+    assert ready("import", "systemd", "units") == 0
+    ready("job", "get", "dump", "--json")
+    assert json.loads(ready.out)["data"]["timezone"] == zone
+
+
+def test_the_first_import_names_a_slot_within_its_random_delay(ready):
+    units("OnCalendar=hourly\nRandomizedDelaySec=1h")
+    _, said = imported(ready)
+    assert "the original of `dump` may or may not have run its slot of 2" in said
+    _, said = imported(ready)
+    assert "its slot" not in said
