@@ -163,3 +163,21 @@ async def test_ping_follows_the_environment(proxy, server, monkeypatch):
     await send()
     assert came_by_proxy(server) == [False, True, False, False]
     assert {seen.body for seen in server.seen} == {b"text"}
+
+
+@pytest.mark.parametrize(
+    ("entry", "url", "is_direct"),
+    [
+        ("*", "http://example.com", True),
+        ("*", "http://[::1]", True),
+        ("example.com:443", "https://a.example.com", True),
+        ("example.com:443", "http://example.com", False),
+        ("127.0.0.1:81", "http://127.0.0.1:81", True),
+        ("[::1]:81", "http://[::1]:81", True),
+        ("::1", "http://[::1]:1", True),
+        ("::1:81", "http://[::1]:81", False),
+    ],
+)
+def test_no_proxy_takes_a_star_and_ports(entry, url, is_direct):
+    callbacks = Callbacks(proxy="http://p", no_proxy=(entry,))
+    assert (proxy_for(callbacks, URL(url)) is None) == is_direct
