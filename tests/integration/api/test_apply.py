@@ -278,3 +278,10 @@ async def test_a_plan_names_a_changed_job_that_loses_its_follower(world):
 async def test_a_job_can_name_the_project_of_its_file_by_id(world):
     project = (await world.local.post("/projects", {"name": "shop"})).data
     await apply(world, DAILY | {"project": str(project["id"])}, project="shop")
+
+
+@pytest.mark.parametrize("prune", [True, False])
+async def test_a_file_renames_a_follower_and_omits_its_predecessor(world, prune):
+    await apply(world, linked("first", "second"), linked("second"), owner="shop")
+    await apply(world, linked("third", renamed_from="second"), owner="shop", prune=prune)
+    assert set(await stored(world)) == ({"third"} if prune else {"first", "third"})

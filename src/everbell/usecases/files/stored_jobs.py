@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from everbell.core.lookup import all_jobs
 from everbell.domain.job import (
     Job,
+    NotifyAction,
     Record,
 )
 from everbell.domain.jobs.partial import SeenJob, ShortJob, shortened
@@ -24,7 +25,8 @@ from everbell.usecases.rights import control
 class StoredJobs(Record, frozen=True):
     """The stored jobs that a plan needs, and their projects by id.
 
-    ``named``: those with a name that the file mentions. Only these can be compared with the file.
+    ``named``: those with a name that the file mentions, and those of its owner that a rename may
+    change. Only these can be compared with the file.
     ``others``: those that the file may remove, and some more that only count for the load.
     """
 
@@ -49,16 +51,20 @@ async def read_stored(
         candidates = all_jobs(services.store, JobFilter(project_ids=project_ids))
     names = {draft.definition.name for draft in request.drafts}
     names |= {draft.renamed_from for draft in request.drafts}
+    has_renames = any(draft.renamed_from for draft in request.drafts)
 
     named: list[Job] = []
     others: dict[int, ShortJob] = {}  # by id, because a request may repeat an id in ``remove``
     other_counts = Counter[int]()
     async for job in candidates:
-        if job.name in names:
+        is_owned = bool(request.owner) and job.definition.owner == request.owner
+        # A rename changes the jobs that refer to it, even those that are removed afterwards.
+        # ``apply`` needs them whole, to distinguish that from another person's change.
+        may_follow_rename = has_renames and is_owned and _may_refer_to_jobs(job)
+        if job.name in names or may_follow_rename:
             named.append(job)
             continue
         other_counts[job.project_id] += 1
-        is_owned = bool(request.owner) and job.definition.owner == request.owner
         counts_for_load = other_counts[job.project_id] <= LOAD_JOBS_MAX
         if is_owned or counts_for_load:
             others[job.id] = shortened(job)
@@ -70,6 +76,11 @@ async def read_stored(
         others=list(others.values()),
         projects=await projects.by_ids(services, used_project_ids),
     )
+
+
+def _may_refer_to_jobs(job: Job) -> bool:
+    definition = job.definition
+    return bool(definition.then or definition.needs) or isinstance(definition.action, NotifyAction)
 
 
 async def _searched_projects(

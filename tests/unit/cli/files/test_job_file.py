@@ -236,3 +236,13 @@ def test_a_list_on_stdin_is_read_as_json(monkeypatch):
 def test_a_value_that_cannot_be_read_is_refused(read, value):
     with pytest.raises(UsageError, match=r"a\.yaml"):
         read("a.yaml", f"- data: {value}")
+
+
+@pytest.mark.parametrize(
+    ("kind", "warning"), [("command", "no job gets"), ("python", "as a string"), ("script", "")]
+)
+def test_default_args_without_a_kind_warn_if_dropped_or_changed(read, kind, warning):
+    text = f"defaults:\n  action:\n    args: [5]\njobs:\n- action:\n    kind: {kind}\n"
+    warnings = read("a.yaml", text).warnings
+    assert bool(warnings) == bool(warning)
+    assert warning in "".join(warnings)

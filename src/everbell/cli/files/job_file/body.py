@@ -74,6 +74,9 @@ def read_job_file(file: str) -> JobFile:
         del tree["format_version"]  # older servers don't know the field
         defaults = {"timezone": "UTC", **defaults}  # what an export omits, on every server
     tree["jobs"] = [_with_defaults(_in_full(job), defaults) for job in tree["jobs"]]
+    if _has_args(defaults) and not any(_has_args(job) for job in tree["jobs"]):
+        where = read.where("defaults", "action", "args")
+        warnings.append(f"{where}: no job gets the default `args`; a command has them in `argv`")
     read = read._replace(body=_json_value(tree))
     try:
         msgspec.json.encode(read.body)
@@ -177,6 +180,11 @@ def _with_defaults(job: Any, defaults: dict[str, Any]) -> Any:
         elif isinstance(default, dict) and "kind" not in default:
             del fitting[name]
     return _merged(fitting, job)
+
+
+def _has_args(job: Any) -> bool:
+    action = job.get("action") if isinstance(job, dict) else None
+    return isinstance(action, dict) and "args" in action
 
 
 def _for_kind(default: dict[str, Any], kind: str) -> dict[str, Any]:

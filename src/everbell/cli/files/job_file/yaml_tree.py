@@ -76,12 +76,28 @@ class _Reader:
         self.lines: Lines = {}
         self.warnings: dict[yaml.Node, str] = {}
         self._default_kinds: dict[str, object] = {}
+        self._has_function_without_args = False
 
     def read(self, root: yaml.Node) -> Any:
         """Return the values of a whole file."""
         for name in ("action", "check"):
             self._default_kinds[name] = self._text_at(root, ("defaults", name, "kind"))
-        return self.value(root, None, ())
+        tree = self.value(root, None, ())
+        if self._has_function_without_args and self._default_kinds["action"] is None:
+            self._warn_about_default_args(root)
+        return tree
+
+    def _warn_about_default_args(self, root: yaml.Node) -> None:
+        """Warn about numbers and booleans: without a kind, `args` are strings, as for a script."""
+        args = self._text_at(root, ("defaults", "action", "args"))
+        if not isinstance(args, list):
+            return
+        for node in args:
+            if isinstance(node, yaml.ScalarNode) and node.tag.removeprefix(_TAG) in _TAKES:
+                self.warnings[node] = (
+                    f"{self.file}, line {node.start_mark.line + 1}: functions get"
+                    f" `{node.value:.80}` as a string; add `kind: python` to the default action"
+                )
 
     def _text_at(self, node: yaml.Node, keys: Keys) -> object:
         """Return a value as it is typed; None = there is none."""
@@ -109,6 +125,8 @@ class _Reader:
             # The kind decides the types: a script's `args` are text, but a function's aren't.
             default_tag = self._default_kinds.get(keys[-1]) if keys else None
             tag = pairs["kind"][1].value if "kind" in pairs else default_tag
+            if tag == "python" and "args" not in pairs:
+                self._has_function_without_args = True
             for key, (line, inner) in pairs.items():
                 self.lines[*keys, key] = line
                 table[key] = self.value(inner, _field(kind, key, tag), (*keys, key))
