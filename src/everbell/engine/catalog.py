@@ -15,7 +15,6 @@ rely on the batch of its last ``load`` until its next one, even if that batch ex
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -37,13 +36,15 @@ from everbell.domain.secrets.references import has_references
 from everbell.domain.secrets.signing import SigningSalt
 from everbell.engine.entry_size import entry_bytes
 from everbell.ports.executor import Executor, Selective, UsesThreads
-from everbell.ports.store import Store
+from everbell.ports.store import Page, Store
 
 log = logging.getLogger(__name__)
 
 BYTES_MAX = 384 * 2**20
 """The size of the cache. It has room for well over 100,000 ordinary jobs, so that a burst of that
 many starts without reading their definitions."""
+PROJECTS_PAGE = 200
+"""How many projects one query reads: few enough to repeat it after each change of a job."""
 SPARE_BELOW = 0.9
 """Jobs are loaded ahead while the cache is less full than this. The rest is for the last batch."""
 
@@ -164,9 +165,15 @@ class Catalog:
 
     async def refresh_projects(self) -> None:
         """Read the cached projects again, because they may have new names. Raises StoreError."""
-        for project_id in list(self._projects):
-            with contextlib.suppress(NotFoundError):
-                self._projects[project_id] = await self._store.get_project(project_id)
+        ids = tuple(self._projects)
+        for start in range(0, len(ids), PROJECTS_PAGE):
+            page_ids = ids[start : start + PROJECTS_PAGE]
+            projects, _ = await self._store.list_projects(page_ids, Page(limit=PROJECTS_PAGE))
+            self._projects.update({project.id: project for project in projects})
+
+    def has_few_projects(self) -> bool:
+        """Return whether ``refresh_projects`` takes at most one small query."""
+        return len(self._projects) <= PROJECTS_PAGE
 
     def _keep(self, entry: Entry) -> None:
         job_id = entry.job.id

@@ -128,6 +128,9 @@ class ChangeWatcher(Service):
         if has_changed and not self.is_fresh():
             # The verification took so long that no run may start. Fewer claims make it faster.
             await claims.return_backlog()
+        if has_changed and self._catalog.has_few_projects():
+            # A project may have a new name. With many projects, only ``CatalogCleanup`` checks.
+            await self._catalog.refresh_projects()
         self._is_idle = self._has_wakeups and not inflight.unstarted() and not inflight.running
         return IDLE_S if self._is_idle else self.period_s
 

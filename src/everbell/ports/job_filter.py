@@ -47,6 +47,7 @@ class JobFilter(Record, frozen=True):
     ``with_exclusions``: the same for ``exclude``. ``of``: as in a Python action; "" = without it.
     ``with_parent``, ``retired``: with any ``of``, or ``retired``; jobs whose data has such a key
     may match too.
+    ``without_held``: only jobs under no hold.
     ``on_each``: only jobs that run on each machine, and copies.
     ``finished``: enabled one-time jobs with no slot left, no unfinished run and no undone work.
     A job that counts failures, or whose last run was missed or lost, needs dismissed work. Jobs on
@@ -87,3 +88,4 @@ class JobFilter(Record, frozen=True):
     on_each: bool = False
     with_parent: bool = False
     retired: bool = False
+    without_held: bool = False

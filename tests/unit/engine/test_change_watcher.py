@@ -5,22 +5,26 @@ from __future__ import annotations
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.errors import StoreUnavailable
+from everbell.engine.catalog import Catalog
 from everbell.engine.change_watcher import ChangeWatcher
+from support.contracts.making import project
 from support.engine_bench import (
     BASE_US,
     SimClock,
     passes,
     virtually,
 )
+from support.memory_store import MemoryStore
 
 
-def watcher(store) -> ChangeWatcher:
+def watcher(store, catalog=None) -> ChangeWatcher:
     return ChangeWatcher(
         SimClock(BASE_US),
         store,
-        catalog=AsyncMock(),
+        catalog=catalog or AsyncMock(spec=Catalog),
         claims=AsyncMock(has_unreturned=lambda: False),
         inflight=Mock(running={}, unstarted=lambda: 0),
         lingering=Mock(),
@@ -102,3 +106,15 @@ def test_a_poll_that_began_before_a_start_was_refused_allows_no_more_starts():
         assert one.is_fresh()
 
     virtually(story())
+
+
+async def test_the_next_poll_notices_the_new_name_of_a_project():
+    store = MemoryStore()
+    shop = await store.add_project(project("shop"))
+    catalog = Catalog(store, lambda job: job, {})
+    await catalog.project(shop.id)
+    changes = watcher(store, catalog)
+    await changes.step()
+    await store.change_project(replace(shop, name="market"))
+    await changes.step()
+    assert (await catalog.project(shop.id)).name == "market"

@@ -18,6 +18,7 @@ from everbell.domain.projects.hints import DEFAULT_PROJECT as DEFAULT_PROJECT  #
 from everbell.domain.records import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
+from everbell.ports.observer import Change
 from everbell.ports.store import Page, Store
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
@@ -112,10 +113,13 @@ async def change(
         store = audited_store(services, actor, "project.change", project)
         known_us = project.updated_us if expected_us is None else expected_us
         try:
-            return await store.change_project(changed, known_us)
+            stored = await store.change_project(changed, known_us)
         except StoreConflict as error:
             if expected_us is not None:
                 raise VersionMismatch(error.message, hint=error.hint) from error
+        else:
+            services.hints.changed(Change())  # nodes cache the name
+            return stored
     raise ConflictError(f"project {str(key)[:80]!r} keeps changing", hint="try again")
 
 
