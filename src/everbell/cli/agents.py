@@ -9,6 +9,7 @@ import click
 
 from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.messages import confirm, note, say
+from everbell.cli.output import print_document, wants_document
 from everbell.domain.agents.agents import Token, address_warning
 
 JOIN = "EVERBELL_JOIN"
@@ -53,7 +54,6 @@ def add(
     """
     # Imported here: a running agent doesn't need the client, and must use little memory.
     from everbell.cli.connection import connect
-    from everbell.cli.output import print_json
 
     body = {"name": name, "labels": labels, "project": project}
     if container_jobs:
@@ -62,8 +62,8 @@ def add(
     token = added["data"]["token"]
     if warning := address_warning(Token.parse(token).url):
         note(warning)
-    if state().form == "json":
-        print_json(added)
+    if wants_document():
+        print_document(added)
     elif state().form == "id":
         click.echo(token)
     else:

@@ -267,7 +267,7 @@ FIRST_EXAMPLES = {
     "Back up every night": (
         'everbell job create backup --schedule "daily at 02:00" -- /opt/backup.sh'
     ),
-    "Get a mail when any job fails": "everbell alert create ops --to ops@example.com",
+    "Get a mail when a project's jobs fail": "everbell alert create ops --to ops@example.com",
 }
 """What most newcomers want first; the help on their way to it shows these."""
 

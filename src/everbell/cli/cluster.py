@@ -19,10 +19,11 @@ from everbell.cli.output import (
     count,
     local_time,
     print_answer,
-    print_json,
+    print_document,
     print_record,
     print_wrapped,
     some,
+    wants_document,
     with_short_times,
 )
 from everbell.cli.runs.failed import summary_lines
@@ -32,6 +33,7 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConfigError
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.machines.machines import MAX_PORT, visible_labels
+from everbell.domain.projects.hints import project_flag
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -196,8 +198,8 @@ def status() -> None:
     outbox = outbox_of(api)
     backlogs = outbox.backlogs() if outbox else []
     data = _read_status(api)
-    if state().form == "json":
-        print_json({"data": data | {"outbox": backlogs} if outbox else data})
+    if wants_document():
+        print_document({"data": data | {"outbox": backlogs} if outbox else data})
         return
     nodes = data["nodes"]
     _show_nodes([node for node in nodes if "agent" not in node["roles"]], data["server_problems"])
@@ -257,7 +259,7 @@ def _show_parked(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]
     for job in jobs:
         last_line = _last_line(problems_by_job.get(job.get("id")))
         lines.append(f"{job['name']}  {job['parked'] or job['quarantined']}{last_line}")
-        name = quote(job["name"])
+        name = quote(job["name"]) + project_flag(job.get("project"))
         if job["parked"]:
             lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
         else:

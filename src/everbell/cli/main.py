@@ -51,8 +51,12 @@ def version() -> None:
 
     python = platform.python_version()
     sqlite = apsw.sqlite_lib_version()
-    if state().form == "json":
-        versions = {"version": __version__, "python": python, "sqlite": sqlite}
+    versions = {"version": __version__, "python": python, "sqlite": sqlite}
+    if state().form == "yaml":
+        from everbell.cli.output import print_yaml
+
+        print_yaml(versions)
+    elif state().form == "json":
         click.echo(json.dumps({"data": versions}))
     else:
         click.echo(f"everbell {__version__}\nPython {python}, SQLite {sqlite}")

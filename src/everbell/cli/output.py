@@ -45,6 +45,19 @@ def print_yaml(data: Any, width: int | None = None) -> None:
     click.echo(plain_json(text), nl=False)
 
 
+def wants_document() -> bool:
+    """Return whether the chosen format is JSON or YAML."""
+    return state().form in {"json", "yaml"}
+
+
+def print_document(body: dict[str, Any]) -> None:
+    """Print a response that has no table: its data as YAML if that is chosen, else all as JSON."""
+    if state().form == "yaml":
+        print_yaml(body["data"])
+    else:
+        print_json(body)
+
+
 def print_answer(
     body: dict[str, Any],
     columns: Sequence[Column],

@@ -8,10 +8,10 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from everbell.cli.base import Layout, LazyGroup, RepeatingOption, state
+from everbell.cli.base import Layout, LazyGroup, RepeatingOption
 from everbell.cli.jobs.job_options import RULES
 from everbell.cli.messages import note
-from everbell.cli.output import local_time, print_answer, print_json
+from everbell.cli.output import local_time, print_answer, print_document, wants_document
 from everbell.cli.values import field_default, time_in, zones
 from everbell.domain.job import Definition, Dst
 from everbell.domain.times import rough_duration
@@ -162,7 +162,7 @@ def explain(text: str, count: int, after: str | None, **options: Any) -> None:
     next_rows = rows(explanation.slots, parsed.tz, since)
     excluded = rows(explanation.excluded, parsed.tz, since)
     changes = _changes(explanation, parsed.tz)
-    if state().form == "json":
+    if wants_document():
         data = {
             "schedule": text,
             "timezone": parsed.tz,
@@ -172,7 +172,7 @@ def explain(text: str, count: int, after: str | None, **options: Any) -> None:
             "excluded": excluded,
             "clock_changes": changes,
         }
-        print_json({"data": data})
+        print_document({"data": data})
         return
     click.echo(explanation.words)
     change_dates = [change["at"][: len("YYYY-MM-DD")] for change in changes]
@@ -223,7 +223,7 @@ def check(text: str, **options: Any) -> None:
     warnings = list(explained(parsed, SystemClock().now_us(), 0).warnings)
     for warning in warnings:
         note(warning)
-    if state().form == "json":
-        print_json({"data": {"ok": True, "words": parsed.describe(), "warnings": warnings}})
+    if wants_document():
+        print_document({"data": {"ok": True, "words": parsed.describe(), "warnings": warnings}})
     else:
         click.echo("ok")

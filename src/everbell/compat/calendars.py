@@ -32,6 +32,10 @@ class CalendarError(ValueError):
     """Why a calendar can't be used."""
 
 
+class NoEventsError(CalendarError):
+    """A valid calendar has no events in the years that count."""
+
+
 class Holidays(NamedTuple):
     """Exclusions in order, the last day that they touch, and notes about events left out.
 
@@ -188,7 +192,7 @@ def _expand(queries: list[Any], today: date, notes: list[str]) -> Holidays:
     if moments:
         notes.append(f"events without a duration, such as {moments[0]}, exclude nothing")
     if not last_days:
-        raise CalendarError(f"has no events from {today.year - 1} to {today.year + YEARS_AHEAD}")
+        raise NoEventsError(f"has no events from {today.year - 1} to {today.year + YEARS_AHEAD}")
     return Holidays(sorted(last_days), max(last_days.values()), notes, dict(sorted(coming.items())))
 
 

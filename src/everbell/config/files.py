@@ -121,7 +121,11 @@ def _parse_toml(path: Path, text: str) -> Document:
         message = f"{path}: not valid TOML: {error}"
         quotes = 'strings need quotes: host = "127.0.0.1"'
         twice = "each [section] can appear only once: put all its settings below it"
-        raise ConfigError(message, hint=syntax_hint(error, quotes=quotes, twice=twice)) from error
+        hint = syntax_hint(error, quotes=quotes, twice=twice)
+        # In a string or a comment, such a space is valid.
+        if any("\u00a0" in re.split("[\"'#]", line)[0] for line in text.splitlines()):
+            hint = "the file has a non-breaking space; use a normal one"
+        raise ConfigError(message, hint=hint) from error
     return Document(path, tree, _toml_lines(text))
 
 

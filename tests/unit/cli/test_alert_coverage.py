@@ -68,3 +68,14 @@ def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(s
 def test_nodes_of_1_3_cannot_read_an_exclusion():
     alert = Definition(name="ops", action=NotifyAction(to=("a@example.com",), tags=("a", "!b")))
     assert list(new_parts(alert, 4)) == ["the exclusion `!b`"]
+
+
+def test_an_alert_names_other_projects_that_have_none(shop):
+    for project in ("billing", "empty"):
+        shop("project", "create", project)
+    shop("job", "create", "bill", "-p", "billing", "--", "true")
+    assert shop("alert", "create", "ops", *TO) == 0
+    assert "--project billing" in shop.err
+    assert "empty" not in shop.err
+    assert shop("alert", "create", "ops", "-p", "billing", *TO) == 0
+    assert "no alert reports" not in shop.err

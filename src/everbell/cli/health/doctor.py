@@ -32,7 +32,7 @@ from everbell.cli.health.doctor_containers import containers
 from everbell.cli.health.doctor_crontabs import misread_commands
 from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
-from everbell.cli.output import print_json
+from everbell.cli.output import print_document
 from everbell.config import git, published_key
 from everbell.config.passwords import without_password
 from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
@@ -93,7 +93,7 @@ def _only_moves(cli_state: State) -> int:
         raise UsageError("only root can check the moved crontabs and timers", hint="use sudo")
     findings = moves(is_alone=True)
     problems = [finding for finding in findings if finding.level != OK]
-    if cli_state.form == "json" or not problems:
+    if cli_state.form in {"json", "yaml"} or not problems:
         _show(cli_state, findings)
     # `status` and alerts quote one line as the cause, so each line has its advice.
     for problem in problems:
@@ -103,8 +103,8 @@ def _only_moves(cli_state: State) -> int:
 
 
 def _show(cli_state: State, findings: list[Finding]) -> None:
-    if cli_state.form == "json":
-        print_json({"data": [finding._asdict() for finding in findings]})
+    if cli_state.form in {"json", "yaml"}:
+        print_document({"data": [finding._asdict() for finding in findings]})
         return
     has_colors = not os.environ.get("NO_COLOR") and sys.stdout.isatty()
     width = max(len(finding.what) for finding in findings)

@@ -46,7 +46,7 @@ class CalendarFiles:
             job["exclude"] = self.expand(job["exclude"])
 
     def _entries(self, name: str) -> list[str]:
-        from everbell.compat.calendars import CalendarError, read_holidays
+        from everbell.compat.calendars import CalendarError, NoEventsError, read_holidays
         from everbell.compat.crontab.files import decoded
 
         if "://" in name:
@@ -57,6 +57,8 @@ class CalendarFiles:
         today = day_of(SystemClock().now_us())
         try:
             holidays = read_holidays(text, today)
+        except NoEventsError as error:
+            raise UsageError(f"{name} {error}", hint="use a newer calendar") from None
         except CalendarError as error:
             hint = "export the calendar as an .ics file; unpack a .zip file first"
             raise UsageError(f"{name} {error}", hint=hint) from None

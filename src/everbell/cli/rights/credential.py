@@ -430,6 +430,8 @@ def _show_stored(answer: dict[str, Any]) -> None:
     verb = "set" if data["created_at"] == data["updated_at"] else "replaced"
     only = f", only for callbacks to {', '.join(data['hosts'])}" if data["hosts"] else ""
     say(f"secret `{data['name']}` of project `{data['project']}` {verb}{only}")
+    if verb == "set":
+        say(f"use it in a job as ${{secret.{data['name']}}}")
 
 
 def _value(file: str | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -10,7 +11,8 @@ from everbell.cli.messages import confirm, note, say
 from everbell.cli.output import count
 from everbell.cli.runs.future_runs import count_future, without_future
 from everbell.cli.runs.outbox import outbox_of
-from everbell.client.errors import BadRequest, Conflict, Invalid
+from everbell.client.errors import BadRequest, Conflict, Invalid, NotFound
+from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.projects.hints import project_flag
 
@@ -29,7 +31,13 @@ def cancel_run(api: Api, run_id: str) -> dict[str, Any]:
     stored_id = outbox.withdraw(run_id) if outbox else run_id
     if stored_id is None:
         return {"data": {"id": run_id, "state": "cancelled"}}
-    return api.call("runs_cancel", stored_id)
+    try:
+        return api.call("runs_cancel", stored_id)
+    except NotFound as error:
+        if re.match(r"\d+-\d", stored_id):  # how the id of a run begins
+            raise
+        hint = f"if that is a job: everbell run cancel --job {quote(run_id)}"
+        raise NotFoundError(error.message, hint=hint) from None
 
 
 def cancel_each(api: Api, run_ids: list[str]) -> Iterator[dict[str, Any]]:

@@ -12,7 +12,13 @@ import msgspec
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import confirm, note, plain, say
-from everbell.cli.output import Column, count, print_answer, print_json
+from everbell.cli.output import (
+    Column,
+    count,
+    print_answer,
+    print_document,
+    wants_document,
+)
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Risk
@@ -211,8 +217,8 @@ def _send(api: Api, operation: str, body: dict[str, Any], outcome: str) -> Faile
 
 
 def _show(change: FailedChange, outcome: str) -> None:
-    if state().form == "json":
-        print_json({"data": msgspec.to_builtins(change)})
+    if wants_document():
+        print_document({"data": msgspec.to_builtins(change)})
         return
     click.echo(f"{count(change.count, 'failed run')} {outcome}")
     _show_left_out(change)

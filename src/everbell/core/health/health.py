@@ -100,6 +100,8 @@ class Examiner:
         self._lingering: list[Lingering] | None = None
         self._busy_limits_by_project: dict[int, set[str]] = {}
         self._reading_limits = asyncio.Lock()
+        self._project_names: dict[int, str] = {}
+        self._reading_projects = asyncio.Lock()
 
     # --- searching -------------------------------------------------------------------------------
 
@@ -147,7 +149,20 @@ class Examiner:
 
     async def problems(self, job: Job) -> list[Problem]:
         """Return why a job needs attention, the most pressing reason first."""
-        return problems(await self.facts(job), self._now_us)
+        job_problems = problems(await self.facts(job), self._now_us)
+        if not job_problems:
+            return []
+        project = await self._project_name(job.project_id)
+        return [problem.in_project(project) for problem in job_problems]
+
+    async def _project_name(self, project_id: int) -> str:
+        """Return the name of a project; "" if it was deleted meanwhile."""
+        async with self._reading_projects:
+            if project_id not in self._project_names:
+                with contextlib.suppress(NotFoundError):
+                    project = await self._store.get_project(project_id)
+                    self._project_names[project_id] = project.name
+        return self._project_names.get(project_id, "")
 
     async def is_paused(self, job: Job) -> bool:
         """Return whether a person holds the job, or drains the machines that could run it."""

@@ -21,6 +21,7 @@ from everbell.domain.ledger.why import AS_ASKED, blocked_text, is_put_off, reaso
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_later, is_of_slot
@@ -76,6 +77,12 @@ class Problem(Record, frozen=True):
     failures: int = 0
     run: Run | None = None
     blocker: Run | None = None
+
+    def in_project(self, project: str) -> Problem:
+        """Return the problem with the project in its hint, if that command takes the job's name."""
+        if not self.hint.endswith(f" {quote(self.job.name)}"):
+            return self
+        return replace(self, hint=self.hint + project_flag(project))
 
     @property
     def is_missed(self) -> bool:

@@ -93,7 +93,7 @@ def after_end(failures: int, parked: str, end: Failures, park_after: int) -> tup
     if end == "count":
         failures += 1
         if not parked and 0 < park_after <= failures:
-            parked = f"{failures} failed runs in a row"
+            parked = "1 failed run" if failures == 1 else f"{failures} failed runs in a row"
     return failures, parked
 
 

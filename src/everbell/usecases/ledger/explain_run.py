@@ -35,6 +35,7 @@ from everbell.domain.ledger.why import (
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import ACTIVE, Run, RunKey, State
 from everbell.domain.runs.keys import is_later, is_replacement
 from everbell.domain.runs.run_rules import awaits_retry, waits
@@ -482,7 +483,8 @@ class _Explainer:
         self, state: str, run: Run | None, retry: Run | None, *, is_blocked: bool
     ) -> str:
         """Return the command that helps most; "" = none does."""
-        name = quote(self._job.name)
+        project = await self._store.get_project(self._job.project_id)
+        name = quote(self._job.name) + project_flag(project.name)
         if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
             if retry is not None and not has_given_up(retry):
                 return ""

@@ -47,7 +47,10 @@ def listed(cli):
 
 def test_a_value_comes_from_stdin_a_file_or_a_hidden_answer(ready, tmp_path, monkeypatch):
     assert ready.given(b"swordfish\n", "secret", "set", "A", "--host", "a.example") == 0
-    assert ready.err == ("secret `A` of project `default` set, only for callbacks to a.example\n")
+    assert ready.err == (
+        "secret `A` of project `default` set, only for callbacks to a.example\n"
+        "use it in a job as ${secret.A}\n"
+    )
     (tmp_path / "key.pem").write_bytes(b"one\ntwo\n")
     assert ready.given(b"", "secret", "set", "B", "--file", "key.pem") == 0
     monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "swordfish")
