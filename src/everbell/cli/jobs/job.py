@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
-from collections.abc import Iterator
-from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from shlex import join, quote
@@ -20,16 +17,15 @@ from everbell.cli.base import (
     job_argument,
     project_option,
     state,
-    yes_option,
 )
 from everbell.cli.connection import connect, get_job
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
-from everbell.cli.messages import UsageError, confirm, say, show_notes
+from everbell.cli.messages import UsageError, say, show_notes
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
-from everbell.cli.runs.future_runs import count_future, jobs_with_future
+from everbell.cli.runs.future_runs import jobs_with_future
 from everbell.cli.values import DURATION, read_data, read_json, read_pairs, time_in
-from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
+from everbell.client.errors import ClientError
 from everbell.core.importing import local_zone
 from everbell.domain.finite import non_finite_places
 from everbell.domain.times import duration_text
@@ -85,6 +81,11 @@ DETAILS: list[Column] = [
 """New columns go to the end: programs read the CSV form by position."""
 LAZY = {
     "create": ("everbell.cli.jobs.job_options:create", "Create a job."),
+    "delete": ("everbell.cli.jobs.deleting:delete", "Delete jobs and all their runs."),
+    "undelete": (
+        "everbell.cli.jobs.deleting:undelete",
+        "Bring back a deleted job, without its runs.",
+    ),
     "delete-finished": (
         "everbell.cli.jobs.finished:delete_finished",
         "Delete one-time jobs that are done.",
@@ -102,7 +103,8 @@ HINTS = {
     "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
     "start": "`everbell job run NAME` runs it now, `everbell job enable NAME` enables it",
     "undo": "`everbell job history NAME` lists its versions,"
-    " `everbell job restore NAME VERSION --with-action` brings one back",
+    " `everbell job restore NAME VERSION --with-action` brings one back;"
+    " after a deletion, use `everbell job undelete NAME`",
     **dict.fromkeys(
         ("copy", "cp", "clone", "duplicate"),
         "use Duplicate on the job's page in the dashboard; or copy it in the file from"
@@ -113,7 +115,7 @@ LAYOUT = Layout(
     {
         "Common commands": "create list get edit run logs disable enable delete",
         "Scheduled and failed runs": "next skip-next run-instead resolve",
-        "Earlier versions": "history restore erase-actions",
+        "Earlier versions": "history restore undelete erase-actions",
         "Other commands": "delete-finished import",
     },
     FIRST_EXAMPLES,
@@ -126,8 +128,8 @@ def job() -> None:
     """Create, edit, run and list jobs."""
 
 
-def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) -> None:
-    """Print what was done with a job, its next run, and the command for a new ping or start URL."""
+def show_changed(answer: dict[str, Any], verb: str) -> None:
+    """Print what was done with a job, and its next run."""
     show_notes(answer)
     if state().form != "table":
         print_answer(answer, COLUMNS)
@@ -136,12 +138,26 @@ def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) ->
     next_run = local_time(str(data["next_run"] or ""), data["timezone"])
     following = f", next run {next_run}" if next_run else ""
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
-    if not new_url:
-        return
-    if command := _ping_command(data):
+
+
+def schedule_in_words(api: Api, job: dict[str, Any]) -> str | None:
+    """Return the schedule that applies to a job in words; None = it has none, or it is unknown."""
+    if not (job["schedule"] or job.get("override")):
+        return None
+    try:
+        answer = api.call("jobs_get", job["id"], query={"include": "schedule_words"})
+    except ClientError:  # such as an older server, or a key that can only write
+        return None
+    words: str | None = answer["data"].get("schedule_words")
+    return words
+
+
+def show_urls(job: dict[str, Any]) -> None:
+    """Print the commands that call a job's ping URL and its start URL, if it has them."""
+    if command := _ping_command(job):
         say(f"report its end with: {command}")
-    if data.get("start_url"):
-        say(f"start it with: curl -fsS -X POST {data['start_url']}")
+    if job.get("start_url"):
+        say(f"start it with: curl -fsS -X POST {job['start_url']}")
 
 
 def _ping_command(job: dict[str, Any]) -> str | None:
@@ -205,8 +221,12 @@ def get(key: str, project: str | None) -> None:
     """Show a job."""
     api = connect(state(), reads=True)
     answer = api.call("jobs_get", get_job(api, key, project)["id"])
+    columns = list(DETAILS)
     if state().form == "table":
         data = _without_next(answer["data"])
+        data["words"] = schedule_in_words(api, data)
+        explained = ("OVERRIDE", "override") if data.get("override") else ("SCHEDULE", "schedule")
+        columns.insert(columns.index(explained) + 1, ("IN WORDS", "words"))
         data["failures"] = data["failures"] or None
         data["report"] = _ping_command(data)
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
@@ -219,7 +239,7 @@ def get(key: str, project: str | None) -> None:
         if data["quarantined"]:
             data["quarantined"] += "; it runs on any node that can read it"
         answer = {"data": data}
-    print_record(answer, DETAILS)
+    print_record(answer, columns)
 
 
 def _expected(rules: dict[str, Any]) -> str:
@@ -303,70 +323,6 @@ def disable(key: tuple[str, ...], project: str | None) -> None:
 def resolve(key: str, project: str | None) -> None:
     """Let a parked job run again; accept failed and missed runs."""
     _call("jobs_resolve", (key,), project, "resolved")
-
-
-@job.command("delete")
-@_jobs_argument
-@project_option
-@yes_option
-def delete(key: tuple[str, ...], project: str | None, *, yes: bool) -> None:
-    """Delete jobs and all their runs."""
-    api = connect(state(), changes=True)
-    jobs = _get_jobs(api, key, project)
-    names = {
-        job["id"]: f"job `{job['name']}` (id {job['id']}) of project `{job['project']}`"
-        for job in jobs
-    }
-    for job in jobs:
-        _warn_of_deleting(api, job, set(names))
-    runs = "its runs" if len(jobs) == 1 else "their runs"
-    confirm(f"Delete {', '.join(names.values())} and all {runs}?", yes=yes)
-    for number, (job_id, description) in enumerate(names.items()):
-        try:
-            api.call("jobs_delete", job_id)
-        except NotFound:
-            if not number:  # a later one may have gone with an earlier one, as its copy
-                raise
-        say(f"{description} deleted")
-
-
-def _warn_of_deleting(api: Api, job: dict[str, Any], deleted_ids: set[int]) -> None:
-    """Print what is lost with a job; ``deleted_ids`` has the ids of all jobs that go."""
-    this = "this job" if len(deleted_ids) == 1 else f"`{job['name']}`"
-    with contextlib.suppress(ApiError):  # an older server doesn't have this filter
-        for dependent in api.pages("jobs_list", {"refers_to": job["uuid"]})["data"]:
-            if dependent["id"] in deleted_ids:
-                continue
-            is_alert = job["name"] in dependent["action"].get("jobs", ())
-            relation = f"reports {this}" if is_alert else f"starts {this}"
-            consequence = "refer to a job that doesn't exist"
-            if job["name"] in (dependent.get("needs") or {}).get("jobs", ()):
-                relation = f"needs {this}"
-                consequence = "wait and fail without it"
-            say(f"warning: `{dependent['name']}` {relation}, and will {consequence}")
-    if future := count_future(api, {"job": job["id"]}):
-        whose = "" if len(deleted_ids) == 1 else f" of {this}"
-        say(f"warning: this cancels {count(future, 'future run')}{whose}")
-    for work in _undone_work(api, job["id"]):
-        say(f"warning: {this} has {work}, which will never be done")
-    running = api.call("runs_list", query={"job": job["id"], "state": "running", "limit": 3})
-    for run in running["data"]:
-        say(f"warning: {this} is running; to stop it: everbell run cancel {run['id']}")
-
-
-def _undone_work(api: Api, job_id: int) -> Iterator[str]:
-    """Yield in words the runs of a job that wait, and those on the list of failed work."""
-    from everbell.cli.runs.cancelling import stored_waiting_runs
-
-    with suppress(BadRequest, Invalid, NotFound):  # an older server
-        page_size = 200
-        waiting = stored_waiting_runs(api, {"id": job_id}, page_size + 1)
-        if len(waiting) > page_size:
-            yield "over " + count(page_size, "waiting run")
-        elif waiting:
-            yield count(len(waiting), "waiting run")
-        if failed := api.call("failed_count", query={"job": job_id})["data"]["failed"]:
-            yield count(failed, "failed run")
 
 
 @job.command("run")

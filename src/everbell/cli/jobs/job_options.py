@@ -20,9 +20,10 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
-from everbell.cli.jobs.job import show_changed
+from everbell.cli.jobs.job import schedule_in_words, show_changed, show_urls
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place, use_full_paths
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
@@ -301,7 +302,7 @@ def create(
         use_full_paths(body, {})
     schedule_note = _with_schedule(api, body, project, {})
     answer = api.call("jobs_create", body=body)
-    show_changed(answer, "created", new_url=True)
+    _show_created(api, answer)
     if schedule_note:
         note(schedule_note)
     elif "timezone" not in body:
@@ -319,6 +320,14 @@ def create(
         say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
     if not options["external"]:
         note_if_no_node(api)
+
+
+def _show_created(api: Api, answer: dict[str, Any]) -> None:
+    show_changed(answer, "created")
+    if state().form == "table":
+        if words := schedule_in_words(api, answer["data"]):
+            click.echo(f"schedule: {words}")
+        show_urls(answer["data"])
 
 
 @click.command("edit", cls=TakesCommand, layout=_EDIT)
@@ -375,7 +384,11 @@ def edit(
     schedule_note = _with_schedule(api, body, job["project_id"], job)
     changed = api.call("jobs_change", job["id"], body=body)
     url_options = ("new_ping_url", "external", "new_start_url", "start_url")
-    show_changed(changed, "changed", new_url=any(options[name] for name in url_options))
+    show_changed(changed, "changed")
+    if state().form == "table":
+        show_fields_of_version(api, changed["data"])
+        if any(options[name] for name in url_options):
+            show_urls(changed["data"])
     if schedule_note:
         note(schedule_note)
     is_labeled = (job.get("owner") or "").startswith(OWNER_PREFIX)

@@ -1,0 +1,45 @@
+"""Prints the fields that ``apply`` or ``job edit`` has changed. The server masks their secrets."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.messages import plain_json
+from everbell.client.errors import ClientError
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+SHOWN_CHARS = 200
+"""Enough for a command or a URL, but a script doesn't fill the screen."""
+
+
+def show_fields(changes: Iterable[dict[str, Any]]) -> None:
+    """Print a line for each changed field, with its old and its new value."""
+    for change in changes:
+        before = _value(change["before"])
+        after = _value(change["after"])
+        click.echo(f"    {change['field']}: {before} -> {after}")
+
+
+def show_fields_of_version(api: Api, job: dict[str, Any]) -> None:
+    """Print what this version of a job has changed, even if a later one exists by now."""
+    query = {"actions": True, "cursor": job["version"] + 1, "limit": 1}
+    try:
+        versions = api.call("jobs_versions", job["id"], query=query)["data"]
+    except ClientError:  # such as an older server; the change is stored, so the command succeeds
+        return
+    for version in versions:
+        if version["version"] == job["version"]:
+            show_fields(version["fields"])
+
+
+def _value(value: Any) -> str:
+    if value is None:
+        return "none"
+    text = plain_json(json.dumps(value, ensure_ascii=False))
+    return text if len(text) <= SHOWN_CHARS else text[:SHOWN_CHARS] + "..."

@@ -1,0 +1,36 @@
+"""``job create``, ``get`` and ``edit`` say what they have understood."""
+
+import json
+
+WORDS = "every day at 03:00"
+
+
+def test_create_and_get_show_the_schedule_in_words(ready):
+    assert ready("job", "create", "j", "--cron", "0 3 * * *", "--", "true") == 0
+    assert f"schedule: {WORDS}" in ready.out
+    assert ready("job", "get", "j") == 0
+    assert WORDS in ready.out
+    for form in ("json", "csv"):
+        assert ready("job", "get", "j", "-o", form) == 0
+        assert "words" not in ready.out.lower()
+
+
+def test_edit_shows_the_changed_fields_without_secrets(ready):
+    assert ready("job", "create", "j", "--tag", "a", "--env", "KEY=first", "--", "true") == 0
+    edit = ("job", "edit", "j", "--tag", "b", "--env", "KEY=second")
+    assert ready(*edit) == 0
+    assert ready.out.splitlines()[1:] == [
+        '    action.env.KEY: "********" -> "********"',
+        '    tags: ["a"] -> ["b"]',
+    ]
+    assert ready(*edit) == 0
+    assert "->" not in ready.out
+
+
+def test_output_for_programs_has_nothing_else(ready):
+    assert ready("job", "create", "j", "--every", "1h", "-q", "--", "true") == 0
+    assert len(ready.out.splitlines()) == 1
+    assert ready("job", "edit", "j", "--tag", "a", "-q") == 0
+    assert len(ready.out.splitlines()) == 1
+    assert ready("job", "edit", "j", "--tag", "b", "--json") == 0
+    assert json.loads(ready.out).keys() == {"success", "data"}
