@@ -40,7 +40,7 @@ from everbell.web.history import changed_names
 from everbell.web.render import page
 from everbell.web.rows import RunRow, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit
-from everbell.web.words import span
+from everbell.web.words import span, zone_name
 
 PAST = 60
 AHEAD = 12
@@ -121,6 +121,7 @@ async def show_job(visit: Visit) -> Response:
         shown=shown,
         is_controlled=bool(await control.controlled(services, actor, [job])),
         next=next_start(job, held, future[0].key.slot_us if future else None),
+        is_in_other_zone=zone_name(job.definition.timezone) != zone_name(visit.zone),
         hold=holds.held_by(job, held),
         problems=[await attention.described(visit, problem) for problem in problems],
         runs=settings_words.what_it_runs(shown_definition.action),

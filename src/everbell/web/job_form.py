@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import re
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -23,20 +23,19 @@ from everbell.shapes.job import Draft, JobIn, as_body, patched, to_draft
 from everbell.shapes.merge_patch import Body
 from everbell.shapes.times import zone_of
 from everbell.usecases.alerts import alerts
-from everbell.usecases.jobs import job_warnings, jobs, patches
+from everbell.usecases.jobs import change_account, job_warnings, jobs, patches
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.runs import runs
 from everbell.usecases.schedule import outlook, preview
 from everbell.usecases.schedule.outlook import MINUTE_US
-from everbell.web import edits, job_fields, settings_words
+from everbell.web import edits, job_fields, settings_words, times_of_day
 from everbell.web.lists import project_field
 from everbell.web.render import page, part
 from everbell.web.sheets import Field
-from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
+from everbell.web.visit import CHANGE_JOB, Needs, Route, Visit, invalid
 from everbell.web.words import Times
 
-DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 WHEN = {
     "times": "At times of day",
     "every": "At intervals",
@@ -52,18 +51,19 @@ COMMON = {
 """The fields that the form shows first; the others are under "More settings"."""
 FIRST_TIME = "04:00"
 """The time that the form suggests. No change of the clocks skips or repeats it."""
-_TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
 _SET_BY_IMPORT = frozenset({"delivery", "user", "env", "umask", "background", "run_on", "tags"})
 _NEW = Definition(name="", action=CommandAction(argv=()))
 _CREATE_JOB = Needs("create jobs", "write", control_of="from")
 _BLANK = Draft(definition=_NEW)
+_SCHEDULE_FIELDS = ("cron", "times", "day")
+"""The fields that can show a stored schedule."""
 _CHOICES = (
     edits.Choice(
         "kind",
         [name for name, field in job_fields.FIELDS.items() if field.kinds],
         "The way the job runs was changed too.",
     ),
-    edits.Choice("when", ["cron"], "The way the job is scheduled was changed too."),
+    edits.Choice("when", _SCHEDULE_FIELDS, "The way the job is scheduled was changed too."),
 )
 
 
@@ -76,34 +76,13 @@ def _schedule(visit: Visit) -> str | None:
     if not text:
         raise invalid("schedule", "is missing")
     if when == "times":
-        return _at_times(text, [day for day in DAYS if day in visit.texts("day")])
+        return times_of_day.schedule_of(times_of_day.Controls(text, visit.texts("day")))
     if when == "every":
         try:
             return f"@every {duration_text(parse_duration(text), days=False)}"
         except ValueError as error:
             raise invalid("schedule", str(error)) from None
     return f"@at {text}" if when == "once" else text
-
-
-def _at_times(text: str, days: list[str]) -> str:
-    matches = [_TIME.fullmatch(word) for word in text.replace(",", " ").split()]
-    times = sorted({(int(match[1]), int(match[2])) for match in matches if match})
-    if not all(matches) or not times:
-        raise invalid("schedule", "is not a list of times", "write 02:00, or 02:00, 14:30")
-    if not days:
-        raise invalid("schedule", "has no day", "choose at least one")
-    hours = sorted({hour for hour, _ in times})
-    minutes = sorted({minute for _, minute in times})
-    # A cron expression runs at each combination of its hours and minutes.
-    if len(hours) * len(minutes) == len(times):
-        minute_field = ",".join(map(str, minutes))
-        hour_field = ",".join(map(str, hours))
-        day_field = "*" if len(days) == 7 else ",".join(days)
-        return f"{minute_field} {hour_field} * * {day_field}"
-    if len(days) < 7:
-        hint = "use the same minutes in each hour, or create a job for each time"
-        raise invalid("schedule", "these times can only be used on all days", hint)
-    return "times " + ",".join(f"{hour:02d}:{minute:02d}" for hour, minute in times)
 
 
 def _shown(job: Job | Draft) -> Body:
@@ -140,8 +119,17 @@ async def _duplicate(visit: Visit) -> Job | None:
 def _texts(job: Job | Draft) -> dict[str, str]:
     """Return the fields of the form before they are edited."""
     schedule = job.definition.schedule or ""
-    when = "cron" if schedule else "none"
-    return job_fields.texts_of(_shown(job)) | {"when": when, "cron": schedule}
+    when = "times"
+    controls = times_of_day.controls_of(schedule)
+    if controls is None:
+        when = "cron" if schedule else "none"
+        controls = times_of_day.Controls(FIRST_TIME)
+    return job_fields.texts_of(_shown(job)) | {
+        "when": when,
+        "cron": schedule,
+        "times": controls.times,
+        "day": " ".join(controls.days),
+    }
 
 
 async def _patch(visit: Visit, job: Job | Draft) -> Body:
@@ -149,14 +137,15 @@ async def _patch(visit: Visit, job: Job | Draft) -> Body:
     compute = visit.services.offload.run
     kind = visit.text("kind") or settings_words.kind_of(job.definition.action)
     unused = [name for name, field in job_fields.FIELDS.items() if not field.belongs_to(kind)]
-    layout = edits.Layout(choices=_CHOICES, unused=unused)
+    unused += ["cron"] if visit.text("when") == "times" else ["times", "day"]
+    layout = edits.Layout(choices=_CHOICES, unused=unused, checkboxes=["day"])
     edited = await edits.edited_fields(visit, await compute(_texts, job), layout)
     return await compute(_patch_of, visit, job, edited)
 
 
 def _patch_of(visit: Visit, job: Job | Draft, edited: set[str]) -> Body:
     patch = job_fields.patch_of(_shown(job), visit.form, edited)
-    if edited & {"when", "cron"}:
+    if edited & {"when", *_SCHEDULE_FIELDS}:
         patch["schedule"] = _schedule(visit)
     return patch
 
@@ -281,8 +270,9 @@ def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
         texts |= {"kind": kind, "when": "times", "timezone": visit.zone}
     else:
         texts["project"] = str(job.project_id)
-    texts |= {"times": FIRST_TIME, "every": "15 minutes"}
-    return MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
+    texts["every"] = "15 minutes"
+    days = texts.pop("day").split()
+    return MultiDict([*texts.items(), *(("day", day) for day in days)])
 
 
 async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Response:
@@ -306,23 +296,22 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
     }
     unused = {kind for kind, value in set_up.items() if not value and kind != visit.text("kind")}
     without_timeout = replace(definition, timeout_s=None)
-    created_us = job.created_us if job and not is_new else None
+    edited_job = None if is_new else job
     return await page(
         visit,
         "job-form.html",
-        job=None if is_new else job,
+        job=edited_job,
         kinds={kind: name for kind, name in offered.items() if kind not in unused},
         other_kinds={kind: name for kind, name in offered.items() if kind in unused},
         COMMON=COMMON,
         usual_timeout=settings_words.policies(without_timeout, defaults)["timeout"],
         is_set=await services.offload.run(_set_fields, visit, definition),
         when=WHEN,
-        days=DAYS,
+        days=times_of_day.DAYS,
         words=settings_words,
         policies=settings_words.policies(definition, defaults),
         project=await _project_choice(visit) if is_new else None,
-        created_us=created_us,
-        **await _preview(visit, created_us),
+        **await _preview(visit, edited_job),
     )
 
 
@@ -351,15 +340,16 @@ def _set_fields(visit: Visit, definition: Definition) -> set[str]:
 @Route("POST", "jobs/preview", long_fields=("exclude",))
 async def preview_schedule(visit: Visit) -> Response:
     """Show only the preview, while someone types. It changes nothing."""
-    values = await _preview(visit, visit.number("created", MAX_TIME_US))
+    job = await _as_seen(visit, visit.text("job")) if visit.text("job") else None
+    values = await _preview(visit, job)
     return HTMLResponse(str(part(visit, "preview.html", **values)))
 
 
-def _preview_request(visit: Visit, created_us: int | None) -> preview.PreviewRequest | None:
-    """Return the schedule in the form; None = it has none. Raises ValidationError."""
+def _with_typed_schedule(visit: Visit, definition: Definition) -> Definition:
+    """Return a definition with the form's schedule and its options. Raises ValidationError."""
     schedule = _schedule(visit)
     if schedule is None:
-        return None
+        return replace(definition, schedule=None)
     names = (
         "timezone",
         "gap",
@@ -375,10 +365,30 @@ def _preview_request(visit: Visit, created_us: int | None) -> preview.PreviewReq
     patch = job_fields.patch_of(_shown(_BLANK), {name: visit.text(name) for name in names}, names)
     body = patched(_BLANK, patch | {"name": "job"}, patches.fallbacks(visit.services))
     draft, _ = to_draft(body)
-    definition = draft.definition
+    typed = draft.definition
+    return replace(
+        definition,
+        schedule=schedule,
+        timezone=typed.timezone,
+        dst=typed.dst,
+        exclude=typed.exclude,
+        start_us=typed.start_us,
+        end_us=typed.end_us,
+        anchor_us=typed.anchor_us,
+        repeat=typed.repeat,
+        week_start=typed.week_start,
+        on_day_off=typed.on_day_off,
+    )
+
+
+def _preview_request(definition: Definition, job: Job | None) -> preview.PreviewRequest | None:
+    """Return the request for a definition's schedule; None = it has none."""
+    schedule = definition.schedule
+    if schedule is None:
+        return None
     anchor_us = definition.anchor_us
-    if anchor_us is None and definition.start_us is None:
-        anchor_us = created_us
+    if anchor_us is None and definition.start_us is None and job is not None:
+        anchor_us = job.created_us
     request = preview.PreviewRequest(
         schedule=schedule,
         timezone=definition.timezone,
@@ -393,22 +403,35 @@ def _preview_request(visit: Visit, created_us: int | None) -> preview.PreviewReq
     return request if definition.repeat else replace(request, count=1)
 
 
-async def _preview(visit: Visit, created_us: int | None) -> dict[str, Any]:
+async def _preview(visit: Visit, job: Job | None) -> dict[str, Any]:
     """Return the schedule's explanation and the starts around its next slot, or its problem.
 
-    ``created_us``: when the job was created; None = it is new.
+    For the stored ``job``, it also has the warnings that saving would give; None = a new job.
     """
     services = visit.services
     blank: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
     try:
-        request = await services.offload.run(_preview_request, visit, created_us)
+        stored = _NEW if job is None else job.definition
+        wanted = await services.offload.run(_with_typed_schedule, visit, stored)
+        request = _preview_request(wanted, job)
         if request is None:
             return blank
         seen = await services.offload.run(preview.preview, services, request)
+        effects = await _effects_of_saving(visit, job, wanted, seen.explained.warnings)
     except UserError as error:
         return blank | {"problem": error.problems[0] if error.problems else error}
     slots = seen.explained.slots
     zoned = Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us)
     is_rare = len(slots) == 1 or (slots and slots[1].at_us - slots[0].at_us >= 60 * MINUTE_US)
     herd = await outlook.herd(services, visit.actor, slots[0].at_us) if is_rare else None
-    return blank | {"seen": seen, "herd": herd, "zoned": zoned}
+    return blank | {"seen": seen, "herd": herd, "zoned": zoned, "effects": effects}
+
+
+async def _effects_of_saving(
+    visit: Visit, job: Job | None, wanted: Definition, shown: Sequence[str]
+) -> list[str]:
+    """Return the warnings about a change, without those that repeat one that is ``shown``."""
+    if job is None or wanted == job.definition:
+        return []
+    account = await change_account.preview(visit.services, job, wanted, enabled=job.enabled)
+    return [text for text in account.warnings if not any(other in text for other in shown)]

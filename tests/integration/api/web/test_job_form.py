@@ -210,3 +210,48 @@ async def test_the_page_of_a_job_shows_the_settings_that_decide_when_it_runs(wor
     assert "Not after 2090-01-01T00:00:00Z Starts later by up to 1 min" in text
     assert "Runs that may be active 3" in text
     assert "mail if it succeeded, after 5 min" in text
+
+
+def shown_values(page, name):
+    [form] = [form for form in page.forms if "Save" in form["buttons"]]
+    return [text for field, text in form["fields"] if field == name]
+
+
+@pytest.mark.parametrize(
+    ("times", "days"),
+    [("04:05, 16:05", "mon fri"), ("08:00, 17:30", "mon tue wed thu fri sat sun")],
+)
+async def test_times_of_day_reopen_with_the_same_controls(world, admin, times, days):
+    await world.job(action=COMMAND)
+    typed = {"when": ["times"], "times": [times], "day": days.split()}
+    await admin.open("jobs/1/edit")
+    await admin.press("Save", **typed)
+    page = await admin.open("jobs/1/edit")
+    assert {name: shown_values(page, name) for name in typed} == typed
+    await admin.press("Save")
+    assert (await stored(world))["version"] == 2
+    for edit in ({"times": "05:00"}, {"day": "tue"}):
+        await admin.open("jobs/1/edit")
+        await admin.press("Save", **edit)
+    assert (await stored(world))["schedule"] == "0 5 * * tue"
+
+
+@pytest.mark.parametrize("schedule", ["* 3 * * *", "0 4 * * 1-5", "0 4 1 * *", "times 04:00:30"])
+async def test_other_schedules_reopen_as_text(world, admin, schedule):
+    await world.job(action=COMMAND, schedule=schedule)
+    assert shown_values(await admin.open("jobs/1/edit"), "when") == ["cron"]
+
+
+async def test_edited_times_do_not_replace_a_newer_schedule_in_silence(world, admin):
+    await world.job(action=COMMAND, schedule="0 4 * * *")
+    await admin.open("jobs/1/edit")
+    await world.local.patch("/jobs/1", {"schedule": "@hourly"})
+    assert "scheduled was changed too" in (await admin.press("Save", times="05:00")).text
+    await admin.press("Save")
+    assert (await stored(world))["schedule"] == "0 5 * * *"
+
+
+async def test_the_next_run_names_the_readers_zone_if_the_job_has_another(world, admin):
+    await world.job(action=COMMAND, schedule="0 12 * * *", timezone="Asia/Tokyo")
+    text = (await admin.open("jobs/1")).text
+    assert "12:00, Asia/Tokyo. Next: Mon 2 Feb 03:00 UTC," in text

@@ -7,6 +7,8 @@ import json
 import random
 import shlex
 import shutil
+from datetime import UTC, datetime
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 
@@ -17,8 +19,9 @@ from everbell.shapes.job import as_body
 from everbell.telemetry.clock import SystemClock
 from everbell.web.job_fields import FIELDS
 from support import job_values
+from support.contracts.making import decision
 from support.effort import EFFORT
-from support.interfaces import Interfaces
+from support.interfaces import Interfaces, plain
 from support.job_values import (
     COMMON_FIELDS,
     INVALID,
@@ -193,7 +196,29 @@ def edit_by_form(ways, change, kind, *, is_valid):
     if change.field == "notify.to":  # the form hides URLs
         text = "\n".join(change.value)
     open_form(ways, "form")
-    return ways.press("Save", **{name: text}).status == 200
+    choice = {"when": "cron"} if name == "cron" else {}
+    return ways.press("Save", **choice, **{name: text}).status == 200
+
+
+def notes_of_command(ways):
+    lines = ways.cli.err.splitlines()
+    return {line.removeprefix("note: ") for line in lines if line.startswith("note: ")}
+
+
+def assert_same_warnings(ways, entrance, notes):
+    """Compare what an entrance has just shown with the API's notes."""
+    expected = {text.replace("--project api", f"--project {entrance}") for text in notes}
+    if entrance == "form":
+        page = squeezed(ways.person.page.text)
+        assert [text for text in expected if squeezed(text) not in page] == []
+        assert expected or "savedj;" not in page
+    else:
+        assert notes_of_command(ways) == expected, entrance
+
+
+def squeezed(text):
+    """The text of a page has spaces around its code."""
+    return plain(text).replace(" ", "")
 
 
 def changes_for(kind, seed):
@@ -220,19 +245,71 @@ def test_each_entrance_stores_the_same_change_or_all_refuse_it(ways, kind, seed)
             continue  # in a patch, null removes a key
         before = as_body(ways.jobs("api")["j"])
         body = as_patch(change, before)
-        is_accepted = patch(ways, "api", body).status == 200
+        answer = patch(ways, "api", body)
+        is_accepted = answer.status == 200
         is_typed = is_accepted or change.value == INVALID.get(change.field)
-        results = {
-            "file": apply_file(ways, wanted_body(change, before)),
-            "command": edit_by_command(ways, change, is_alert=kind == "notify"),
-            "form": edit_by_form(ways, change, kind, is_valid=is_accepted) if is_typed else None,
+        in_file = wanted_body(change, as_body(ways.jobs("file")["j"]))
+        edits = {
+            "file": partial(apply_file, ways, in_file),
+            "command": partial(edit_by_command, ways, change, is_alert=kind == "notify"),
+            "form": partial(edit_by_form, ways, change, kind, is_valid=is_accepted),
         }
-        for entrance, result in results.items():
+        for entrance, edit in edits.items():
+            result = edit() if is_typed or entrance != "form" else None
             if result is None:
                 patch(ways, entrance, body)
             else:
                 assert result == is_accepted, (entrance, change, ways.cli.err)
             assert stored(ways, entrance) == stored(ways, "api"), (entrance, change)
+            if result:
+                assert_same_warnings(ways, entrance, json.loads(answer.text).get("notes", []))
+
+
+def claim_if_due(ways, monthly_job, now_us):
+    if monthly_job.next_slot_us == now_us:
+        claim = decision(monthly_job, next_us=now_us + 31 * 86_400 * 1_000_000)
+        ways.run(ways.services.store.decide("n1", [claim], now_us))
+
+
+def set_clock(monkeypatch, hour):
+    """Move to an hour of a month's first day, and return that time."""
+    now_us = int(datetime(2031, 3, 1, hour, tzinfo=UTC).timestamp()) * 1_000_000
+    monkeypatch.setattr(SystemClock, "now_us", lambda _: now_us)
+    return now_us
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "warning"),
+    [
+        ("0 6 1 * *", "0 9 1 * *", "runs it again"),
+        ("0 9 1 * *", "0 6 1 * *", "loses a run"),
+        ("0 9 * * *", "* 9 * * *", "every minute"),
+        ("0 9 1 * *", "0 10 1 * *", None),
+    ],
+)
+def test_each_entrance_warns_of_the_same_schedule(ready, monkeypatch, old, new, warning):
+    Path("everbell.toml").write_text(job_values.SETTINGS)
+    set_clock(monkeypatch, 5)
+    job = smallest_job("http") | {"schedule": old, "timezone": "UTC"}
+    with Interfaces(ready, ENTRANCES) as ways:
+        for project in ENTRANCES:
+            create(ways, project, job)
+        six_us = set_clock(monkeypatch, 6)
+        for project in ENTRANCES:
+            claim_if_due(ways, ways.jobs(project)["j"], six_us)
+        set_clock(monkeypatch, 7)
+        notes = json.loads(patch(ways, "api", {"schedule": new}).text).get("notes", [])
+        assert [warning in text for text in notes] == ([True] if warning else [])
+        assert apply_file(ways, job | {"schedule": new})
+        assert_same_warnings(ways, "file", notes)
+        assert edit_by_command(ways, Change("schedule", new), is_alert=False)
+        assert_same_warnings(ways, "command", notes)
+        open_form(ways, "form")
+        preview = ways.press("Preview", when="cron", cron=new).text
+        assert (warning in preview) if warning else ("After you save" not in preview)
+        assert ways.jobs("form")["j"].definition.schedule == old
+        ways.press("Save")
+        assert_same_warnings(ways, "form", notes)
 
 
 WORDS = {
