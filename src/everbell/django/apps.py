@@ -48,13 +48,18 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
     from everbell.django.registry import project_jobs
 
     try:
-        report = asyncio.run(project_jobs().register())
+        report = asyncio.run(project_jobs().register(_print_warning))
     except EverbellError as error:
         raise command_error(error, "the scheduled jobs can't be stored: ") from error
     if verbosity:
         for change in ("created", "changed", "retired"):
             if names := getattr(report, change):
                 stdout.write(f"  Scheduled jobs {change}: {', '.join(names)}\n")
+
+
+def _print_warning(text: str) -> None:
+    """Print a warning: the project's ``LOGGING`` may send the log to a file."""
+    sys.stderr.write(f"  Warning: {text}\n")
 
 
 def command_error(error: EverbellError, prefix: str = "") -> CommandError:

@@ -23,10 +23,11 @@ milliseconds: open it once for a page. In an async view, use ``sync_to_async``.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
+from everbell.client import wire
 from everbell.client.in_process import App, LocalTransport
 from everbell.client.records import Hold, Job, Node
 from everbell.client.sync.client import Client
@@ -43,17 +44,38 @@ _secrets: dict[str, Secrets] = {}
 """The secrets of each database that this process has opened."""
 
 
+class _WarningTransport(LocalTransport):
+    """Passes the warnings about changes to ``warn``.
+
+    The client's ``on_note`` would also receive those about a job that is read before its change.
+    """
+
+    warn: Callable[[str], None] | None = None
+
+    def send(self, request: wire.Request) -> wire.Reply:
+        reply = super().send(request)
+        if self.warn is not None and request.method != "GET":
+            for note in wire.notes(request, reply):
+                self.warn(note)
+        return reply
+
+
 @contextmanager
 def connect(
-    user: str = "", program: Program | None = None, *, changes: bool = True
+    user: str = "",
+    program: Program | None = None,
+    *,
+    changes: bool = True,
+    warn: Callable[[str], None] | None = None,
 ) -> Iterator[Client]:
     """Yield a client with the rights of an administrator; ``user`` is for the audit log.
 
     Only with the ``program`` can it add jobs that call functions. Code that only reads passes
-    ``changes=False``, so that the database of an older version isn't upgraded. Raises ConfigError,
-    DatabaseMissing and other StoreErrors.
+    ``changes=False``, so that the database of an older version isn't upgraded. ``warn`` receives
+    the warnings about each change. Raises ConfigError, DatabaseMissing and other StoreErrors.
     """
-    transport = LocalTransport(_open(program, changes=changes), user=user)
+    transport = _WarningTransport(_open(program, changes=changes), user=user)
+    transport.warn = warn
     with Client("http://everbell", "local", "local", retries=0, transport=transport) as client:
         yield client
 

@@ -64,7 +64,8 @@ def with_client(view: View) -> View:
         try:
             user = request.user.get_username()
             changes = request.method == "POST"
-            with connect(user, changes=changes) as request.everbell:
+            warn = partial(self.message_user, request, level=messages.WARNING)
+            with connect(user, changes=changes, warn=warn) as request.everbell:
                 return view(self, request, *args, **kwargs)
         except (ClientError, EverbellError) as error:
             return self.show_problem(request, error)

@@ -7,6 +7,7 @@ decorator ``scheduled``, and from the setting ``SCHEDULED_JOBS``.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import difflib
 import functools
 import inspect
@@ -274,10 +275,13 @@ class ProjectJobs(Everbell):
         if self.node is not None:
             self.node.engine.on_failure("requested runs", error)
 
-    async def register(self) -> Report:
-        """Store the jobs without a node; create the database if it is missing."""
+    async def register(self, warn: Callable[[str], None] = log.warning) -> Report:
+        """Store the jobs without a node; create the database if it is missing.
+
+        ``warn`` receives the warnings about new and changed jobs.
+        """
         async with self._open(create=True) as services:
-            await self._store(services, is_node=False)
+            await self._store(dataclasses.replace(services, warn=warn), is_node=False)
         return self.report
 
     async def compare(self) -> Report:

@@ -34,7 +34,7 @@ from everbell.integrations import declare
 from everbell.ports.store import JobFilter
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.pipelines.chains import store_without_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
@@ -212,6 +212,9 @@ class StoredJobs:
             batch = drafts[first : first + batch_size]
             for job in await jobs.create(self._services, self._actor, batch, checks_needs=False):
                 _warn_if_ended(job)
+            definitions = [draft.definition for draft in batch]
+            for warning in await self._services.offload.run(job_warnings.of_new, definitions):
+                self._services.warn(warning)
 
     async def _create_project(self) -> Project:
         if self._project == projects.DEFAULT_PROJECT:

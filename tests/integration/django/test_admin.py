@@ -371,3 +371,20 @@ def test_the_models_have_their_migrations():
 def test_a_nul_character_in_the_preview_is_explained():
     preview = visitor().get(f"{HOME}{job('report').id}/preview/", {"override_times": "\0"})
     assert "Null characters are not allowed" in text(preview)
+
+
+def test_the_admin_and_the_command_show_the_warnings_of_a_change(capsys):
+    from everbell.django.client import connect
+
+    warning = "`report` has the schedule `* 3 * * *`"
+
+    def cover_a_doubtful_schedule():
+        with connect() as client:
+            client.jobs.change("report", {"schedule": "* 3 * * *", "override_times": "05:00"})
+
+    cover_a_doubtful_schedule()
+    assert text(save(visitor(), "report")).count(warning) == 1
+    cover_a_doubtful_schedule()
+    call_command("scheduled_jobs", "override", "report", "--clear")
+    assert capsys.readouterr().err.count(warning) == 1
+    call_command("migrate", verbosity=0)

@@ -151,3 +151,28 @@ def test_a_schedule_is_refused_before_the_commit(job, schedule, kwargs, message)
 
     with transaction.atomic(), pytest.raises(ValidationError, match=message):
         schedules(job).set("a", schedule, **kwargs)
+
+
+@pytest.mark.usefixtures("wrapped")
+def test_migrate_warns_of_a_new_or_changed_schedule_only_once(monkeypatch, capsys):
+    def migrate(schedule):
+        app = project(doubtful={"function": "support.shop.wrapped.safe", "schedule": schedule})
+        monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
+        call_command("migrate", verbosity=0)
+        return capsys.readouterr().err
+
+    for schedule in ("* 3 * * *", "* 4 * * *"):
+        assert f"Warning: job `doubtful` has the schedule `{schedule}`" in migrate(schedule)
+        assert "doubtful" not in migrate(schedule)
+
+
+@pytest.mark.usefixtures("wrapped")
+def test_a_start_logs_a_new_or_changed_schedule_only_once(caplog):
+    async def start(schedule):
+        caplog.clear()
+        app = project(logged={"function": "support.shop.wrapped.safe", "schedule": schedule})
+        async with app.running():
+            return caplog.text.count("job `logged` has the schedule")
+
+    schedules = ("* 3 * * *", "* 3 * * *", "* 4 * * *")
+    assert [asyncio.run(start(schedule)) for schedule in schedules] == [1, 0, 1]

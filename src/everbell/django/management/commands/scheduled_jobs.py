@@ -23,7 +23,6 @@ from everbell.django.client import connect, held_by, hold_all, list_jobs, releas
 from everbell.django.job_facts import (
     TASKS_STILL_RUN,
     argument_problem,
-    is_retired,
     next_run_of,
     task_of,
 )
@@ -104,7 +103,8 @@ class Command(BaseCommand):
             if action == "import":
                 result = self.import_jobs(options)
             else:
-                with connect("manage.py", changes=action in CHANGES) as client:
+                changes = action in CHANGES
+                with connect("manage.py", changes=changes, warn=self.stderr.write) as client:
                     result = getattr(self, action)(client, options)
         except ClientError as error:
             raise _refused(error, options.get("name")) from error
@@ -169,8 +169,6 @@ class Command(BaseCommand):
         """Enable a job."""
         job = client.jobs.enable(_job(client, options["name"]))
         self.say(options, f"{job.name} is enabled, next run {_shown(next_run_of(job))}")
-        if is_retired(job):
-            self.stderr.write(f"{job.name} is no longer in the code, so its runs may wait or fail")
         return job
 
     def disable(self, client: Client, options: dict[str, Any]) -> Any:
@@ -227,7 +225,8 @@ class Command(BaseCommand):
 
         arguments = {"database": options["database"], "dry_run": options["dry_run"]}
         program = project_jobs().program()
-        with connect("manage.py", program, changes=not options["dry_run"]) as client:
+        changes = not options["dry_run"]
+        with connect("manage.py", program, changes=changes, warn=self.stderr.write) as client:
             if options["source"] == "celery-beat":
                 keep_workers = options["keep_workers"]
                 imported = importing.import_celery_beat(
