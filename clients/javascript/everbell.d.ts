@@ -134,7 +134,10 @@ export interface Jobs {
   /** You can send back a job that you have read. */
   replace (job: JobRef, body: NewJob | schemas.JobOut, options?: InProject & IfMatch): Promise<Job>
   change (job: JobRef, body: schemas.JobPatch, options?: InProject & IfMatch): Promise<Job>
-  delete (job: JobRef, options?: InProject & IfMatch): Promise<void>
+  /** `keep: true` keeps the definition for seven days; `keep: false` also erases that of a job that is already deleted. */
+  delete (job: JobRef, options?: InProject & IfMatch & { keep?: boolean }): Promise<void>
+  /** Brings back a deleted job, by its name or former id, as a new, disabled job. */
+  undelete (job: JobRef, options?: InProject): Promise<Job>
   /** Deletes all jobs of `list({ finished: true })` that no other job starts or needs. */
   deleteFinished (query?: InProject & {
     search?: string, tag?: string, finished_before?: Instant

@@ -57,6 +57,7 @@ export const OPERATIONS = {
   jobs_replace: ['PUT', '/jobs/{id}', 'state'],
   jobs_change: ['PATCH', '/jobs/{id}', 'state'],
   jobs_delete: ['DELETE', '/jobs/{id}', 'state'],
+  jobs_undelete: ['POST', '/jobs/{id}/undelete', 'never'],
   jobs_enable: ['POST', '/jobs/{id}/enable', 'state'],
   jobs_disable: ['POST', '/jobs/{id}/disable', 'state'],
   jobs_resolve: ['POST', '/jobs/{id}/resolve', 'state'],
@@ -603,7 +604,11 @@ class Jobs extends Group {
     return this._data('jobs_change', { id, query: { project }, body, ifMatch })
   }
 
-  delete (id, options) { return this.#switch('jobs_delete', id, options) }
+  delete (id, { project, ifMatch, keep } = {}) {
+    return this._data('jobs_delete', { id, query: { project, keep }, ifMatch })
+  }
+
+  undelete (id, { project } = {}) { return this._data('jobs_undelete', { id, query: { project } }) }
   enable (id, options) { return this.#switch('jobs_enable', id, options) }
   disable (id, options) { return this.#switch('jobs_disable', id, options) }
   resolve (id, options) { return this.#switch('jobs_resolve', id, options) }

@@ -64,6 +64,11 @@ class Scene:
         return self.name
 
     @cached_property
+    def deleted_job(self) -> str:
+        self.call("DELETE", f"/jobs/{self.job}?keep=true")
+        return self.name
+
+    @cached_property
     def project(self) -> str:
         self.call("POST", "/projects", {"name": self.name})
         return self.name
@@ -250,6 +255,7 @@ STATE_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_delete": lambda scene: Case(
         key=scene.job, meanwhile=scene.later("POST", "/jobs", scene.definition)
     ),
+    "jobs_undelete": lambda scene: Case(key=scene.deleted_job),
     "jobs_enable": enable_job,
     "jobs_disable": lambda scene: Case(
         key=scene.job, meanwhile=scene.later("POST", f"{scene.job_path}/enable")

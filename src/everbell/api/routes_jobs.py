@@ -20,7 +20,6 @@ from everbell.api.call import (
     encode,
     etag,
     if_match,
-    no_content,
     raw_answer,
     some_of,
 )
@@ -93,7 +92,7 @@ _LIST_QUERY = (
     Param("parked", "Only parked, or only jobs that are not parked.", _BOOLEAN),
     Param("failing", "Only jobs that need attention: they failed, or are stalled.", _BOOLEAN),
     Param("running", "Only jobs with a run in that state.", _BOOLEAN),
-    Param("held", "Only jobs under a hold.", _BOOLEAN),
+    Param("held", "Only jobs under a hold, or only the others.", _BOOLEAN),
     Param("finished", "Only one-time jobs that have nothing left to do.", _BOOLEAN),
     FINISHED_BEFORE,
     Param("last_state", "The state of the newest slot's run.", {"enum": list(get_args(State))}),
@@ -272,6 +271,7 @@ async def job_filter(call: Call) -> JobFilter:
         failing=call.flag("failing") or False,
         running=call.flag("running") or False,
         held=call.flag("held") or False,
+        without_held=call.flag("held") is False,
         finished=call.flag("finished") or before_us is not None,
         finished_before_us=before_us,
         last_state=call.word("last_state", get_args(State)),
@@ -356,14 +356,6 @@ async def patch_job(call: Call) -> Response:
     The body is merged (RFC 7396), but ``data`` is replaced.
     """
     return await _changed(call, merge=True)
-
-
-@Endpoint("DELETE /jobs/{id}", "jobs_delete", "write", query=_ONE_JOB_QUERY, headers=("if-match",))
-async def delete_job(call: Call) -> Response:
-    """Delete a job and its runs."""
-    job = await _find_job(call)
-    await jobs.delete(call.services, call.actor, job.id, if_match(call.request))
-    return no_content()
 
 
 @Endpoint(

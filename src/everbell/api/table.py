@@ -12,6 +12,7 @@ from everbell.api import (
     routes_apply,
     routes_batches,
     routes_cluster,
+    routes_deletions,
     routes_failed_work,
     routes_jobs,
     routes_ledger,
@@ -56,6 +57,7 @@ _MODULES = (
     routes_ledger,
     routes_overview,
     routes_versions,
+    routes_deletions,
     routes_batches,
     routes_setup,
 )

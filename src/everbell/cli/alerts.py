@@ -11,10 +11,10 @@ import click
 
 from everbell.cli.base import LazyGroup, job_argument, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.jobs.job import delete as delete_job
+from everbell.cli.jobs.deleting import delete as delete_job
 from everbell.cli.jobs.job import show_changed
 from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say, show_notes
-from everbell.cli.output import Column, print_answer
+from everbell.cli.output import Column, count, print_answer, some
 from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from everbell.cli.api import Api
 
 POLL_S = 0.2
+PROJECTS_CHECKED = 20
+"""How many projects are checked for an alert. Each takes up to two requests."""
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -121,6 +123,29 @@ def _say_covered(api: Api, stored_alert: dict[str, Any]) -> None:
         answer = api.call("jobs_get", stored_alert["id"], query={"include": "covers"})
         if job_count := answer["data"].get("covers"):
             say(f"it covers {covered_text(job_count)}")
+        _warn_about_other_projects(api, stored_alert["project"])
+
+
+def _warn_about_other_projects(api: Api, own_project: str) -> None:
+    """Name the other projects that have enabled jobs, but no enabled alert."""
+
+    def has_jobs(project_id: int, **filters: bool) -> bool:
+        query = {"project": project_id, "enabled": True, "limit": 1, **filters}
+        return bool(api.call("jobs_list", query=query)["data"])
+
+    projects = api.call("projects_list", query={"limit": PROJECTS_CHECKED})["data"]
+    uncovered = [
+        project["name"]
+        for project in projects
+        if project["name"] != own_project
+        and has_jobs(project["id"])
+        and not has_jobs(project["id"], notifies=True)
+    ]
+    if uncovered:
+        amount = count(len(uncovered), "other project")
+        say(f"warning: no alert reports the failures in {amount}: {some(uncovered)}")
+        in_project = project_flag(uncovered[0], names_default=True)
+        say(f"  hint: each needs its own: `everbell alert create ops --to ADDRESS{in_project}`")
 
 
 def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:

@@ -207,7 +207,7 @@ class JobAdmin(JobPages):
 
     def delete_model(self, request: HttpRequest, job: Job) -> None:
         """Delete a job and its runs."""
-        request.everbell.jobs.delete(job.record)
+        request.everbell.jobs.delete(job.record, keep=True)
 
     def get_deleted_objects(self, jobs: Any, request: HttpRequest) -> tuple[Any, ...]:
         """Return what deleting removes; no rows of the project's database depend on a job."""

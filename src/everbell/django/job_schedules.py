@@ -38,9 +38,9 @@ class ProjectSchedules:
         """Plan runs again. Raises NotFoundError after the commit."""
         self._on_commit(partial(self._of_job.resume_sync, key))
 
-    def remove(self, key: Key, /) -> None:
-        """Delete a schedule with its runs, if it exists."""
-        self._on_commit(partial(self._of_job.remove_sync, key))
+    def remove(self, key: Key, /, *, keep: bool = False) -> None:
+        """Delete a schedule with its runs, if it exists. ``keep`` allows ``job undelete``."""
+        self._on_commit(partial(self._of_job.remove_sync, key, keep=keep))
 
     def get(self, key: Key, /) -> JobSchedule | None:
         """Return the stored schedule with this key, or None."""

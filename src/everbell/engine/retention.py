@@ -14,6 +14,7 @@ from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.runs import link_earlier_runs
 from everbell.domain.cluster.formats import Since
 from everbell.domain.job import US
+from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.records import name_scope
 from everbell.domain.run import RunKey
 from everbell.engine.node_clock import NodeClock
@@ -88,6 +89,7 @@ class Retention(Service):
             await self._store.purge(day_start_us, PURGE_MAX),
             await self._store.purge_audit(audit_start_us, PURGE_MAX),
             await self._store.purge_credentials(now_us, PURGE_MAX),
+            await self._store.purge_deleted_jobs(now_us - KEPT_US, PURGE_MAX),
         )
 
     async def _forget_settled_work(self) -> bool:

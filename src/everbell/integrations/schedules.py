@@ -102,12 +102,15 @@ class Schedules:
         await self._set_enabled(key, enabled=True)
 
     @with_services
-    async def remove(self, key: Key, /) -> bool:
-        """Delete a schedule with its runs; return whether it existed."""
+    async def remove(self, key: Key, /, *, keep: bool = False) -> bool:
+        """Delete a schedule with its runs; return whether it existed.
+
+        ``keep``: keep its definition for seven days, for ``everbell job undelete``.
+        """
         with contextlib.suppress(NotFoundError):
             job = await self._find(key)
             if job is not None:
-                await jobs.delete(self.app.services, self.app.actor, job.id)
+                await jobs.delete(self.app.services, self.app.actor, job.id, keep=keep)
                 return True
         return False
 
@@ -131,9 +134,9 @@ class Schedules:
         """Like ``resume``, for synchronous code."""
         self.app.call(self.resume(key))
 
-    def remove_sync(self, key: Key, /) -> bool:
+    def remove_sync(self, key: Key, /, *, keep: bool = False) -> bool:
         """Like ``remove``, for synchronous code."""
-        return self.app.call(self.remove(key))
+        return self.app.call(self.remove(key, keep=keep))
 
     @with_services
     async def _set_enabled(self, key: Key, *, enabled: bool) -> None:

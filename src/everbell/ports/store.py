@@ -48,6 +48,7 @@ from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import PURGE_MAX, AuditStore
 from everbell.ports.bulk import BulkStore
 from everbell.ports.cluster import NO_END_US, ClusterStore, HeartbeatReply, ShardAssignment, Share
+from everbell.ports.deleted_jobs import DeletedJobStore
 from everbell.ports.health import HealthStore
 from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.limits import LimitStore
@@ -109,7 +110,7 @@ PAGE_BYTES = 2_097_152
 """Maximum length of the stored definitions in one page that requests read."""
 
 
-class DefinitionStore(SecretStore, LimitStore, Protocol):
+class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, Protocol):
     """Projects, credentials, jobs and holds.
 
     - Names of projects are unique; names of jobs are unique within a project. Raises ConflictError.

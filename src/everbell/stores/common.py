@@ -18,6 +18,7 @@ from everbell.stores import (
     bound,
     cluster,
     credentials,
+    deleted_jobs,
     expiry,
     failed_work,
     health,
@@ -115,7 +116,7 @@ class CommonStore(ABC):
     add_project = _writes(projects.add_project)
     get_project = _reads(projects.get_project)
     list_projects = _reads(projects.list_projects)
-    change_project = _writes(projects.change_project)
+    change_project = _writes(projects.change_project, affects_claims=True)
     delete_project = _writes(projects.delete_project)
     add_credential = _writes(credentials.add_credential)
     find_credential = _reads(credentials.find_credential)
@@ -156,6 +157,10 @@ class CommonStore(ABC):
     erase_actions = _writes(secrets.erase_actions, erases=True)
     jobs_with_earlier_actions = _reads(secrets.jobs_with_earlier_actions)
     reseal_action = _writes(secrets.reseal_action, erases=True)
+    keep_deleted_job = _writes(deleted_jobs.keep_deleted_job)
+    find_deleted_jobs = _reads(deleted_jobs.find_deleted_jobs, without_table=list)
+    erase_deleted_job = _writes(deleted_jobs.erase_deleted_job, erases=True)
+    purge_deleted_jobs = _writes(expiry.purge_deleted_jobs)
     replace_salt = _writes(secrets.replace_salt, affects_claims=True)
     signing_salts = _reads(secrets.signing_salts, quick=True)
     keep_answer = _writes(answers.keep_answer)

@@ -87,6 +87,7 @@ def rules(dialect: Dialect) -> dict[str, Rule]:
         "releases": Rule(key="id", age="until_us", is_unused=_DECIDES_NO_SLOT),
         "run_links": Rule(key=rows.KEY, age="slot_us", is_unused=run_is_gone),
         "audit": Rule(key="id", age="at_us"),
+        "deleted_jobs": Rule(key="job_id", age="deleted_us"),
         # An expired API key stays listed until a person deletes it.
         "credentials": Rule(key="id", age="expires_us", is_unused="kind <> 'key'"),
     }
@@ -162,3 +163,8 @@ async def purge_audit(sql: Sql, before_us: int, limit: int = PURGE_MAX) -> int:
 async def purge_credentials(sql: Sql, before_us: int, limit: int = PURGE_MAX) -> int:
     """See DefinitionStore.purge_credentials."""
     return await _delete_expired(sql, "credentials", before_us, limit)
+
+
+async def purge_deleted_jobs(sql: Sql, before_us: int, limit: int) -> int:
+    """See DeletedJobStore.purge_deleted_jobs."""
+    return await _delete_expired(sql, "deleted_jobs", before_us, limit)

@@ -75,6 +75,7 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         f"SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES} AND state || '' = 'running'"
     )
     # Searching the text is several times faster than parsing each definition as JSON.
+    # The index `definitions_then` has this condition, so a change needs a migration.
     chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
     excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
     is_failing = "failures > 0"
@@ -96,6 +97,7 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         f"jobs.id IN ({excluding})": where.with_exclusions,
         f"jobs.id IN ({running})": where.running,
         f"NOT ({conditions.MAY_START})": where.held,
+        f"({conditions.MAY_START})": where.without_held,
     }
     return [term for term, is_wanted in terms.items() if is_wanted]
 

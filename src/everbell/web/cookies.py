@@ -14,6 +14,8 @@ from everbell.domain.secrets.secrets import derive_cluster_secret
 ZONE = "everbell_zone"
 THEME = "everbell_theme"
 SAID = "everbell_said"
+DELETED = "everbell_deleted"
+"""The id of the job that the Undo button beside the message brings back."""
 VISITOR = "everbell_visitor"
 """A random value for the forms of a person who hasn't signed in yet."""
 YEAR_S = 365 * 86_400

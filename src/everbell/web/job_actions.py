@@ -12,9 +12,10 @@ from everbell.domain.run_input import MAX_BYTES, RunInput
 from everbell.ports.store import RunFilter
 from everbell.shapes.merge_patch import Body
 from everbell.usecases import holds
-from everbell.usecases.jobs import job_warnings, jobs, patches, referrers
+from everbell.usecases.jobs import job_warnings, jobs, patches, referrers, undelete
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
+from everbell.web import cookies
 from everbell.web.job_fields import arguments_of, pairs_of
 from everbell.web.patch_fields import json_of, refuse_long_text
 from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
@@ -252,8 +253,10 @@ async def delete_job(visit: Visit) -> Response:
     job = await visit.job()
 
     async def delete() -> Response:
-        await jobs.delete(visit.services, visit.actor, job.id)
-        return visit.done(f"Deleted {job.name}", "jobs")
+        await jobs.delete(visit.services, visit.actor, job.id, keep=True)
+        response = visit.done(f"Deleted {job.name}", "jobs")
+        await offer_undo(visit, response, job)
+        return response
 
     text = "Its runs and their output are deleted too. To keep them, disable the job instead."
     future_filter = RunFilter(job_id=job.id, future=True)
@@ -265,6 +268,20 @@ async def delete_job(visit: Visit) -> Response:
         names = ", ".join(f"`{referrer.name}`" for referrer in referring_jobs[:NAMED])
         text += f" These jobs and alerts refer to it: {names}."
     return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
+
+
+async def offer_undo(visit: Visit, response: Response, deleted: Job) -> None:
+    """Add an Undo button to the message about a deleted job, if its definition is kept."""
+    if await undelete.is_possible(visit.services, deleted):
+        # The cookie lasts as long as that of the message.
+        cookies.write(visit.request, response, cookies.DELETED, str(deleted.id), lasts_s=30)
+
+
+@Route("POST", "jobs/{id}/undelete", Needs("undelete jobs", "write"))
+async def undelete_job(visit: Visit) -> Response:
+    """Bring back a deleted job as a new, disabled job."""
+    job = await undelete.undelete(visit.services, visit.actor, visit.key)
+    return visit.done(f"Undeleted {job.name}", "jobs", job.id)
 
 
 @Route("POST", "jobs/{id}/resolve", Needs("resume jobs", "write"))

@@ -145,9 +145,13 @@ def bare(visit: Visit, template: str, status: int = 200, **values: Any) -> Respo
     message = "" if visit.is_refresh else cookies.read(visit.request, cookies.SAID)
     theme = cookies.read(visit.request, cookies.THEME)
     shared = {"frame": None, "status_message": message, "theme": theme if theme in THEMES else ""}
+    deleted_id = cookies.read(visit.request, cookies.DELETED) if message else ""
+    shared["deleted_id"] = deleted_id if deleted_id.isdecimal() else ""
     if visit.errors and status == 200:
         status = 422
     response = HTMLResponse(str(part(visit, template, **shared | values)), status)
     if message:
         cookies.write(visit.request, response, cookies.SAID, "", lasts_s=0)
+    if deleted_id:
+        cookies.write(visit.request, response, cookies.DELETED, "", lasts_s=0)
     return response

@@ -18,6 +18,7 @@ from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS, refuse_too_many
+from everbell.web.job_actions import offer_undo
 from everbell.web.jobs import job_filter
 from everbell.web.render import page
 from everbell.web.sheets import Field, Sheet, ask
@@ -74,7 +75,11 @@ async def delete_jobs(visit: Visit) -> Response:
     selected_jobs = await _selected(visit)
 
     async def delete() -> Response:
-        return _done(visit, "deleted", await batches.delete(services, actor, selected_jobs))
+        results = await batches.delete(services, actor, selected_jobs, keep=True)
+        response = _done(visit, "deleted", results)
+        if len(selected_jobs) == 1:
+            await offer_undo(visit, response, selected_jobs[0])
+        return response
 
     referring_jobs = {}
     for job in selected_jobs:

@@ -67,6 +67,10 @@ class TestAudit(contracts.AuditContract):
     """See the contract."""
 
 
+class TestDeletedJobs(contracts.DeletedJobsContract):
+    """See the contract."""
+
+
 class TestSecrets(contracts.SecretsContract):
     """See the contract."""
 

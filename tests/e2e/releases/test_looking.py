@@ -78,7 +78,7 @@ CHANGES = (
     "project delete shop --yes", "run cancel 1-1", "run retry 1-1", "secret delete A --yes",
     "secret rekey --yes", "secret rotate A -f crontab", "secret set B -f crontab",
     "sign-in revoke ann", "failed retry --yes", "failed dismiss --job a --yes", "failed scan",
-    "job delete-finished --yes", "project rotate-secret default",
+    "job delete-finished --yes", "project rotate-secret default", "job undelete a",
 )  # fmt: skip
 NOT_RUN = (
     "start", "demo", "agent start", "node join", "config init", "credential init",

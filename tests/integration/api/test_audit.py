@@ -75,6 +75,8 @@ STEPS = [
     ("agents_add", "POST", "/agents", {"name": "web1"}, "agent.add"),
     ("agents_remove", "DELETE", "/agents/web1", None, "agent.remove"),
     ("jobs_apply", "POST", "/apply", APPLIED, "job.change"),
+    ("jobs_delete", "DELETE", "/jobs/j?keep=true", None, "job.delete"),
+    ("jobs_undelete", "POST", "/jobs/j/undelete", None, "job.create"),
     ("jobs_delete", "DELETE", "/jobs/j", None, "job.delete"),
     ("projects_delete", "DELETE", "/projects/q", None, "project.delete"),
 ]
@@ -109,7 +111,7 @@ async def test_every_change_is_in_the_log(world):
             if kind[0] in ("project", "job"):
                 # What it was before is what the entry before it left.
                 assert newest["before"] == digests.get(kind, ""), name
-                assert bool(newest["after"]) == (not name.endswith("delete")), name
+                assert bool(newest["after"]) == (not name.endswith("_delete")), name
                 digests[kind] = newest["after"]
 
 

@@ -99,7 +99,8 @@ async def test_apply_removes_jobs(post):
         await post("/apply", job_file(owner, count))
         return await post("/apply", job_file(owner, 0))
 
-    assert await for_each_job(remove) <= 15
+    # Seven of them keep the definition, in a separate transaction that may fail alone.
+    assert await for_each_job(remove) <= 22
 
 
 @pytest.fixture

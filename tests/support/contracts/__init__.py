@@ -11,6 +11,7 @@ from support.contracts.changes import ChangesContract
 from support.contracts.claims import ClaimsContract
 from support.contracts.cluster import ClusterContract
 from support.contracts.definitions import DefinitionsContract
+from support.contracts.deleted_jobs import DeletedJobsContract
 from support.contracts.expiry import ExpiryContract
 from support.contracts.filters import FiltersContract
 from support.contracts.history import HistoryContract
@@ -36,6 +37,7 @@ __all__ = [
     "ClaimsContract",
     "ClusterContract",
     "DefinitionsContract",
+    "DeletedJobsContract",
     "ExpiryContract",
     "FiltersContract",
     "HistoryContract",

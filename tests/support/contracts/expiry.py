@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.secrets.answers import RequestAnswer
@@ -23,6 +24,7 @@ from everbell.engine.retention import DAY_US, Retention
 from everbell.ports.store import Store
 from everbell.stores import expiry
 from everbell.stores.dialect import SQLITE
+from support.contracts.deleted_jobs import deleted_job
 from support.contracts.history import chunk
 from support.contracts.making import (
     NOW,
@@ -210,6 +212,13 @@ class Filler:
 
         self.rows.append(Row("audit", offset_us < 0, is_listed))
 
+    async def kept_definition(self, offset_us: int) -> None:
+        """By the time of the deletion, whatever the settings are."""
+        deleted = deleted_job(len(self.rows), next(self._names), at_us=TODAY - KEPT_US + offset_us)
+        await self.store.keep_deleted_job(deleted, 100)
+        read = partial(self.store.find_deleted_jobs, deleted.name, None)
+        self.rows.append(Row("deleted_jobs", offset_us < 0, read))
+
     async def credentials(self, offset_us: int) -> None:
         """By their own end, except for keys."""
         for kind in ("key", "session"):
@@ -255,7 +264,9 @@ class ExpiryContract:
         assert {row.table for row in filler.rows if row.has_expired} == tables
 
         await run_retention(store, 999_999_999, 999_999_999)
-        by_settings = [row for row in filler.rows if row.table != "credentials"]
+        by_settings = [
+            row for row in filler.rows if row.table not in {"credentials", "deleted_jobs"}
+        ]
         assert [row for row in by_settings if not await row.is_stored()] == []
 
         await run_retention(store, HISTORY_DAYS, AUDIT_DAYS)

@@ -59,6 +59,10 @@ _EXCUSED = {
         "POST /ui/alerts/{id}/edit",
         "POST /ui/alerts/{id}/test",
     ],
+    "it creates a new, disabled job, as `POST /jobs` does": [
+        "POST /jobs/{id}/undelete",
+        "POST /ui/jobs/{id}/undelete",
+    ],
     "it applies ordinary commands, whose schedules the checker can't read": [
         "POST /ui/jobs/crontab"
     ],

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import US, Definition, Job, JobVersion
+from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
@@ -66,6 +67,7 @@ class Data:
         self.audit: list[AuditEntry] = []
         self.limits: dict[tuple[int, str], int] = {}
         self.earlier: dict[int, list[EarlierAction]] = {}
+        self.deleted_jobs: dict[int, DeletedJob] = {}
         self.secrets: dict[tuple[int, str], Secret] = {}
         self.token = 0
         self.own_changes = 0

@@ -34,13 +34,14 @@ from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
+from support.memory_store.deleted_jobs import MemoryDeletedJobs
 from support.memory_store.failures import is_made_good, list_failure
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.secrets import MemorySecrets
 from support.memory_store.waiting import keep_active_runs
 
 
-class MemoryDefinitions(MemoryLimits, MemorySecrets):
+class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
     """Implements DefinitionStore."""
 
     _entry: AuditEntry | None = None
@@ -93,6 +94,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             description=project.description,
             updated_us=project.updated_us,
         )
+        self._data.own_changes += 1
         return projects[old.id]
 
     @noted
@@ -108,6 +110,8 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         del data.projects[project_id]
         for key in [key for key in data.secrets if key[0] == project_id]:
             del data.secrets[key]
+        for deleted in self._oldest_deleted(project_id):
+            del data.deleted_jobs[deleted.job_id]
         _drop_holds(data, "project", project_id)
         for it in list(data.credentials.values()):
             if it.project_id == project_id:
@@ -291,6 +295,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         return (
             (not where.running or any(run.state == "running" for run in runs.values()))
             and (not where.held or any(hold.covers(job) for hold in holds))
+            and not (where.without_held and any(hold.covers(job) for hold in holds))
             and (not where.last_state or (bool(runs) and runs[max(runs)].state == where.last_state))
         )
 

@@ -240,11 +240,27 @@ class Jobs:
         return self._core.data(ask, Job)
 
     def delete(
-        self, job: JobRef, *, project: ProjectRef | None = None, if_match: str | None = None
+        self,
+        job: JobRef,
+        *,
+        project: ProjectRef | None = None,
+        if_match: str | None = None,
+        keep: bool | None = None,
     ) -> None:
-        """Delete a job and its runs. Raises NotFound, VersionMismatch."""
-        ask = Ask("jobs_delete", job, {"project": project}, if_match=if_match)
+        """Delete a job and its runs. Raises NotFound, VersionMismatch.
+
+        ``keep=True`` keeps its definition for seven days, for ``undelete``. ``keep=False`` also
+        erases the kept definition of a job that is already deleted.
+        """
+        ask = Ask("jobs_delete", job, {"project": project, "keep": keep}, if_match=if_match)
         self._core.nothing(ask)
+
+    def undelete(self, job: JobRef, *, project: ProjectRef | None = None) -> Job:
+        """Bring back a deleted job, by its name or former id, as a new, disabled job.
+
+        Raises NotFound if its definition isn't kept, Conflict if its name is taken.
+        """
+        return self._core.data(Ask("jobs_undelete", job, {"project": project}), Job)
 
     def delete_finished(
         self,

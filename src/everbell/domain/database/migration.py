@@ -141,6 +141,7 @@ PARTS = (
     _DEFINITIONS,
     _part("job_versions", "job_id, version"),
     _part("earlier_actions", "job_id, version"),
+    _part("deleted_jobs", "job_id"),
     _part("holds", "id"),
     _part("releases", "id"),
     _part("limits", "project_id, name"),

@@ -1202,6 +1202,16 @@ CREATE TABLE definitions (
     definition text NOT NULL
 );
 
+CREATE TABLE deleted_jobs (
+    job_id bigint NOT NULL,
+    uuid text NOT NULL COLLATE pg_catalog."C",
+    project_id bigint NOT NULL,
+    name text NOT NULL COLLATE pg_catalog."C",
+    deleted_us bigint NOT NULL,
+    key_id text NOT NULL,
+    sealed bytea NOT NULL
+);
+
 CREATE TABLE drains (
     name text NOT NULL COLLATE pg_catalog."C",
     reason text NOT NULL,
@@ -1618,6 +1628,9 @@ ALTER TABLE ONLY definitions
 ALTER TABLE ONLY definitions
     ADD CONSTRAINT definitions_uuid_key UNIQUE (uuid);
 
+ALTER TABLE ONLY deleted_jobs
+    ADD CONSTRAINT deleted_jobs_pkey PRIMARY KEY (job_id);
+
 ALTER TABLE ONLY drains
     ADD CONSTRAINT drains_pkey PRIMARY KEY (name);
 
@@ -1731,6 +1744,16 @@ CREATE INDEX definitions_needs ON definitions USING btree (owner_id, job_id) WHE
 
 CREATE INDEX definitions_notify ON definitions USING btree (job_id) WHERE (substr(definition, (instr(definition, '"action":'::text) + 10), 15) = '"kind":"notify"'::text);
 
+CREATE INDEX definitions_then ON definitions USING btree (job_id) WHERE (definition ~~ '%"then":[{%'::text);
+
+CREATE INDEX deleted_jobs_by_age ON deleted_jobs USING btree (deleted_us, job_id);
+
+CREATE UNIQUE INDEX deleted_jobs_by_name ON deleted_jobs USING btree (name, project_id);
+
+CREATE INDEX deleted_jobs_by_project ON deleted_jobs USING btree (project_id, deleted_us, job_id);
+
+CREATE INDEX deleted_jobs_by_uuid ON deleted_jobs USING btree (uuid);
+
 CREATE INDEX ended_runs_odd ON ONLY ended_runs USING btree (slot_us) WHERE ((state = ANY (ARRAY['lost'::text, 'missed'::text, 'cancelled'::text])) OR ((state = 'failed'::text) AND (reason = 'needs'::text)) OR ((state = 'skipped'::text) AND (started_us IS NULL) AND (reason <> ALL (ARRAY['disabled'::text, 'held'::text, 'needs'::text, 'nothing_to_do'::text, 'quarantined'::text, 'rescheduled'::text])) AND (NOT ((reason = 'by_hand'::text) OR (substr(reason, 1, 9) = 'by_hand: '::text)))));
 
 CREATE INDEX ended_runs_of_job ON ONLY ended_runs USING btree (job_id, slot_us, trigger_id);
@@ -1835,6 +1858,9 @@ CREATE TRIGGER keep_ended_once BEFORE INSERT ON runs FOR EACH ROW WHEN ((current
 
 ALTER TABLE ONLY definitions
     ADD CONSTRAINT definitions_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY deleted_jobs
+    ADD CONSTRAINT deleted_jobs_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;
 
 ALTER TABLE ONLY earlier_actions
     ADD CONSTRAINT earlier_actions_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;

@@ -152,7 +152,15 @@ async def _apply_step(services: Services, actor: Actor, job: Job, draft: Draft |
     """Change a job, or without a draft remove it. The plan has checked its needs and rights."""
     try:
         if draft is None:
-            await jobs.delete(services, actor, job.id, job.version, checks_rights=False)
+            await jobs.delete(
+                services,
+                actor,
+                job.id,
+                job.version,
+                checks_rights=False,
+                checks_referrers=False,
+                keep=True,
+            )
         else:
             await jobs.change(
                 services,

@@ -18,7 +18,7 @@ from everbell.domain.run import Run
 from everbell.shapes.job import Draft, as_body, to_draft
 from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import jobs, referrers
 from everbell.usecases.runs import runs
 
 Action = Literal["run", "hold", "enable", "disable"]
@@ -103,9 +103,19 @@ async def _each(
     return results
 
 
-async def delete(services: Services, actor: Actor, selected: Sequence[Job]) -> list[Result]:
-    """Delete jobs with their runs. Raises ForbiddenError, StoreError."""
-    return await _each(actor, selected, lambda job: jobs.delete(services, actor, job.id))
+async def delete(
+    services: Services, actor: Actor, selected: Sequence[Job], *, keep: bool = False
+) -> list[Result]:
+    """Delete jobs as ``jobs.delete`` does. Raises ForbiddenError, StoreError."""
+    deleted = []
+
+    async def delete_one(job: Job) -> None:
+        await jobs.delete(services, actor, job.id, checks_referrers=False, keep=keep)
+        deleted.append(job)
+
+    results = await _each(actor, selected, delete_one)
+    await referrers.warn_after_deletion(services, deleted)
+    return results
 
 
 async def tag(

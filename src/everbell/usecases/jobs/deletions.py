@@ -7,15 +7,19 @@ for as long as its entries last, and only those who may read the entry learn of 
 from __future__ import annotations
 
 from contextlib import suppress
+from shlex import quote
 
 import msgspec
 
 from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
 from everbell.domain.job import Job, Record
+from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.times import time_text
 from everbell.usecases.audit import keep_name, kept_until_us
 from everbell.usecases.context import Actor, Services, as_key, missing
+from everbell.usecases.jobs import kept_definitions
 
 _HINT = "its versions and runs were deleted too; create it again, or take it from a backup"
 
@@ -28,10 +32,10 @@ class Deletion(Record, frozen=True, kw_only=True):
     who: str = ""
 
 
-async def record(services: Services, actor: Actor, job: Job) -> None:
+async def record(services: Services, actor: Actor, job: Job, at_us: int) -> None:
     """Remember that an actor has deleted a job. An error of the database only loses that fact."""
     store = services.store
-    deletion = Deletion(project_id=job.project_id, at_us=services.clock.now_us(), who=actor.name)
+    deletion = Deletion(project_id=job.project_id, at_us=at_us, who=actor.name)
     encoded = msgspec.json.encode(deletion)
     await keep_name(services, "job", job.id, job.name, deletion=encoded)
     # A program may create and delete one name all day. A lookup reads only the last deletion.
@@ -66,8 +70,26 @@ async def missing_job(
     message = f"{error.message}: it was deleted"
     if last.at_us:
         message += f" on {time_text(last.at_us)} by {last.who}"
-    problem = FieldProblem("", message, hint=_HINT, code=JOB_DELETED)
-    return NotFoundError(message, hint=_HINT, problems=(problem,))
+    hint = _HINT
+    with suppress(StoreError, NotFoundError):
+        hint = await _how_to_bring_back(services, key, last)
+    problem = FieldProblem("", message, hint=hint, code=JOB_DELETED)
+    return NotFoundError(message, hint=hint, problems=(problem,))
+
+
+async def is_superseded(services: Services, deleted: DeletedJob) -> bool:
+    """Return whether a namesake was deleted later. A node of 1.5 leaves the older record then."""
+    deletions = await _deletions(services, deleted.name, deleted.project_id)
+    return any(deletion.at_us > deleted.deleted_us for deletion in deletions)
+
+
+async def _how_to_bring_back(services: Services, key: int | str, deletion: Deletion) -> str:
+    for deleted in await kept_definitions.find(services, as_key(key), deletion.project_id):
+        if deleted.deleted_us == deletion.at_us:
+            project = await services.store.get_project(deleted.project_id)
+            command = f"everbell job undelete {quote(str(key))}{project_flag(project.name)}"
+            return f"`{command}` brings it back, without its versions and runs"
+    return _HINT
 
 
 async def _deletions(services: Services, key: int | str, project_id: int | None) -> list[Deletion]:

@@ -35,7 +35,7 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
             if job.id in linked:
                 why = f"job {linked[job.id].id} starts or needs it"
             elif not await store.list_runs(requested, 1):
-                await jobs.delete(services, actor, job.id, job.version)
+                await jobs.delete(services, actor, job.id, job.version, checks_referrers=False)
                 deleted += 1
         except NotFoundError:
             continue

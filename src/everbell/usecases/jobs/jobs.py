@@ -37,7 +37,7 @@ from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
-from everbell.usecases.jobs import deletions
+from everbell.usecases.jobs import deletions, kept_definitions, referrers
 from everbell.usecases.jobs.change_account import account_for
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
@@ -404,8 +404,14 @@ async def delete(
     expected: int | None = None,
     *,
     checks_rights: bool = True,
+    checks_referrers: bool = True,
+    keep: bool = False,
 ) -> None:
-    """Delete a job with its runs. Raises NotFoundError, VersionMismatch, and as ``create``."""
+    """Delete a job with its runs. Raises NotFoundError, VersionMismatch, and as ``create``.
+
+    ``keep``: keep its definition for ``undelete``. ``services.warn`` receives the jobs that refer
+    to it; ``checks_referrers`` False: the caller looks for those once for a larger change.
+    """
     actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
@@ -414,6 +420,11 @@ async def delete(
         deletion = ProjectEdit(job.project_id, rights.Edit(job, None))
         await _approve_and_record(services, actor, [deletion])
     copied = await copies(services, job) if job.definition.on_each else ()
+    deleted_us = services.clock.now_us()
+    if keep and kept_definitions.can_keep(job):
+        await kept_definitions.keep(services, job, deleted_us)
+    else:
+        await kept_definitions.erase_name(services, job)
     store = audited_store(
         services, actor, "job.delete", job, target=job.id, project_id=job.project_id
     )
@@ -421,12 +432,14 @@ async def delete(
         await store.delete_job(job.id, expected)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
-    await deletions.record(services, actor, job)
+    await deletions.record(services, actor, job, deleted_us)
     await lingering.warn_after_deletion(services, job)
     services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
         with contextlib.suppress(NotFoundError):
             await delete(services, MACHINES, copy.id)
+    if checks_referrers and not job.copy_of:
+        await referrers.warn_after_deletion(services, [job])
 
 
 async def _project(services: Services, actor: Actor, draft: Draft) -> Project:

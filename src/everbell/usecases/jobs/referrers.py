@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs, find_job, jobs_by_name
 from everbell.domain.digits import whole_number
+from everbell.domain.errors import StoreError
 from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
@@ -18,6 +20,8 @@ NEEDING_MAX = 100_000
 """Maximum jobs with ``needs`` that one search reads."""
 NOTES_MAX = 20
 """Maximum jobs that the response to a rename lists."""
+DELETION_NOTES_MAX = 5
+"""Maximum jobs that a deletion lists. They go into a header, and nginx allows 4 KB for all."""
 
 
 async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[Job]:
@@ -65,6 +69,16 @@ async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[
     referring = await _referring(store, tuple(project_ids)) if removed else []
     others = [job for job in referring if job.id not in ignored]
     return lost_reference_notes(removed, others)
+
+
+async def warn_after_deletion(services: Services, deleted: Sequence[Job]) -> None:
+    """Pass the jobs that still refer to deleted ones to ``services.warn``."""
+    with suppress(StoreError):  # the deletion has succeeded
+        notes = await removal_notes(services.store, deleted, ())
+        for note in notes[:DELETION_NOTES_MAX]:
+            services.warn(note)
+        if len(notes) > DELETION_NOTES_MAX:
+            services.warn(f"{len(notes)} references are broken in all; see `everbell doctor`")
 
 
 def lost_reference_notes(removed: Sequence[Job], others: Sequence[Job]) -> list[str]:

@@ -77,7 +77,9 @@
     if (lasts) clearTimer = setTimeout(() => status.replaceChildren(), lasts);
   };
   // A message with warnings needs more time to read.
-  if (status.textContent) say(status.textContent, Math.max(8000, 150 * status.textContent.length));
+  // A message with an Undo button stays.
+  if (status.textContent && !$("button", status))
+    say(status.textContent, Math.max(8000, 150 * status.textContent.length));
 
   // Without scripts, the form of a dialog is its own page.
   const openDialog = async href => {

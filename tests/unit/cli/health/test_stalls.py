@@ -86,8 +86,8 @@ def test_a_renamed_job_keeps_its_chains_and_alerts(chain):
 
 def test_delete_and_doctor_name_what_refers_to_a_job(chain):
     assert chain("job", "delete", "load", "--yes") == 0
-    assert "`extract` starts this job" in chain.err
-    assert "`pager` reports this job" in chain.err
+    assert "`extract` still refers to it" in chain.err
+    assert "`pager` still refers to it" in chain.err
     chain("doctor")
     assert " ".join(chain.out.split()).count("refers to job `load`, which doesn't exist") == 2
 

@@ -32,7 +32,7 @@ def test_deleting_or_disabling_a_needed_job_names_those_that_need_it(ready):
     assert ready("job", "disable", "a") == 0
     assert "`b` needs `a`, which is disabled" in ready.err
     assert ready("job", "delete", "a", "--yes") == 0
-    assert "`b` needs this job" in ready.err
+    assert "`b` still refers to it" in ready.err
 
 
 @pytest.mark.parametrize("on_each", ["a", "b"])

@@ -1,0 +1,57 @@
+"""Deleting a job, and undoing that."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.api.call import PROJECT, Call, Endpoint, Param, if_match, no_content
+from everbell.api.routes_jobs import job_answer
+from everbell.domain.errors import NotFoundError
+from everbell.domain.jobs.deleted import KEPT_DAYS
+from everbell.shapes.job import JobOut
+from everbell.usecases.jobs import jobs, undelete
+
+_KEEP = Param(
+    "keep",
+    f"`true` keeps the definition for {KEPT_DAYS} days, so that the job can be undeleted."
+    " `false` also erases the kept definition of a job that is already deleted.",
+    {"type": "boolean"},
+)
+
+
+@Endpoint(
+    "DELETE /jobs/{id}", "jobs_delete", "write", query=(PROJECT, _KEEP), headers=("if-match",)
+)
+async def delete_job(call: Call) -> Response:
+    """Delete a job and its runs.
+
+    The header `x-everbell-note` names the jobs and alerts that still refer to it.
+    """
+    keep = call.flag("keep")
+    project = call.typed("project")
+    try:
+        job = await jobs.find(call.services, call.actor, call.key, project)
+    except NotFoundError:
+        if keep is not False:
+            raise
+        await undelete.erase(call.services, call.actor, call.key, project)
+        return no_content()
+    await jobs.delete(call.services, call.actor, job.id, if_match(call.request), keep=bool(keep))
+    return no_content(call.warnings)
+
+
+@Endpoint(
+    "POST /jobs/{id}/undelete",
+    "jobs_undelete",
+    "write",
+    query=(PROJECT,),
+    answer=JobOut,
+    errors=(409, 413, 422),
+)
+async def undelete_job(call: Call) -> Response:
+    """Bring back a deleted job as a new, disabled job.
+
+    Use its name or its former id.
+    """
+    job = await undelete.undelete(call.services, call.actor, call.key, call.typed("project"))
+    return await job_answer(call, job)

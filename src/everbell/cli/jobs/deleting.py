@@ -1,0 +1,147 @@
+"""``everbell job delete`` and ``everbell job undelete``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.base import Command, job_argument, project_option, state, yes_option
+from everbell.cli.connection import connect, get_job
+from everbell.cli.jobs.job import show_changed, show_urls
+from everbell.cli.messages import confirm, say, show_notes
+from everbell.cli.output import count
+from everbell.cli.runs.future_runs import count_future
+from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
+from everbell.domain.errors import NotFoundError
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+
+@click.command(cls=Command)
+@click.argument("key", metavar="JOB...", nargs=-1, required=True)
+@project_option
+@click.option("--forever", is_flag=True, help="Keep no definition, and erase one that is kept.")
+@yes_option
+def delete(key: tuple[str, ...], project: str | None, *, forever: bool, yes: bool) -> None:
+    """Delete jobs and all their runs.
+
+    For seven days, `everbell job undelete NAME` brings back the definition, except that of a
+    one-time job.
+    """
+    api = connect(state(), changes=True)
+    jobs_by_id = {}
+    missing_keys = []
+    for job_key in dict.fromkeys(key):
+        try:
+            job = get_job(api, job_key, project)
+            jobs_by_id[job["id"]] = job
+        except NotFoundError:
+            if not forever:
+                raise
+            missing_keys.append(job_key)
+    # These come first, so that a mistyped name stops the command before it deletes a job.
+    for job_key in missing_keys:
+        confirm(f"There is no job `{job_key}`. Erase its kept definition?", yes=yes)
+        api.call("jobs_delete", job_key, query={"project": project, "keep": False})
+        say(f"erased the kept definition of job `{job_key}`")
+    if jobs_by_id:
+        _delete_jobs(api, jobs_by_id, keep=not forever, yes=yes)
+
+
+@click.command(cls=Command)
+@job_argument
+@project_option
+def undelete(key: str, project: str | None) -> None:
+    """Bring back a deleted job, without its runs.
+
+    This works for seven days. The job is disabled until you enable it.
+    """
+    api = connect(state(), changes=True)
+    answer = api.call("jobs_undelete", key, query={"project": project})
+    show_changed(answer, "undeleted")
+    if state().form == "table":
+        show_urls(answer["data"])
+
+
+def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool, yes: bool) -> None:
+    descriptions = {}
+    referrers = {}
+    for job_id, job in jobs_by_id.items():
+        descriptions[job_id] = f"job `{job['name']}` (id {job_id}) of project `{job['project']}`"
+        referrers[job_id] = _referrers(api, job)
+        staying = [
+            name for other_id, name in referrers[job_id].items() if other_id not in jobs_by_id
+        ]
+        if staying and not yes:  # the server's warning comes too late for the question
+            say(f"warning: these jobs and alerts refer to `{job['name']}`: {', '.join(staying)}")
+        _warn_of_deleting(api, job, set(jobs_by_id))
+    runs = "its runs" if len(jobs_by_id) == 1 else "their runs"
+    confirm(f"Delete {', '.join(descriptions.values())} and all {runs}?", yes=yes)
+    for number, job_id in enumerate(_referrers_first(referrers)):
+        try:
+            show_notes(_delete_job(api, job_id, keep=keep))
+        except NotFound:
+            if not number:  # a later one may have gone with an earlier one, as its copy
+                raise
+        say(f"{descriptions[job_id]} deleted")
+
+
+def _delete_job(api: Api, job_id: int, *, keep: bool) -> dict[str, Any]:
+    if keep:
+        try:
+            return api.call("jobs_delete", job_id, query={"keep": True})
+        except ApiError as error:
+            if error.code != "unknown_parameter":
+                raise
+        say("warning: the server is older than 1.6, so this deletion can't be undone")
+    return api.call("jobs_delete", job_id)
+
+
+def _referrers(api: Api, job: dict[str, Any]) -> dict[int, str]:
+    """Return the names of the jobs and alerts that refer to a job, by id."""
+    with suppress(ApiError):  # an older server doesn't have this filter
+        referring = api.pages("jobs_list", {"refers_to": job["uuid"]})["data"]
+        return {referrer["id"]: referrer["name"] for referrer in referring}
+    return {}
+
+
+def _referrers_first(referrers: dict[int, dict[int, str]]) -> Iterator[int]:
+    """Yield the ids in an order in which the server warns of no job that is deleted too."""
+    remaining = list(referrers)
+    while remaining:
+        unused = (job_id for job_id in remaining if referrers[job_id].keys().isdisjoint(remaining))
+        next_id = next(unused, remaining[0])
+        remaining.remove(next_id)
+        yield next_id
+
+
+def _warn_of_deleting(api: Api, job: dict[str, Any], deleted_ids: set[int]) -> None:
+    """Print what is lost with a job; ``deleted_ids`` has the ids of all jobs that go."""
+    this = "this job" if len(deleted_ids) == 1 else f"`{job['name']}`"
+    if future := count_future(api, {"job": job["id"]}):
+        whose = "" if len(deleted_ids) == 1 else f" of {this}"
+        say(f"warning: this cancels {count(future, 'future run')}{whose}")
+    for work in _undone_work(api, job["id"]):
+        say(f"warning: {this} has {work}, which will never be done")
+    running = api.call("runs_list", query={"job": job["id"], "state": "running", "limit": 3})
+    for run in running["data"]:
+        say(f"warning: {this} is running; to stop it: everbell run cancel {run['id']}")
+
+
+def _undone_work(api: Api, job_id: int) -> Iterator[str]:
+    """Yield in words the runs of a job that wait, and those on the list of failed work."""
+    from everbell.cli.runs.cancelling import stored_waiting_runs
+
+    with suppress(BadRequest, Invalid, NotFound):  # an older server
+        page_size = 200
+        waiting = stored_waiting_runs(api, {"id": job_id}, page_size + 1)
+        if len(waiting) > page_size:
+            yield "over " + count(page_size, "waiting run")
+        elif waiting:
+            yield count(len(waiting), "waiting run")
+        if failed := api.call("failed_count", query={"job": job_id})["data"]["failed"]:
+            yield count(failed, "failed run")

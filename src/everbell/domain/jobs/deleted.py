@@ -1,0 +1,23 @@
+"""What is kept of a deleted job, so that the deletion can be undone."""
+
+from __future__ import annotations
+
+from everbell.domain.job import Record
+
+KEPT_DAYS = 7
+"""Long enough to miss a weekly job, and short because a definition may have personal data."""
+KEPT_US = KEPT_DAYS * 86_400 * 1_000_000
+KEPT_PER_PROJECT = 1000
+"""Kept definitions count for no quota, so this number bounds their size."""
+
+
+class DeletedJob(Record, frozen=True, kw_only=True):
+    """The last deleted job of a name. ``sealed`` is its definition, encrypted with ``key_id``."""
+
+    job_id: int
+    uuid: str
+    project_id: int
+    name: str
+    deleted_us: int
+    key_id: str
+    sealed: bytes

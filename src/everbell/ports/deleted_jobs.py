@@ -1,0 +1,30 @@
+"""The storage of the definitions of deleted jobs."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from everbell.domain.jobs.deleted import DeletedJob
+
+
+class DeletedJobStore(Protocol):
+    """A project has at most one deleted job for each name. Deleting the project deletes them."""
+
+    async def keep_deleted_job(self, deleted: DeletedJob, most: int) -> None:
+        """Store a record in place of one with its id or name. Raises NotFoundError (project).
+
+        Only the newest ``most`` records of its project stay.
+        """
+        ...
+
+    async def find_deleted_jobs(self, key: int | str, project_id: int | None) -> list[DeletedJob]:
+        """Return the records with a job id, uuid or name, by job id; None = of all projects."""
+        ...
+
+    async def erase_deleted_job(self, job_id: int) -> None:
+        """Delete a record, if it exists."""
+        ...
+
+    async def purge_deleted_jobs(self, before_us: int, limit: int) -> int:
+        """Delete up to ``limit`` records of earlier deletions, oldest first; return how many."""
+        ...

@@ -1,0 +1,48 @@
+"""The shared operations (``stores.sql``) on the encrypted definitions of deleted jobs."""
+
+from __future__ import annotations
+
+from msgspec.structs import astuple
+
+from everbell.domain.jobs.deleted import DeletedJob
+from everbell.stores import rows
+from everbell.stores.projects import require_project
+from everbell.stores.sql import Sql
+
+_COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed"
+_DELETE_REPLACED = "DELETE FROM deleted_jobs WHERE job_id = $1 OR (project_id = $2 AND name = $3)"
+_INSERT = f"INSERT INTO deleted_jobs ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
+_DELETE_OLDEST = """
+    DELETE FROM deleted_jobs
+    WHERE project_id = $1 AND (deleted_us, job_id) <= (
+        -- The newest row beyond the limit, if there is one.
+        SELECT deleted_us, job_id FROM deleted_jobs WHERE project_id = $1
+        ORDER BY deleted_us DESC, job_id DESC LIMIT 1 OFFSET $2
+    )
+"""
+
+
+async def keep_deleted_job(sql: Sql, deleted: DeletedJob, most: int) -> None:
+    """See DeletedJobStore.keep_deleted_job."""
+    await require_project(sql, deleted.project_id)
+    await sql.execute(_DELETE_REPLACED, deleted.job_id, deleted.project_id, deleted.name)
+    await sql.execute(_INSERT, *astuple(deleted))
+    await sql.execute(_DELETE_OLDEST, deleted.project_id, most)
+
+
+async def find_deleted_jobs(sql: Sql, key: int | str, project_id: int | None) -> list[DeletedJob]:
+    """See DeletedJobStore.find_deleted_jobs."""
+    if isinstance(key, int) and rows.possible_id(key) is None:
+        return []
+    has_key = "job_id = $1" if isinstance(key, int) else "(name = $1 OR uuid = $1)"
+    query = (
+        f"SELECT {_COLUMNS} FROM deleted_jobs"
+        f" WHERE {has_key} AND project_id = coalesce($2, project_id) ORDER BY job_id"
+    )
+    matching = await sql.rows(query, key, project_id)
+    return [DeletedJob(**rows.named(_COLUMNS, row)) for row in matching]
+
+
+async def erase_deleted_job(sql: Sql, job_id: int) -> None:
+    """See DeletedJobStore.erase_deleted_job."""
+    await sql.execute("DELETE FROM deleted_jobs WHERE job_id = $1", job_id)

@@ -1,0 +1,89 @@
+"""Keeps the definition of a deleted job for some days; ``undelete`` brings it back.
+
+A definition may contain a password, so it is encrypted like an earlier action.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.core.rights import Chains
+from everbell.domain.database.stored import decode, encode, is_readable
+from everbell.domain.errors import EverbellError
+from everbell.domain.job import Definition, Job
+from everbell.domain.jobs.deleted import KEPT_PER_PROJECT, KEPT_US, DeletedJob
+from everbell.domain.rights.rights import rights_for
+from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
+from everbell.usecases.context import Actor, Services
+
+
+def can_keep(job: Job) -> bool:
+    """Return whether a job can be undeleted. A one-time job would forget that it has run."""
+    return is_readable(job) and not job.copy_of and not job.definition.is_one_time
+
+
+async def keep(services: Services, job: Job, deleted_us: int) -> None:
+    """Store the definition of a job that is about to be deleted. An error is only a warning."""
+    try:
+        deleted = await _seal(services, job, deleted_us)
+        await services.store.keep_deleted_job(deleted, KEPT_PER_PROJECT)
+    except EverbellError:
+        services.warn(
+            f"the definition of `{job.name:.80}` couldn't be kept, so it can't be undeleted"
+        )
+
+
+async def erase_name(services: Services, job: Job) -> None:
+    """Erase the definition that is kept under a job's name. Raises StoreError."""
+    # Usually there is none, and a read costs less than a write.
+    for deleted in await services.store.find_deleted_jobs(job.name, job.project_id):
+        await services.store.erase_deleted_job(deleted.job_id)
+
+
+async def find(services: Services, key: int | str, project_id: int | None) -> list[DeletedJob]:
+    """Return the unexpired records with a job id, uuid or name; None = of all projects."""
+    # No name has control characters, and PostgreSQL refuses a query with NUL.
+    if not str(key).isprintable():
+        return []
+    oldest_us = services.clock.now_us() - KEPT_US
+    records = await services.store.find_deleted_jobs(key, project_id)
+    return [deleted for deleted in records if deleted.deleted_us >= oldest_us]
+
+
+async def read(services: Services, actor: Actor, deleted: DeletedJob) -> Definition | None:
+    """Return a kept definition, without the approvals of its followers; None = no key decrypts it.
+
+    Raises ForbiddenError unless the actor's rights were enough to control the job.
+    """
+    keys_by_id = {key_id(key): key for key in services.keys_of_values}
+    key = keys_by_id.get(deleted.key_id)
+    if key is None:
+        return None
+    text = await services.offload.run(decrypt, key, _label(deleted.job_id), deleted.sealed)
+    definition, problem = await services.offload.run(decode, text, deleted.name)
+    if problem:
+        return None
+    actor.require_rights(rights_for(definition, {}))
+    return replace(definition, then_rights={})
+
+
+async def _seal(services: Services, job: Job, deleted_us: int) -> DeletedJob:
+    # Its followers may be gone or others when it is read, so its links record what they take now.
+    taken = await Chains(services.store, job.project_id).rights(job.definition)
+    then_rights = {link.job: taken for link in job.definition.then}
+    text = await services.offload.run(encode, replace(job.definition, then_rights=then_rights))
+    key = services.keys_of_values[0]
+    nonce = services.entropy.token_bytes(NONCE_BYTES)
+    return DeletedJob(
+        job_id=job.id,
+        uuid=job.uuid,
+        project_id=job.project_id,
+        name=job.name,
+        deleted_us=deleted_us,
+        key_id=key_id(key),
+        sealed=await services.offload.run(encrypt, key, _label(job.id), text, nonce),
+    )
+
+
+def _label(job_id: int) -> bytes:
+    return f"deleted job {job_id}".encode()

@@ -1,0 +1,110 @@
+"""Creates a deleted job again from its kept definition, or erases that definition."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from everbell.domain.errors import ConflictError, NotFoundError, StoreError
+from everbell.domain.job import Job, PythonAction
+from everbell.domain.jobs.deleted import KEPT_DAYS, DeletedJob
+from everbell.ports.store import JobFilter, Page
+from everbell.shapes.job import Draft
+from everbell.usecases.context import Actor, Services, as_key
+from everbell.usecases.jobs import deletions, jobs, kept_definitions
+from everbell.usecases.projects import projects
+
+_FROM_BACKUP = "create the job again, or take it from a backup"
+_NOTES = (
+    "the job is disabled until you enable it",
+    "its history, future runs and failed work are gone",
+    "its id and any ping URL or start URL are new, and `H` times may differ",
+)
+
+
+async def undelete(
+    services: Services, actor: Actor, key: int | str, project: int | str | None = None
+) -> Job:
+    """Create a new, disabled job from the kept definition with a name or a former id.
+
+    ``services.warn`` receives what doesn't come back. Raises as ``jobs.create``; NotFoundError if
+    no definition is kept, ConflictError if the name is taken or no key decrypts the definition.
+    """
+    actor.require("write")
+    deleted = await _find(services, actor, key, project)
+    if await deletions.is_superseded(services, deleted):
+        raise _not_kept(key)
+    definition = await kept_definitions.read(services, actor, deleted)
+    if definition is None:
+        message = f"job {deleted.name!r:.80} can't be decrypted, because the secret key has changed"
+        raise ConflictError(message, hint=_FROM_BACKUP)
+    await _refuse_taken_name(services, deleted)
+    draft = Draft(
+        definition=definition, project=deleted.project_id, enabled=False, may_have_ended=True
+    )
+    # Only its own program can check a function, and did so before the job was first stored.
+    is_function = isinstance(definition.action, PythonAction)
+    [job] = await jobs.create(services, actor, [draft], are_checked=is_function)
+    with suppress(StoreError):  # the job is back, and the record expires anyway
+        await services.store.erase_deleted_job(deleted.job_id)
+    for note in _NOTES:
+        services.warn(note)
+    if definition.owner:
+        services.warn(
+            f"add the job to its source ({definition.owner:.80}),"
+            " or the next apply or deployment may remove it again"
+        )
+    return job
+
+
+async def erase(
+    services: Services, actor: Actor, key: int | str, project: int | str | None = None
+) -> None:
+    """Erase a kept definition. Raises NotFoundError, ForbiddenError, ConflictError (ambiguous)."""
+    actor.require("write")
+    deleted = await _find(services, actor, key, project)
+    await kept_definitions.read(services, actor, deleted)  # checks the rights
+    await services.store.erase_deleted_job(deleted.job_id)
+
+
+async def is_possible(services: Services, job: Job) -> bool:
+    """Return whether the definition of a job that the caller has just deleted is kept."""
+    with suppress(StoreError):
+        return bool(await kept_definitions.find(services, job.id, job.project_id))
+    return False
+
+
+async def _find(
+    services: Services, actor: Actor, key: int | str, project: int | str | None
+) -> DeletedJob:
+    """Look up a record. As in ``jobs.find``, a number can be a name only with ``project``."""
+    project_id = actor.project_id
+    records: list[DeletedJob] = []
+    if project is not None:
+        project_id = (await projects.find(services, actor, project)).id
+        records = await kept_definitions.find(services, key, project_id)
+    if not records:
+        records = await kept_definitions.find(services, as_key(key), project_id)
+    if not records:
+        raise _not_kept(key)
+    if len(records) > 1:
+        message = f"{len(records)} projects have a deleted job named {key!r:.80}"
+        raise ConflictError(message, hint="specify the project")
+    return records[0]
+
+
+async def _refuse_taken_name(services: Services, deleted: DeletedJob) -> None:
+    where = JobFilter(project_ids=(deleted.project_id,), name=deleted.name)
+    namesakes, _ = await services.store.list_jobs(where, Page(limit=1))
+    if namesakes:
+        raise ConflictError(
+            f"job {namesakes[0].id} has the name {deleted.name!r:.80} now",
+            hint="rename that job first; deleting it would replace the kept definition",
+        )
+
+
+def _not_kept(key: int | str) -> NotFoundError:
+    return NotFoundError(
+        f"no deleted job {str(key)[:80]!r} is kept",
+        hint=f"deleted jobs are kept for {KEPT_DAYS} days, except one-time jobs"
+        " and those that were deleted forever or by a program",
+    )

@@ -1,0 +1,155 @@
+"""Undoing a deletion, in the API and on the pages."""
+
+import dataclasses
+
+import pytest
+
+from everbell.domain.errors import ConflictError, StoreUnavailable
+from everbell.domain.jobs.deleted import KEPT_US
+from everbell.shapes.job import to_draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs, undelete
+
+COMMAND = {"kind": "command", "argv": ["dump", "hunter2"]}
+HOOK = {"kind": "http", "url": "http://example.com/hunter2"}
+ACTIONS = [
+    COMMAND,
+    HOOK,
+    {"kind": "script", "text": "dump hunter2"},
+    {"kind": "external"},
+]
+
+
+async def delete(world, key="nightly"):
+    response = await world.local.request("DELETE", f"/jobs/{key}?keep=true")
+    assert response.status == 204, response.text
+    return response
+
+
+async def undeleting(world):
+    return await world.local.post("/jobs/nightly/undelete")
+
+
+@pytest.mark.parametrize("action", ACTIONS, ids=lambda action: action["kind"])
+async def test_the_same_definition_comes_back_disabled(world, action):
+    await world.job(action=action)
+    before = await world.store.get_job(1)
+    await delete(world)
+    [kept] = await world.store.find_deleted_jobs(1, None)
+    assert b"hunter2" not in kept.sealed
+
+    after = await world.store.get_job((await undeleting(world)).data["id"])
+
+    assert after.definition == before.definition
+    assert not after.enabled
+    assert after.next_slot_us is None
+    assert await world.store.find_deleted_jobs(1, None) == []
+
+
+async def test_a_function_comes_back_outside_its_program(world):
+    draft, _ = to_draft(
+        {"name": "nightly", "action": {"kind": "python", "function": "shop:report"}}
+    )
+    await jobs.create(world.services, LOCAL, [draft], are_checked=True)
+    await delete(world)
+    assert (await undeleting(world)).data["action"]["function"] == "shop:report"
+
+
+async def test_a_plain_deletion_keeps_nothing_of_that_name(world):
+    await world.job()
+    await delete(world)
+    await world.job()
+    await world.local.request("DELETE", "/jobs/nightly")
+    assert await world.store.find_deleted_jobs("nightly", None) == []
+
+
+async def test_an_older_namesake_does_not_return_after_a_deletion_by_an_older_node(world):
+    await world.job()
+    await delete(world)
+    [older] = await world.store.find_deleted_jobs(1, None)
+    world.clock.us += 1
+    await world.job()
+    await world.local.request("DELETE", "/jobs/nightly")
+    await world.store.keep_deleted_job(older, 1)
+    assert (await undeleting(world)).status == 404
+
+
+async def test_a_taken_name_is_refused(world):
+    await world.job()
+    await delete(world)
+    await world.job()
+    assert (await undeleting(world)).status == 409
+
+
+async def test_a_definition_expires(world):
+    await world.job()
+    await delete(world)
+    world.clock.us += KEPT_US + 1
+    assert (await undeleting(world)).status == 404
+
+
+async def test_a_one_time_job_is_not_kept(world):
+    await world.job(repeat=False)
+    await delete(world)
+    assert (await undeleting(world)).status == 404
+
+
+async def test_a_changed_key_is_named(world):
+    await world.job()
+    await delete(world)
+    services = dataclasses.replace(world.services, secret_key=b"n" * 32)
+    with pytest.raises(ConflictError, match="key has changed"):
+        await undelete.undelete(services, LOCAL, "nightly")
+
+
+@pytest.mark.parametrize("name", ["dump", "nightly"])
+async def test_a_command_and_the_job_that_fed_it_need_exec(world, name):
+    await world.job(name="dump", action=COMMAND)
+    await world.job(action=HOOK, then=[{"job": "dump"}])
+    await delete(world)
+    await delete(world, "dump")
+    client = await world.client(scopes=["read", "write"])
+    assert (await client.post(f"/jobs/{name}/undelete")).status == 403
+    assert (await client.request("DELETE", f"/jobs/{name}?keep=false")).status == 403
+    assert (await world.local.post(f"/jobs/{name}/undelete")).status == 200
+
+
+async def test_another_project_finds_nothing(world):
+    await world.job(action=HOOK)
+    await delete(world)
+    await world.local.post("/projects", {"name": "other"})
+    client = await world.client(project="other", scopes=["read", "write"])
+    assert (await client.post("/jobs/1/undelete")).status == 404
+
+
+async def test_a_job_is_deleted_even_if_it_cannot_be_kept(world, monkeypatch):
+    async def fail(*_):
+        raise StoreUnavailable("the disk is full")
+
+    await world.job()
+    monkeypatch.setattr(world.services.store, "keep_deleted_job", fail)
+    assert "be undeleted" in (await delete(world)).headers["x-everbell-note"]
+    assert (await world.local.get("/jobs/1")).status == 404
+
+
+async def test_apply_keeps_what_it_removes(world):
+    for name in ("nightly", "other"):
+        await world.local.post("/apply", {"owner": "ops", "jobs": [{"name": name, "action": HOOK}]})
+    response = await undeleting(world)
+    assert response.data["owner"] == "ops"
+    assert "may remove it again" in response.text
+
+
+async def test_a_header_names_the_jobs_that_refer_to_the_deleted_one(world):
+    await world.job()
+    await world.job(name="first", then=[{"job": "nightly"}])
+    assert "`first` still refers to it" in (await delete(world)).headers["x-everbell-note"]
+    assert "x-everbell-note" not in (await delete(world, "first")).headers
+
+
+async def test_the_message_after_a_deletion_has_an_undo_button(world, admin):
+    await world.job()
+    await admin.open("jobs/1/delete")
+    await admin.press("Delete")
+    assert "Undeleted nightly" in (await admin.press("Undo")).text
+    assert (await world.local.get("/jobs/nightly")).data["enabled"] is False

@@ -1,0 +1,58 @@
+"""The kept definitions of deleted jobs."""
+
+from __future__ import annotations
+
+import pytest
+
+from everbell.domain.errors import NotFoundError
+from everbell.domain.jobs.deleted import DeletedJob
+from everbell.ports.store import Store
+from support.contracts.making import NOW, project
+
+MOST = 2
+
+
+def deleted_job(job_id: int, name: str, *, project_id: int = 1, at_us: int = NOW) -> DeletedJob:
+    """Return a record to be stored."""
+    return DeletedJob(
+        job_id=job_id,
+        uuid=f"uuid-{job_id}",
+        project_id=project_id,
+        name=name,
+        deleted_us=at_us,
+        key_id="k1",
+        sealed=b"\x00\xffsealed",
+    )
+
+
+class DeletedJobsContract:
+    """The methods of ``DeletedJobStore``."""
+
+    async def test_a_deleted_job_replaces_its_namesake_until_erased(self, store: Store) -> None:
+        await store.add_project(project())
+        await store.keep_deleted_job(deleted_job(1, "a"), MOST)
+        await store.keep_deleted_job(deleted_job(2, "a"), MOST)
+        assert await store.find_deleted_jobs("a", None) == [deleted_job(2, "a")]
+        assert await store.find_deleted_jobs(2, 1) == [deleted_job(2, "a")]
+        assert await store.find_deleted_jobs("uuid-2", 1) == [deleted_job(2, "a")]
+        assert await store.find_deleted_jobs(2, 2) == []
+        assert await store.find_deleted_jobs(10**30, None) == []
+        await store.erase_deleted_job(2)
+        assert await store.find_deleted_jobs("a", None) == []
+
+    async def test_each_project_keeps_its_newest_deleted_jobs(self, store: Store) -> None:
+        await store.add_project(project())
+        await store.add_project(project("other"))
+        await store.keep_deleted_job(deleted_job(9, "z", project_id=2, at_us=1), MOST)
+        for job_id, name in ((3, "a"), (2, "b"), (1, "c")):
+            await store.keep_deleted_job(deleted_job(job_id, name, at_us=NOW - job_id), MOST)
+        kept = [name for name in "abcz" if await store.find_deleted_jobs(name, None)]
+        assert kept == ["b", "c", "z"]
+
+    async def test_deleted_jobs_go_with_their_project(self, store: Store) -> None:
+        await store.add_project(project())
+        await store.keep_deleted_job(deleted_job(1, "a"), MOST)
+        await store.delete_project(1)
+        assert await store.find_deleted_jobs("a", None) == []
+        with pytest.raises(NotFoundError):
+            await store.keep_deleted_job(deleted_job(1, "a"), MOST)
