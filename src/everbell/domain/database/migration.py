@@ -185,6 +185,7 @@ STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
 UNSET = frozenset(
     {
         ("nodes", "presence"),
+        ("nodes", "has_crashed"),
         ("jobs", "release_policy"),
         ("jobs", "release_until_us"),
         ("runs", "line"),
