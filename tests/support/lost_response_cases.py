@@ -255,7 +255,6 @@ STATE_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_delete": lambda scene: Case(
         key=scene.job, meanwhile=scene.later("POST", "/jobs", scene.definition)
     ),
-    "jobs_undelete": lambda scene: Case(key=scene.deleted_job),
     "jobs_enable": enable_job,
     "jobs_disable": lambda scene: Case(
         key=scene.job, meanwhile=scene.later("POST", f"{scene.job_path}/enable")
@@ -312,6 +311,7 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
     "jobs_hold": on_job({}),
     "jobs_backfill": backfill_job,
+    "jobs_undelete": lambda scene: Case(key=scene.deleted_job),
     "jobs_restore": lambda scene: Case(
         key=scene.changed_job,
         body={"version": 1},
