@@ -98,6 +98,7 @@ LAZY = {
     "logs": ("everbell.cli.runs.run:job_logs", "Print the output of a job's latest run."),
 }
 HINTS = {
+    "rename": "`everbell job edit NAME --name NEW` renames a job",
     "stop": "`everbell job disable NAME` stops planning runs, `everbell run cancel ID` ends one",
     "pause": "`everbell hold job NAME` starts no new runs until you release the hold",
     "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
