@@ -82,7 +82,7 @@ async def test_apply_adds_jobs_together(post, fields):
         ({}, 0),
         ({"timeout": 7}, 7),
         ({"action": {**CALLBACK, "url": "http://example.com/other"}}, 10),
-        ({"schedule": "0 4 * * *"}, 11),
+        ({"schedule": "0 4 * * *"}, 13),  # with the check for a doubled or dropped run
     ],
     ids=["nothing", "timeout", "url", "schedule"],
 )

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from everbell.domain.errors import ScheduleError
 from everbell.domain.job import INTERNAL, Definition, Job, compile_schedule
 from everbell.domain.rights.masking import unmasked
+from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.ordinals import as_meant
 from everbell.domain.urls.job_urls import replaced_url_notes, without_revoked_url
 
@@ -102,3 +104,14 @@ def first_slot(job: Job, now_us: int) -> int | None:
     """Return a job's first slot after now that no range covers. Raises ScheduleError."""
     schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     return None if schedule is None else schedule.next_us(max(now_us, job.ranged_until_us))
+
+
+def counts_from_creation(definition: Definition) -> bool:
+    """Return whether a job has an interval whose times depend on when the job was created."""
+    if definition.start_us is not None or definition.anchor_us is not None:
+        return False
+    try:
+        schedule = compile_schedule(definition, "-", 0)
+    except ScheduleError:
+        return False
+    return schedule is not None and isinstance(schedule.core()[0], EverySchedule)

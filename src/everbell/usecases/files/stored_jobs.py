@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Sequence
 from everbell.core.lookup import all_jobs
 from everbell.domain.job import (
     Job,
-    NotifyAction,
     Record,
 )
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.partial import SeenJob, ShortJob, shortened
 from everbell.domain.records import Project
 from everbell.ports.store import JobFilter
@@ -80,7 +80,7 @@ async def read_stored(
 
 def _may_refer_to_jobs(job: Job) -> bool:
     definition = job.definition
-    return bool(definition.then or definition.needs) or isinstance(definition.action, NotifyAction)
+    return bool(definition.then or definition.needs) or kind_of(definition.action).sends_messages
 
 
 async def _searched_projects(

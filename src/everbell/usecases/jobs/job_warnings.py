@@ -16,6 +16,7 @@ from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Definition, Job, compile_schedule, needed_names
+from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.notes import joined_notes
@@ -26,7 +27,6 @@ from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.pipelines.needs_warnings import warnings_of
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning, too_far_warning
-from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
 from everbell.ports.store import NewJob, RunFilter, Store
 from everbell.usecases.alerts import coverage
@@ -96,22 +96,12 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
                 f"{name} has a pipe, which succeeds even if its first program fails; run it with"
                 " `bash -o pipefail -c '...'`, or begin a bash script with `set -o pipefail`"
             )
-        if kind_of(action).runs_elsewhere and _counts_from_creation(definition):
+        if kind_of(action).runs_elsewhere and counts_from_creation(definition):
             advice.append(
                 f"{name} expects pings at fixed times that count from now, not from its last ping;"
                 " give it the cron schedule of the watched job, or a start at one of its runs"
             )
     return joined_notes(advice)
-
-
-def _counts_from_creation(definition: Definition) -> bool:
-    if definition.start_us is not None or definition.anchor_us is not None:
-        return False
-    try:
-        schedule = compile_schedule(definition, "-", 0)
-    except ScheduleError:
-        return False
-    return schedule is not None and isinstance(schedule.core()[0], EverySchedule)
 
 
 async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[str]:

@@ -12,6 +12,7 @@ from everbell.domain.database.stored import decode, encode, is_readable
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.deleted import KEPT_PER_PROJECT, KEPT_US, DeletedJob
+from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
 from everbell.usecases.context import Actor, Services
@@ -71,7 +72,10 @@ async def _seal(services: Services, job: Job, deleted_us: int) -> DeletedJob:
     # Its followers may be gone or others when it is read, so its links record what they take now.
     taken = await Chains(services.store, job.project_id).rights(job.definition)
     then_rights = {link.job: taken for link in job.definition.then}
-    text = await services.offload.run(encode, replace(job.definition, then_rights=then_rights))
+    definition = replace(job.definition, then_rights=then_rights)
+    if await services.offload.run(counts_from_creation, definition):
+        definition = replace(definition, anchor_us=job.created_us)  # so that it keeps its times
+    text = await services.offload.run(encode, definition)
     key = services.keys_of_values[0]
     nonce = services.entropy.token_bytes(NONCE_BYTES)
     return DeletedJob(

@@ -153,3 +153,15 @@ async def test_the_message_after_a_deletion_has_an_undo_button(world, admin):
     await admin.press("Delete")
     assert "Undeleted nightly" in (await admin.press("Undo")).text
     assert (await world.local.get("/jobs/nightly")).data["enabled"] is False
+
+
+async def test_an_interval_keeps_its_times(world):
+    await world.job(schedule="@every 336h")
+    before = await world.store.get_job(1)
+    await delete(world)
+    world.clock.us += KEPT_US // 2
+
+    await undeleting(world)
+    after = await jobs.set_enabled(world.services, LOCAL, "nightly", enabled=True)
+
+    assert after.next_slot_us == before.next_slot_us
