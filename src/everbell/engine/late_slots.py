@@ -13,9 +13,11 @@ from collections import Counter
 
 from msgspec.structs import replace
 
+from everbell.core.batching import batching, together
 from everbell.core.runs import may_list_slots
 from everbell.domain.ledger.decision import Decision, DueJob
-from everbell.domain.ledger.planner import QUEUE_MAX
+from everbell.domain.ledger.overlap import QUEUE_MAX
+from everbell.domain.run import UNFINISHED
 from everbell.domain.runs.work import lists_its_slot
 from everbell.engine.catalog import Catalog
 from everbell.ports.store import RunFilter, Store
@@ -44,6 +46,34 @@ async def with_late_runs(
     late_runs = await store.list_runs(where, len(job_ids) + QUEUE_MAX)
     ids_with_late_run = {run.key.job_id for run in late_runs if run.attempt == 1}
     return [replace(job, has_late_run=True) if job.id in ids_with_late_run else job for job in due]
+
+
+async def with_held_catch_ups(
+    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+) -> list[DueJob]:
+    """Return the due jobs, with ``follows_catch_ups`` set where a slot could otherwise be lost."""
+    previous_us_by_job: dict[int, int | None] = {}
+    for job in due:
+        is_blocked = (job.active or job.queued) and job.next_slot_us <= now_us
+        entry = catalog.get(job.id, job.version) if is_blocked else None
+        if entry and entry.schedule and entry.job.definition.overlap in {"skip", "replace"}:
+            previous_us_by_job[job.id] = entry.schedule.previous_us(job.next_slot_us)
+    if not previous_us_by_job:
+        return due
+    where = RunFilter(states=UNFINISHED, triggers=("catch_up",), future=None)
+    catch_ups = await store.runs_of_jobs(previous_us_by_job, where, 1)
+    previous_runs = [runs[0] for runs in catch_ups.values() if runs]
+    store = batching(store)
+    releases_us = await together(
+        store.last_release_us(run.key.job_id, now_us) for run in previous_runs
+    )
+    # Otherwise the previous slot catches up after an outage.
+    held_ids = {
+        run.key.job_id
+        for run, release_us in zip(previous_runs, releases_us, strict=True)
+        if release_us > run.key.slot_us
+    }
+    return [replace(job, follows_catch_ups=True) if job.id in held_ids else job for job in due]
 
 
 async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> list[DueJob]:

@@ -98,6 +98,8 @@ def _has_run(decision: Decision) -> bool:
 
 def _catches_up(job: Job, decision: Decision, now_us: int) -> bool:
     """Return whether a job's latest slot makes up for a short gap, as the job has asked."""
+    if any(mark.state == "missed" and mark.reason == "queue_full" for mark in decision.marks):
+        return False  # the release of a hold has asked for each slot
     is_short = decision.cursor_us >= now_us - SHORT_GAP_US
     # A later slot may be skipped because an earlier run is active, or be left to the next decision.
     has_later_slot = decision.marks[-1].state != "missed"

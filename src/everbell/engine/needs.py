@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from everbell.core.pipelines.needed import read_needs
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
-from everbell.domain.ledger.planner import QUEUE_MAX
+from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import is_of_slot, work_in_key

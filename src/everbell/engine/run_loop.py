@@ -43,7 +43,12 @@ from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_op
 from everbell.engine.due_jobs import DueJobReader
 from everbell.engine.inflight import Attempt
 from everbell.engine.lanes import LocalRun
-from everbell.engine.late_slots import with_late_runs, with_listed_marks, with_stranded_runs
+from everbell.engine.late_slots import (
+    with_held_catch_ups,
+    with_late_runs,
+    with_listed_marks,
+    with_stranded_runs,
+)
 from everbell.engine.missed_slots import report_missed
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
@@ -287,6 +292,7 @@ class RunLoop(Service):
             await self._catalog.load([(job.id, job.version) for job in due])
             due = await self._needs.discount_waiting(due)
             due = await with_late_runs(self._store, self._catalog, due, self.clock.now_us())
+            due = await with_held_catch_ups(self._store, self._catalog, due, self.clock.now_us())
             if self._mode is Mode.STARTING:
                 due = await with_stranded_runs(self._store, due, self.clock.now_us())
             plans = self._plan_jobs(due, free)

@@ -246,10 +246,17 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, Protocol):
         ...
 
     async def release(
-        self, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+        self,
+        hold_id: int,
+        choice: ReleaseChoice,
+        now_us: int,
+        *,
+        lists_slots: bool = False,
+        is_manual: bool = False,
     ) -> Hold:
-        """End a hold; ``choice`` decides on slots before ``now_us``. Raises NotFoundError.
+        """End a hold; ``choice`` decides on its slots before ``now_us``. Raises NotFoundError.
 
+        ``is_manual``: a person releases it; see ``passed_slots.earlier_slots``.
         ``lists_slots``: queued slots of one-time jobs that this skips are listed as failed work.
         """
         ...

@@ -13,6 +13,7 @@ from typing import Any
 
 from everbell.domain.errors import already_held, no_such
 from everbell.domain.ledger.decision import Release
+from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import add_failures
@@ -77,7 +78,7 @@ async def list_holds(sql: Sql) -> list[Hold]:
 async def list_releases(sql: Sql, job_id: int) -> list[Release]:
     """See DefinitionStore.list_releases."""
     query = f"""
-        SELECT from_us, until_us, choice, set_back_us
+        SELECT from_us, until_us, choice, set_back_us, earlier
         FROM jobs JOIN releases ON {conditions.IN_SCOPE}
         WHERE jobs.id = $1 ORDER BY until_us, releases.id
     """
@@ -85,7 +86,13 @@ async def list_releases(sql: Sql, job_id: int) -> list[Release]:
 
 
 async def release(
-    sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+    sql: Sql,
+    hold_id: int,
+    choice: ReleaseChoice,
+    now_us: int,
+    *,
+    lists_slots: bool = False,
+    is_manual: bool = False,
 ) -> Hold:
     """See DefinitionStore.release."""
     await lock_definitions(sql)
@@ -95,14 +102,15 @@ async def release(
     hold = _hold(deleted[0])
     await _count_holds(sql, hold)
     await sql.execute(
-        "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice)"
-        " VALUES ($1, $2, $3, $4, $5, $6)",
+        "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice, earlier)"
+        " VALUES ($1, $2, $3, $4, $5, $6, $7)",
         hold.id,
         hold.scope,
         hold.target_id,
         hold.created_us,
         now_us,
         choice,
+        earlier_slots(hold, choice, is_manual=is_manual),
     )
     if choice == "skip":
         await _skip_queued_slots(sql, hold, now_us, lists_slots=lists_slots)

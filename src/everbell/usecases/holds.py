@@ -24,6 +24,7 @@ from everbell.ports.store import RunFilter, Store
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.release_warnings import release_warnings
 from everbell.usecases.projects import projects
 
 LATEST_US = 3_660 * 86_400 * US
@@ -166,9 +167,13 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     _require_release(actor, hold)
     project_id = await _project_of(services, hold)
     store = audited_store(services, actor, f"hold.release.{choice}", hold, project_id=project_id)
+    lists_slots = await may_list_slots(services.store, services.clock.now_us())
+    # Before the release, because nodes decide the slots at once.
+    warnings = await release_warnings(services, hold, choice, project_id)
     now_us = services.clock.now_us()
-    lists_slots = await may_list_slots(services.store, now_us)
-    released = await store.release(hold_id, choice, now_us, lists_slots=lists_slots)
+    released = await store.release(hold_id, choice, now_us, lists_slots=lists_slots, is_manual=True)
+    for warning in warnings:
+        services.warn(warning)
     services.hints.changed(Change(jobs=(released.target_id,) if released.scope == "job" else ()))
     await _keep_name(services, released)  # an older release may have created it
     return released

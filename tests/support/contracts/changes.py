@@ -210,7 +210,7 @@ class ChangesContract:
             ["once", "each", "skip"],
             ["each", "once"],
         ]
-        first = Release(from_us=NOW, until_us=NOW + SEC, choice="skip")
+        first = Release(from_us=NOW, until_us=NOW + SEC, choice="skip", earlier="policy")
         assert due[0].releases[0] == first
         assert (await store.get_job(1)).version == 1
 

@@ -26,6 +26,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job, JobVersion, NotifyAction
 from everbell.domain.jobs.order import sort_key
 from everbell.domain.ledger.decision import Release, UndecidedSlots
+from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
 from everbell.domain.runs.work import never_ran
@@ -406,13 +407,15 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
         now_us: int,
         *,
         lists_slots: bool = False,
+        is_manual: bool = False,
     ) -> Hold:
         """See DefinitionStore."""
         data = self._data
         hold = data.holds.pop(hold_id, None)
         if hold is None:
             raise no_such("hold", hold_id)
-        release = Release(from_us=hold.created_us, until_us=now_us, choice=choice)
+        earlier = earlier_slots(hold, choice, is_manual=is_manual)
+        release = Release(from_us=hold.created_us, until_us=now_us, choice=choice, earlier=earlier)
         data.releases.append((hold, release))
         for key in data.skip_held(hold, now_us) if choice == "skip" else ():
             if lists_slots and data.jobs[key.job_id].definition.is_one_time:

@@ -265,7 +265,9 @@ def releases_obeyed(history: History) -> Iterator[Violation]:
         if row.trigger not in PLANNED or last is None:
             continue
         began = row.started_us is not None
-        dropped = row.state == "missed" or (row.state, row.reason) == ("skipped", "held")
+        # With `queue_full`, the release has recorded that the job had no room for the slot.
+        is_missed = row.state == "missed" and row.reason != "queue_full"
+        dropped = is_missed or (row.state, row.reason) == ("skipped", "held")
         again = last.choice == "once" and (row.key.job_id, last.hold.id) in ran
         if (last.choice == "each" and dropped) or (began and (last.choice == "skip" or again)):
             detail = f"{row.id} is {row.state} ({row.reason}), hold {last.hold.id}: {last.choice}"

@@ -1,10 +1,14 @@
 """What an operator chose at a release holds, whatever happens before a node acts on it."""
 
+import dataclasses
+
+import pytest
+
 from everbell.domain.job import Misfire
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.engine_bench import passes
-from support.small_cluster import story
+from support.small_cluster import DONE, story
 
 HELD_S = 10
 
@@ -107,5 +111,62 @@ def test_of_holds_that_expire_during_an_outage_the_longest_decides_on_such_a_run
         small.cluster.crash(small.cluster.lives[0], "by the test")
         await passes(HELD_S)
         assert outcomes(await decided(small, job), since_us, 8) == (8, 0)
+
+    story(tell)
+
+
+async def warnings_of_release(small, hold, choice):
+    warnings = []
+    services = dataclasses.replace(small.services, warn=warnings.append)
+    await holds.release(services, LOCAL, hold.id, choice)
+    return warnings
+
+
+def missed_count(rows, reason):
+    return sum(row.count for row in rows if (row.state, row.reason) == ("missed", reason))
+
+
+def test_a_manual_skip_names_the_slots_from_before_the_hold_and_records_them_as_missed():
+    async def tell(small):
+        job, _ = await stopped(small, misfire=Misfire(policy="all"))
+        await passes(3)
+        hold = await holds.add(small.services, LOCAL, "all")
+        await passes(HELD_S)
+
+        [warning] = await warnings_of_release(small, hold, "skip")
+
+        assert "job `a` misses 3 runs" in warning
+        assert missed_count(await decided(small, job), "held") == 3
+
+    story(tell)
+
+
+def test_each_says_how_many_slots_it_cannot_run_and_records_them_as_missed():
+    async def tell(small):
+        job = await small.job("a", schedule="@every 10s", overlap="replace")
+        hold = await holds.add(small.services, LOCAL, "job", job.id)
+        await passes(45)
+
+        [warning] = await warnings_of_release(small, hold, "each")
+        await passes(3)
+
+        assert "job `a` misses 3 runs" in warning
+        assert missed_count(await small.rows(job), "queue_full") == 3
+        assert len(small.calls) == 1
+
+    story(tell)
+
+
+@pytest.mark.parametrize("before_slot_s", [0, 3])
+def test_the_first_slot_after_a_hold_waits_behind_the_catch_ups(before_slot_s):
+    async def tell(small):
+        small.script["a", "work"] = [(2, DONE)] * 4
+        job = await small.job("a", schedule="@every 20s")
+        end = holds.End(job.next_slot_us + (60 - before_slot_s) * 1_000_000, "each")
+        await holds.add(small.services, LOCAL, "job", job.id, end=end)
+
+        await passes(95)
+
+        assert [row.state for row in await small.rows(job)] == ["succeeded"] * 4
 
     story(tell)

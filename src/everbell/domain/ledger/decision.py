@@ -13,6 +13,10 @@ from everbell.domain.records import ReleaseChoice
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.domain.runs.keys import work_in_key
 
+EarlierSlots = Literal["policy", "missed", "choice"]
+"""What happens to the slots that were still undecided when a hold began: the job's misfire policy
+decides them, they are all missed, or the release's choice decides them like those of the hold."""
+
 
 class Release(Record, frozen=True):
     """The end, at ``until_us``, of a hold that began at ``from_us``.
@@ -26,6 +30,7 @@ class Release(Record, frozen=True):
     until_us: int
     choice: ReleaseChoice
     set_back_us: int | None = None
+    earlier: EarlierSlots = "choice"
 
     def seen_at(self, now_us: int) -> Release:
         """Return the release as it applies at that time.
@@ -48,7 +53,8 @@ class DueJob(Record, frozen=True, gc=False):
     ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
     the active runs have had no attempt because a limit of the node is full. ``has_late_run``:
     one of the queued runs catches up a slot. ``stranded``: how many of the active runs are
-    due and only waited for a node to start. The node fills in these three.
+    due and only waited for a node to start. ``follows_catch_ups``: the next slot is the first after
+    a hold, whose slots are still catching up. The node fills in these four.
     """
 
     id: int
@@ -61,6 +67,7 @@ class DueJob(Record, frozen=True, gc=False):
     waiting: int = 0
     has_late_run: bool = False
     stranded: int = 0
+    follows_catch_ups: bool = False
 
 
 def with_releases(jobs: Iterable[DueJob], release_rows: Iterable[tuple[Any, ...]]) -> list[DueJob]:

@@ -29,6 +29,10 @@ _AGENT_GONE = (
     " check that the command has ended"
 )
 
+_MISSED_AT_RELEASE = {
+    "held": "it was still due when a hold began, which a person released with `skip`",
+    "queue_full": "a hold had kept back more runs than the job could catch up",
+}
 _REASONS = {
     "backlog": "previous run had not started yet",
     "by_hand": "by a person",
@@ -85,7 +89,7 @@ def reason_text(run: Run) -> str:
     if run.error:
         return run.error
     if run.state == "missed":
-        return "no node started it in time"
+        return _MISSED_AT_RELEASE.get(run.reason, "no node started it in time")
     if (run.state, run.reason) == ("lost", "node_died") and is_session_id(run.node):
         return _AGENT_GONE
     if run.state in {"skipped", "cancelled", "lost"}:
@@ -138,7 +142,8 @@ def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -
     reason = reason_text(run) if waits_for is None else waits_for.waiting_text
     slots = f" (one of {run.count} consecutive slots)" if run.count > 1 else ""
     if run.state == "missed":
-        return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
+        policy = "" if run.reason in _MISSED_AT_RELEASE else f"; {_misfire_text(definition)}"
+        return Summary("missed", f": {reason}{policy}{slots}")
     origin = f", {request_text(run)}" if run.trigger == "manual" else _ORIGIN[run.trigger]
     # Release 1.0.0 stored notes as they were, so the code alone proves nothing.
     if run.trigger == "manual" and run.reason_parts.code == START_URL and definition.start_by_url:

@@ -53,7 +53,7 @@ _DUE_AMONG = _due_query(
     "unnest(:among::bigint[]) a (job), LATERAL (SELECT * FROM jobs WHERE id = a.job LIMIT 1)"
 )
 _RELEASES = f"""
-    SELECT jobs.id, from_us, until_us, choice, set_back_us
+    SELECT jobs.id, from_us, until_us, choice, set_back_us, earlier
     FROM jobs JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
     WHERE jobs.id = ANY ($1::bigint[]) ORDER BY until_us, releases.id
 """

@@ -64,7 +64,7 @@ _DUE = _due_query("true")
 # A statement of its own, so that SQLite can look up these jobs instead of reading all due ones.
 _DUE_AMONG = _due_query("id IN (SELECT value FROM json_each(:among))")
 _RELEASES = f"""
-    SELECT jobs.id, from_us, until_us, choice, set_back_us
+    SELECT jobs.id, from_us, until_us, choice, set_back_us, earlier
     FROM json_each(?1) CROSS JOIN jobs ON jobs.id = value
     CROSS JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
     ORDER BY until_us, releases.id

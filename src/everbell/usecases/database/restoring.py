@@ -12,6 +12,7 @@ from everbell.domain.agents.agents import is_session_id
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import UndecidedSlots
+from everbell.domain.ledger.passed_slots import RESTORE_REASON
 from everbell.domain.ledger.planner import skip_marks
 from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.records import Hold
@@ -24,7 +25,6 @@ from everbell.usecases.context import LOCAL, Services, as_key
 
 _REASON = Reason(BY_HAND, "the database was restored").stored
 _BATCH = 10_000
-HOLD_REASON = "restored from a backup"
 
 
 class AgentCommand(NamedTuple):
@@ -90,16 +90,16 @@ async def _hold_everything(services: Services) -> None:
         lists_slots = await may_list_slots(store, now_us)
         await store.release(earlier.id, earlier.then, earlier.until_us, lists_slots=lists_slots)
         earlier = None
-    reason = HOLD_REASON
+    reason = RESTORE_REASON
     since_us = None
     if earlier is not None:
         # A release during the next hold decides about no slot, and `each` skips no queued run.
         await store.release(earlier.id, "each", now_us)
         since_us = min(earlier.created_us, now_us - 1)
-        if earlier.reason.startswith(HOLD_REASON):
+        if earlier.reason.startswith(RESTORE_REASON):
             reason = earlier.reason  # the backup was made under the hold of an earlier restore
         else:
-            reason = f"{HOLD_REASON}, which had {_hold_text(earlier)}"
+            reason = f"{RESTORE_REASON}, which had {_hold_text(earlier)}"
             services.warn(f"the hold continues {_hold_text(earlier)}; releasing it ends both")
     # A retry that waited in the backup may have succeeded since.
     await holds.add(services, LOCAL, "all", reason=reason, pause_retries=True, since_us=since_us)

@@ -9,7 +9,6 @@ Every node calls these functions, so each step may be repeated. All of them rais
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -17,7 +16,12 @@ from everbell.core.runs import may_list_slots
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.jobs.edits import reschedules
 from everbell.domain.ledger.decision import Decision, Release, SlotDecision
-from everbell.domain.ledger.planner import QUEUE_MAX, caught_up_slots, effective_releases
+from everbell.domain.ledger.overlap import QUEUE_MAX
+from everbell.domain.ledger.passed_slots import (
+    caught_up_slots,
+    released_slots,
+    stretches,
+)
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_later
 from everbell.domain.runs.work import listing_of
@@ -148,25 +152,22 @@ async def catch_up(services: Services, template: Job, copy: Job) -> None:
         _last_decided_us(copy, rows),
     )
     passed = _latest_slots(copy, after_us, returned_us)
-    passed = _not_dropped(passed, await store.list_releases(copy.id))
+    passed = _not_dropped(copy, passed, await store.list_releases(copy.id))
     for slot_us in caught_up_slots(copy.definition.misfire, passed, returned_us, superseded=False):
         rows_of_slot = [row for row in rows if row.key.slot_us == slot_us]
         if await _is_open(store, copy, rows_of_slot):
             await _queue_backfill(services, copy, slot_us, rows_of_slot)
 
 
-def _not_dropped(slots_us: list[int], releases: Sequence[Release]) -> list[int]:
-    """Return the slots without those that a person has dropped with the release of a hold.
-
-    As for a machine that was off, a release decides about all undecided slots before it.
-    """
-    for release in effective_releases(releases):
-        decided_count = bisect_left(slots_us, release.until_us)
-        if release.choice == "skip":
-            slots_us = slots_us[decided_count:]
-        elif release.choice == "once":
-            slots_us = slots_us[max(decided_count - 1, 0) :]
-    return slots_us
+def _not_dropped(copy: Job, slots_us: list[int], releases: Sequence[Release]) -> list[int]:
+    """Return the slots without those that the release of a hold has dropped."""
+    kept_us = []
+    for stretch in stretches(slots_us, releases):
+        if isinstance(stretch.decider, Release):
+            kept_us += released_slots(stretch.decider.choice, stretch.slots, copy.definition)
+        elif stretch.decider == "policy":
+            kept_us += stretch.slots
+    return kept_us
 
 
 def _was_passed_over(copy: Job, run: Run) -> bool:

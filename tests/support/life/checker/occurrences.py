@@ -167,6 +167,15 @@ class Account:
             return "started early"
         if was_free and row.seen > row.slot + 3 and not body["needs"]:
             return "decided late"
+        if state == "missed" and reason != "misfire":
+            choices = {
+                it.choice for it in self.record.holds_of(job) if row.slot <= it.end <= row.closed
+            }
+            lacks_room = body["overlap"] == "replace" or len(self.rows) > 1000
+            is_explained = (
+                "skip" in choices if reason == "held" else "each" in choices and lacks_room
+            )
+            return "" if is_explained else "missed against its policy"
         if state == "missed":
             policy = body["misfire"]
             is_wanted = policy["policy"] == "all" or (policy["policy"] == "latest" and is_latest)

@@ -12,14 +12,8 @@ from msgspec.structs import replace
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, CommandAction, Definition, Misfire
 from everbell.domain.ledger.decision import DueJob, Release
-from everbell.domain.ledger.planner import (
-    QUEUE_MAX,
-    Plan,
-    PlannerOptions,
-    due_slots,
-    plan,
-    skip_marks,
-)
+from everbell.domain.ledger.overlap import QUEUE_MAX
+from everbell.domain.ledger.planner import Plan, PlannerOptions, due_slots, plan, skip_marks
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
@@ -146,7 +140,7 @@ def test_a_release_decides_what_was_held(choice, run):
         ([(0, 3, "each"), (3, 6, "skip")], [0, 1, 2]),
         ([(0, 3, "skip"), (3, 6, "each")], [3, 4, 5]),
         ([(0, 3, "once"), (3, 6, "once")], [2, 5]),
-        # What passed before a hold, with no node up, is decided by its release too.
+        # A release of 1.5 also decides what passed before its hold.
         ([(2, 3, "each"), (5, 6, "skip")], [0, 1, 2]),
         # Released during another hold: nothing could run yet, so that one's release decides.
         ([(0, 3, "skip"), (2, 6, "each")], [0, 1, 2, 3, 4, 5]),

@@ -1,0 +1,170 @@
+"""Decides which undecided slots run: by the release of a hold, or by misfire policy. Pure.
+
+Holds that overlap are one *period*, and its last release decides its slots. The misfire policy
+decides the slots outside all periods, unless a later release covers earlier slots too.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from everbell.domain.job import US, Definition, Misfire
+from everbell.domain.ledger.decision import EarlierSlots, Release
+from everbell.domain.ledger.overlap import QUEUE_MAX, Fire
+from everbell.domain.records import Hold, ReleaseChoice
+
+RESTORE_REASON = "restored from a backup"
+"""How the reason of the hold of ``restore`` begins, in every version."""
+
+Decider = Release | Literal["policy", "missed"]
+
+
+class Fate(NamedTuple):
+    """What the ledger records for a slot that doesn't run."""
+
+    state: Literal["skipped", "missed"]
+    reason: str
+
+
+class Stretch(Struct, frozen=True):
+    """Consecutive slots, and what decides them."""
+
+    decider: Decider
+    slots: list[int]
+
+    @property
+    def fate(self) -> Fate:
+        """What happens to those that don't run. Only skipped slots count as intended."""
+        if self.decider == "policy":
+            return Fate("missed", "misfire")
+        if self.decider == "missed":
+            return Fate("missed", "held")
+        if self.decider.choice == "each":
+            return Fate("missed", "queue_full")
+        return Fate("skipped", "held")
+
+
+class Choice(NamedTuple):
+    """The slots that run, and those that don't, each in the order of time."""
+
+    fires: list[Fire]
+    dropped: list[Stretch]
+
+
+def earlier_slots(hold: Hold, choice: ReleaseChoice, *, is_manual: bool) -> EarlierSlots:
+    """Return what a release does with the slots from before its hold."""
+    if hold.scope == "all" and hold.reason.startswith(RESTORE_REASON):
+        return "choice"  # these slots may have run since the backup was made
+    # After an outage, operators release with `skip` so that nothing catches up.
+    return "missed" if is_manual and choice == "skip" else "policy"
+
+
+def periods(releases: Iterable[Release]) -> list[Release]:
+    """Return one release for each period. Both lists are in the order of their ends."""
+    latest_first: list[Release] = []
+    for release in reversed(list(releases)):
+        if not latest_first or release.until_us <= latest_first[-1].from_us:
+            latest_first.append(release)
+            continue
+        period = latest_first[-1]
+        # The hold of a restore covers earlier slots, even if another hold has outlasted it.
+        earlier: EarlierSlots = "choice" if release.earlier == "choice" else period.earlier
+        from_us = min(period.from_us, release.from_us)
+        latest_first[-1] = replace(period, from_us=from_us, earlier=earlier)
+    return latest_first[::-1]
+
+
+def stretches(slots: list[int], releases: Iterable[Release]) -> list[Stretch]:
+    """Split slots by what decides them."""
+    latest_first: list[Stretch] = []
+
+    def prepend(decider: Decider, part: list[int]) -> None:
+        if latest_first and latest_first[-1].decider == decider:
+            part = part + latest_first.pop().slots
+        if part:
+            latest_first.append(Stretch(decider, part))
+
+    outside: Decider = "policy"
+    remaining = len(slots)
+    for period in reversed(periods(releases)):
+        end = bisect_left(slots, period.until_us, hi=remaining)
+        begin = bisect_left(slots, period.from_us, hi=end)
+        prepend(outside, slots[end:remaining])
+        prepend(period, slots[begin:end])
+        remaining = begin
+        if period.earlier == "choice":
+            outside = period
+        elif period.earlier == "missed":
+            outside = "missed"
+    prepend(outside, slots[:remaining])
+    return latest_first[::-1]
+
+
+def choose(parts: Sequence[Stretch], job: Definition, now_us: int, grace_us: int) -> Choice:
+    """Return which slots run. A slot is on time for ``grace_us``."""
+    slots_by_decider: dict[Decider, list[int]] = {}
+    for part in parts:
+        slots_by_decider.setdefault(part.decider, []).extend(part.slots)
+
+    fires: list[Fire] = []
+    for decider, slots in slots_by_decider.items():
+        if isinstance(decider, Release):
+            fires += [Fire(slot, "catch_up") for slot in released_slots(decider.choice, slots, job)]
+    last_released_us = max((fire.slot_us for fire in fires), default=None)
+    unheld = slots_by_decider.get("policy", [])
+    fires += _by_policy(job.misfire, unheld, last_released_us, now_us, grace_us)
+
+    running = {fire.slot_us for fire in fires}
+    dropped = [
+        Stretch(part.decider, [slot for slot in part.slots if slot not in running])
+        for part in parts
+    ]
+    return Choice(sorted(fires, key=lambda fire: fire.slot_us), dropped)
+
+
+def _by_policy(
+    misfire: Misfire, slots: list[int], last_released_us: int | None, now_us: int, grace_us: int
+) -> list[Fire]:
+    """Return the unheld slots that run. ``last_released_us`` is the last held slot that does."""
+    overdue = slots[: bisect_left(slots, now_us - grace_us)]
+    on_time = slots[len(overdue) :]
+    is_superseded = bool(on_time) and on_time[0] <= now_us
+    first_after_hold_us = None
+    if last_released_us is not None:
+        is_superseded = is_superseded or all(slot < last_released_us for slot in overdue)
+        first_after_hold_us = next((slot for slot in slots if slot > last_released_us), None)
+    late = caught_up_slots(misfire, overdue, now_us, superseded=is_superseded)
+    is_latest = misfire.policy == "latest"
+    return [
+        *(Fire(slot, "catch_up", is_latest_missed=is_latest) for slot in late),
+        *(
+            Fire(slot, "schedule", follows_catch_ups=slot == first_after_hold_us)
+            for slot in on_time
+        ),
+    ]
+
+
+def released_slots(choice: ReleaseChoice, held: list[int], job: Definition) -> list[int]:
+    """Return the slots of a period that run, which are its newest."""
+    if choice == "each":
+        # Under `replace`, further runs would only cancel each other.
+        room = max(job.max_running, 1) if job.overlap == "replace" else QUEUE_MAX
+        return held[-room:]
+    return held[-1:] if choice == "once" else []
+
+
+def caught_up_slots(
+    misfire: Misfire, overdue: list[int], now_us: int, *, superseded: bool
+) -> list[int]:
+    """Return the overdue slots that still run. ``superseded``: a newer slot runs."""
+    in_window = [slot for slot in overdue if slot >= now_us - int(misfire.window_s * US)]
+    if misfire.policy == "all":
+        return in_window[-misfire.max_catch_up :] if misfire.max_catch_up > 0 else []
+    if misfire.policy == "latest" and not superseded:
+        return in_window[-1:]
+    return []

@@ -1,0 +1,100 @@
+"""Names the slots that a person's release of a hold is going to record as missed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from zoneinfo import ZoneInfo
+
+from everbell.domain.job import Job
+from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.ledger.decision import Release
+from everbell.domain.ledger.passed_slots import earlier_slots, released_slots, stretches
+from everbell.domain.ledger.planner import SLOTS_MAX
+from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.times import local_text
+from everbell.ports.store import JobFilter, Page, Store
+from everbell.usecases.context import Services
+
+CHECKED_MAX = 200
+"""The jobs that are checked: those whose slots have waited longest."""
+NAMED_MAX = 10
+
+
+async def release_warnings(
+    services: Services, hold: Hold, choice: ReleaseChoice, project_id: int | None
+) -> list[str]:
+    """Return the warnings for a hold that still exists. Raises StoreError.
+
+    ``project_id`` is that of the hold's target; None = it holds everything.
+    """
+    if choice == "once":
+        return []
+    earlier = earlier_slots(hold, choice, is_manual=True)
+    release = Release(hold.created_us, services.clock.now_us(), choice, earlier=earlier)
+    jobs = await _freed_jobs(services.store, hold, project_id)
+    suspects = await services.offload.run(_suspects, jobs, release)
+    warnings = []
+    for job in suspects[:NAMED_MAX]:
+        releases = [*await services.store.list_releases(job.id), release]
+        if warning := await services.offload.run(_warning, job, releases):
+            warnings.append(warning)
+    if warnings and len(suspects) > NAMED_MAX:
+        warnings.append("more jobs may miss runs; see `everbell run list --state missed`")
+    return warnings
+
+
+async def _freed_jobs(store: Store, hold: Hold, project_id: int | None) -> list[Job]:
+    """Return jobs that only this hold pauses."""
+    if hold.scope == "job":
+        jobs = await store.get_jobs([hold.target_id])
+        if jobs and jobs[0].definition.on_each:
+            jobs, _ = await store.list_jobs(JobFilter(copy_of=hold.target_id), Page(CHECKED_MAX))
+    else:
+        project_ids = None if project_id is None else (project_id,)
+        where = JobFilter(project_ids=project_ids, enabled=True, order="next")
+        jobs, _ = await store.list_jobs(where, Page(CHECKED_MAX))
+    others = [other for other in await store.list_holds() if other.id != hold.id]
+    held = (job for job in jobs if hold.covers(job))
+    return [job for job in held if not any(other.covers(job) for other in others)]
+
+
+def _suspects(jobs: Sequence[Job], release: Release) -> list[Job]:
+    """Return a few jobs that miss slots, unless the releases of other holds decide those."""
+    if release.choice == "skip":  # saves computing the slots of the hold itself
+        jobs = [job for job in jobs if (job.next_slot_us or 0) < release.from_us]
+    return list(islice((job for job in jobs if _warning(job, [release])), NAMED_MAX + 1))
+
+
+def _warning(job: Job, releases: Sequence[Release]) -> str:
+    """Return which slots the last of these releases makes a job miss; "" = none."""
+    release = releases[-1]
+    schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+    if schedule is None or job.next_slot_us is None:
+        return ""
+    slots = schedule.slots_us(job.next_slot_us - 1, SLOTS_MAX, release.until_us)
+    missed: list[int] = []
+    for stretch in stretches(slots, releases):
+        if release.choice == "skip" and stretch.decider == "missed":
+            missed += stretch.slots
+        elif release.choice == "each" and stretch.fate.reason == "queue_full":
+            running = released_slots("each", stretch.slots, job.definition)
+            missed += stretch.slots[: -len(running)]
+    if not missed:
+        return ""
+    first = local_text(missed[0], ZoneInfo(schedule.tz))
+    at_least = "at least " if len(slots) == SLOTS_MAX else ""
+    runs = (
+        f"its run of {first}"
+        if len(missed) == 1
+        else f"{at_least}{len(missed):,} runs from {first} on"
+    )
+    return f"job `{job.name:.80}` misses {runs}, because {_cause(job, release)}"
+
+
+def _cause(job: Job, release: Release) -> str:
+    if release.choice == "skip":
+        return "`skip` also stops what was due before the hold"
+    if job.definition.overlap == "replace":
+        return "its newer runs replace older ones"
+    return "its queue has no room for more"
