@@ -296,6 +296,14 @@ def already_held(scope: str, target_id: int) -> ConflictError:
     )
 
 
+def plans_overlap(other_id: int) -> ConflictError:
+    """Return the error for two planned holds of one target at the same time."""
+    return ConflictError(
+        f"this time overlaps the planned hold {other_id}",
+        hint=f"choose another time, or cancel that plan with `everbell hold release {other_id}`",
+    )
+
+
 def job_name_taken(name: str) -> ConflictError:
     """Return the error for two jobs of a project with the same name."""
     message = f"the project already has a job named {name!r}"

@@ -54,6 +54,7 @@ from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.limits import LimitStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.output import OutputChunk, OutputStore
+from everbell.ports.planned_holds import PlannedHoldStore
 from everbell.ports.run_filter import RunFilter as RunFilter  # noqa: PLC0414
 from everbell.ports.secrets import SecretStore
 from everbell.ports.unfinished import UnfinishedStore
@@ -110,7 +111,7 @@ PAGE_BYTES = 2_097_152
 """Maximum length of the stored definitions in one page that requests read."""
 
 
-class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, Protocol):
+class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore, Protocol):
     """Projects, credentials, jobs and holds.
 
     - Names of projects are unique; names of jobs are unique within a project. Raises ConflictError.
@@ -253,9 +254,11 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, Protocol):
         *,
         lists_slots: bool = False,
         is_manual: bool = False,
+        plan_at_us: int | None = None,
     ) -> Hold:
         """End a hold; ``choice`` decides on its slots before ``now_us``. Raises NotFoundError.
 
+        ``plan_at_us``: if a plan of the same target includes this time, it becomes the next hold.
         ``is_manual``: a person releases it; see ``passed_slots.earlier_slots``.
         ``lists_slots``: queued slots of one-time jobs that this skips are listed as failed work.
         """

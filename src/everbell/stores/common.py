@@ -29,6 +29,7 @@ from everbell.stores import (
     links,
     needs,
     output,
+    planned_holds,
     projects,
     remembered,
     rewind,
@@ -132,6 +133,11 @@ class CommonStore(ABC):
     list_holds = _reads(holds.list_holds)
     list_releases = _reads(holds.list_releases)
     release = _writes(holds.release, affects_claims=True)
+    list_planned_holds = _reads(planned_holds.list_planned_holds, without_table=list)
+    add_planned_hold = _writes(planned_holds.add_planned_hold, affects_claims=True)
+    cancel_planned_hold = _writes(planned_holds.cancel_planned_hold, affects_claims=True)
+    start_planned_hold = _writes(planned_holds.start_planned_hold, affects_claims=True)
+    end_planned_hold = _writes(planned_holds.end_planned_hold, affects_claims=True)
     set_limit = _writes(limits.set_limit)
     delete_limit = _writes(limits.delete_limit)
     list_limits = _reads(limits.list_limits)

@@ -115,6 +115,7 @@ WITHOUT_RULE = {
     "fence": _FIXED_SIZE,
     "guard": "always empty",
     "holds": _BY_USERS,
+    "planned_holds": "a plan becomes a hold or a release when its time comes",
     "job_limits": _WITH_JOB,
     "job_versions": "the history of a job's edits, which is deleted with that job",
     "jobs": _BY_USERS,

@@ -21,7 +21,7 @@ from everbell.stores.finished import is_one_time
 from everbell.stores.locks import lock_definitions, stop_claims
 from everbell.stores.sql import Parameters, Sql
 
-_COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
+COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
 
 # A slot that was claimed ahead of a hold, and came due during it without starting. It is queued, so
 # the planner doesn't see it. The parameters are the hold's id, its beginning and its end.
@@ -37,7 +37,7 @@ _CAME_DUE_IN_HOLD = f"""
         -- The slot is within this hold, or within one that overlapped it.
         AND EXISTS (
             SELECT 1 FROM releases WHERE {conditions.COVERS} AND set_back_us IS NULL
-            AND until_us > $2 AND from_us < runs.slot_us
+            AND until_us > $2 AND from_us <= runs.slot_us
         )
     )
 """
@@ -46,20 +46,17 @@ _CAME_DUE_IN_HOLD = f"""
 async def add_hold(sql: Sql, hold: Hold) -> Hold:
     """See DefinitionStore.add_hold."""
     await lock_definitions(sql)
-    new_id = await sql.new_id("holds")
+    return await insert_hold(sql, hold, await sql.new_id("holds"))
+
+
+async def insert_hold(sql: Sql, hold: Hold, new_id: int | None) -> Hold:
+    """Store a hold, and stop the claims in its scope. The caller has locked the definitions."""
     try:
         [row] = await sql.returning(
-            f"INSERT INTO holds ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
-            f" RETURNING {_COLUMNS}",
+            f"INSERT INTO holds ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
+            f" RETURNING {COLUMNS}",
             new_id,
-            hold.scope,
-            hold.target_id,
-            hold.reason,
-            hold.who,
-            hold.created_us,
-            hold.until_us,
-            hold.then,
-            hold.pause_retries,
+            *hold_values(hold),
         )
     except sql.duplicate_key as error:
         raise already_held(hold.scope, hold.target_id) from error
@@ -67,12 +64,12 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
         await stop_claims(sql)
     else:
         await _count_holds(sql, hold)
-    return _hold(row)
+    return hold_of(row)
 
 
 async def list_holds(sql: Sql) -> list[Hold]:
     """See DefinitionStore.list_holds."""
-    return [_hold(row) for row in await sql.rows(f"SELECT {_COLUMNS} FROM holds ORDER BY id")]
+    return [hold_of(row) for row in await sql.rows(f"SELECT {COLUMNS} FROM holds ORDER BY id")]
 
 
 async def list_releases(sql: Sql, job_id: int) -> list[Release]:
@@ -93,14 +90,38 @@ async def release(
     *,
     lists_slots: bool = False,
     is_manual: bool = False,
+    plan_at_us: int | None = None,
 ) -> Hold:
     """See DefinitionStore.release."""
     await lock_definitions(sql)
-    deleted = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {_COLUMNS}", hold_id)
+    deleted = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {COLUMNS}", hold_id)
     if not deleted:
         raise no_such("hold", hold_id)
-    hold = _hold(deleted[0])
+    hold = hold_of(deleted[0])
     await _count_holds(sql, hold)
+    if plan_at_us is not None:
+        await _continue_with_plan(sql, hold, plan_at_us)
+    await insert_release(sql, hold, choice, now_us, lists_slots=lists_slots, is_manual=is_manual)
+    return hold
+
+
+async def _continue_with_plan(sql: Sql, released: Hold, at_us: int) -> None:
+    """Start the plan that has waited for a hold, so that no run is claimed between the two."""
+    query = f"""
+        SELECT {COLUMNS} FROM planned_holds
+        WHERE scope = $1 AND target_id = $2 AND created_us <= $3 AND until_us > $3
+    """
+    row = await sql.row(query, released.scope, released.target_id, at_us)
+    if row is not None:
+        plan = hold_of(row)
+        await sql.execute("DELETE FROM planned_holds WHERE id = $1", plan.id)
+        await insert_hold(sql, plan, plan.id)
+
+
+async def insert_release(
+    sql: Sql, hold: Hold, choice: ReleaseChoice, now_us: int, *, lists_slots: bool, is_manual: bool
+) -> None:
+    """Store the release of a hold that is gone, and apply its choice to queued slots."""
     await sql.execute(
         "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice, earlier)"
         " VALUES ($1, $2, $3, $4, $5, $6, $7)",
@@ -114,7 +135,6 @@ async def release(
     )
     if choice == "skip":
         await _skip_queued_slots(sql, hold, now_us, lists_slots=lists_slots)
-    return hold
 
 
 async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int, *, lists_slots: bool) -> None:
@@ -151,8 +171,23 @@ async def _count_holds(sql: Sql, hold: Hold) -> None:
     await sql.execute(update, *parameters.values)
 
 
-def _hold(row: Any) -> Hold:
-    values = rows.named(_COLUMNS, row)
+def hold_values(hold: Hold) -> list[Any]:
+    """Return the values of ``COLUMNS``, without the id."""
+    return [
+        hold.scope,
+        hold.target_id,
+        hold.reason,
+        hold.who,
+        hold.created_us,
+        hold.until_us,
+        hold.then,
+        hold.pause_retries,
+    ]
+
+
+def hold_of(row: Any) -> Hold:
+    """Return the hold or plan in a row of ``COLUMNS``."""
+    values = rows.named(COLUMNS, row)
     values["pause_retries"] = bool(values["pause_retries"])
     values["then"] = values.pop("choice")  # THEN is a reserved word in SQL
     return Hold(**values)

@@ -94,7 +94,9 @@ async def delete_project(sql: Sql, project_id: int, expected_us: int | None = No
     delete = "DELETE FROM projects WHERE id = $1 AND updated_us = coalesce($2, updated_us)"
     if not await sql.change(delete, project_id, expected_us):
         raise await _why_unchanged(sql, project_id)
-    await sql.execute("DELETE FROM holds WHERE scope = 'project' AND target_id = $1", project_id)
+    for table in ("holds", "planned_holds"):
+        delete = f"DELETE FROM {table} WHERE scope = 'project' AND target_id = $1"
+        await sql.execute(delete, project_id)
     await sql.execute("UPDATE credentials SET archived = true WHERE project_id = $1", project_id)
 
 

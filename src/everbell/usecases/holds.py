@@ -63,7 +63,7 @@ async def add(  # noqa: PLR0913 - all but the first three are optional
     if end is not None and not now_us < end.until_us <= now_us + LATEST_US:
         message = "is in the past" if end.until_us <= now_us else "is more than ten years ahead"
         raise ValidationError.of(FieldProblem("/until", message))
-    target_id = await _target(services, actor, scope, target, project)
+    target_id = await find_target_id(services, actor, scope, target, project)
     hold = Hold(
         id=0,
         scope=scope,
@@ -76,12 +76,12 @@ async def add(  # noqa: PLR0913 - all but the first three are optional
         pause_retries=pause_retries,
     )
     store = audited_store(
-        services, actor, "hold.create", project_id=await _project_of(services, hold)
+        services, actor, "hold.create", project_id=await project_of(services, hold)
     )
     stored = await store.add_hold(hold)
     touched = (target_id,) if scope == "job" else ()
     services.hints.changed(Change(jobs=touched, pauses_retries=stored.pause_retries))
-    await _keep_name(services, stored)
+    await keep_target_name(services, stored)
     return stored
 
 
@@ -140,13 +140,14 @@ def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
 def can_release(actor: Actor, hold: Hold) -> bool:
     """Return whether the actor may release a hold that it sees."""
     try:
-        _require_release(actor, hold)
+        require_release(actor, hold)
     except ForbiddenError:
         return False
     return True
 
 
-def _require_release(actor: Actor, hold: Hold) -> None:
+def require_release(actor: Actor, hold: Hold) -> None:
+    """Raise ForbiddenError unless the actor may end a hold or a plan that it sees."""
     actor.require("write")
     if hold.scope == "all":
         _require_all(actor, "release a hold of all projects")
@@ -154,7 +155,7 @@ def _require_release(actor: Actor, hold: Hold) -> None:
 
 async def _visible(services: Services, actor: Actor) -> list[Hold]:
     holds = await services.store.list_holds()
-    return [hold for hold in holds if await _sees(services, actor, hold)]
+    return [hold for hold in holds if await is_visible(services, actor, hold)]
 
 
 async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
@@ -164,18 +165,20 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     if hold_id not in holds:
         raise missing("hold", hold_id)
     hold = holds[hold_id]
-    _require_release(actor, hold)
-    project_id = await _project_of(services, hold)
+    require_release(actor, hold)
+    project_id = await project_of(services, hold)
     store = audited_store(services, actor, f"hold.release.{choice}", hold, project_id=project_id)
     lists_slots = await may_list_slots(services.store, services.clock.now_us())
     # Before the release, because nodes decide the slots at once.
     warnings = await release_warnings(services, hold, choice, project_id)
     now_us = services.clock.now_us()
-    released = await store.release(hold_id, choice, now_us, lists_slots=lists_slots, is_manual=True)
+    released = await store.release(
+        hold_id, choice, now_us, lists_slots=lists_slots, is_manual=True, plan_at_us=now_us
+    )
     for warning in warnings:
         services.warn(warning)
     services.hints.changed(Change(jobs=(released.target_id,) if released.scope == "job" else ()))
-    await _keep_name(services, released)  # an older release may have created it
+    await keep_target_name(services, released)  # an older release may have created it
     return released
 
 
@@ -184,13 +187,14 @@ def _require_all(actor: Actor, operation: str) -> None:
     actor.require("admin")
 
 
-async def _target(
+async def find_target_id(
     services: Services,
     actor: Actor,
     scope: HoldScope,
     target: int | str | None,
     project: int | str | None,
 ) -> int:
+    """Return the id of what the actor wants to hold, after checking its rights."""
     if scope == "all":
         _require_all(actor, "hold all projects")
         for pointer, value in (("/target", target), ("/project", project)):
@@ -206,7 +210,7 @@ async def _target(
     return (await jobs.find(services, actor, target, project)).id
 
 
-async def _keep_name(services: Services, hold: Hold) -> None:
+async def keep_target_name(services: Services, hold: Hold) -> None:
     """Record what a hold stops, for the audit log."""
     with suppress(NotFoundError, StoreError):
         name = "everything"
@@ -217,14 +221,16 @@ async def _keep_name(services: Services, hold: Hold) -> None:
         await keep_name(services, "hold", hold.id, name)
 
 
-async def _project_of(services: Services, hold: Hold) -> int | None:
+async def project_of(services: Services, hold: Hold) -> int | None:
+    """Return the id of the project that a hold belongs to; None for a global hold."""
     if hold.scope == "job":
         held_jobs = await services.store.get_jobs([hold.target_id])
         return held_jobs[0].project_id if held_jobs else None
     return hold.target_id if hold.scope == "project" else None
 
 
-async def _sees(services: Services, actor: Actor, hold: Hold) -> bool:
+async def is_visible(services: Services, actor: Actor, hold: Hold) -> bool:
+    """Return whether a hold affects a project of the actor."""
     if actor.project_id is None or hold.scope == "all":
         return True
     if hold.scope == "project":

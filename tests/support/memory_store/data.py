@@ -42,6 +42,7 @@ class Data:
         self.jobs: dict[int, Job] = {}
         self.versions: dict[int, list[JobVersion]] = {}
         self.holds: dict[int, Hold] = {}
+        self.planned_holds: dict[int, Hold] = {}
         self.releases: list[tuple[Hold, Release]] = []
         self.runs: dict[int, dict[RunKey, Run]] = {}
         # Unfinished runs, because finding due runs must not search the history.

@@ -36,13 +36,14 @@ from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
 from support.memory_store.deleted_jobs import MemoryDeletedJobs
-from support.memory_store.failures import is_made_good, list_failure
+from support.memory_store.failures import is_made_good
 from support.memory_store.limits import MemoryLimits
+from support.memory_store.planned_holds import MemoryPlannedHolds
 from support.memory_store.secrets import MemorySecrets
 from support.memory_store.waiting import keep_active_runs
 
 
-class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
+class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPlannedHolds):
     """Implements DefinitionStore."""
 
     _entry: AuditEntry | None = None
@@ -397,7 +398,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
 
     async def list_holds(self) -> list[Hold]:
         """See DefinitionStore."""
-        return list(self._data.holds.values())
+        return sorted(self._data.holds.values(), key=lambda hold: hold.id)
 
     @noted
     async def release(
@@ -408,6 +409,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
         *,
         lists_slots: bool = False,
         is_manual: bool = False,
+        plan_at_us: int | None = None,
     ) -> Hold:
         """See DefinitionStore."""
         data = self._data
@@ -416,10 +418,9 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs):
             raise no_such("hold", hold_id)
         earlier = earlier_slots(hold, choice, is_manual=is_manual)
         release = Release(from_us=hold.created_us, until_us=now_us, choice=choice, earlier=earlier)
-        data.releases.append((hold, release))
-        for key in data.skip_held(hold, now_us) if choice == "skip" else ():
-            if lists_slots and data.jobs[key.job_id].definition.is_one_time:
-                list_failure(data, key, "yes", renews=False)
+        if plan_at_us is not None:
+            self._continue_with_plan(hold, plan_at_us)
+        self._add_release(hold, release, lists_slots=lists_slots)
         return hold
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:
@@ -453,9 +454,10 @@ def _check_unchanged(project: Project, expected_us: int | None) -> None:
 
 
 def _drop_holds(data: Data, scope: str, target_id: int) -> None:
-    for hold in list(data.holds.values()):
-        if (hold.scope, hold.target_id) == (scope, target_id):
-            del data.holds[hold.id]
+    for holds in (data.holds, data.planned_holds):
+        for hold in list(holds.values()):
+            if (hold.scope, hold.target_id) == (scope, target_id):
+                del holds[hold.id]
 
 
 def _matches(job: Job, where: JobFilter) -> bool:

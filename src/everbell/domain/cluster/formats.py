@@ -129,6 +129,8 @@ class Since:
     """They store ``the first and last weekday`` with the noun after each ordinal."""
     LOST_MACHINES: Final = 7
     """They report the machines that the cluster has lost."""
+    PLANNED_HOLDS: Final = 7
+    """They start no runs in the window of a planned hold."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))

@@ -143,6 +143,7 @@ PARTS = (
     _part("earlier_actions", "job_id, version"),
     _part("deleted_jobs", "job_id"),
     _part("holds", "id"),
+    _part("planned_holds", "id"),
     _part("releases", "id"),
     _part("limits", "project_id, name"),
     _part("job_limits", "project_id, name, job_id"),

@@ -1,0 +1,88 @@
+"""The shared operations (``stores.sql``) on holds that start later."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import no_such, plans_overlap
+from everbell.domain.records import Hold
+from everbell.stores.holds import COLUMNS, hold_of, hold_values, insert_hold, insert_release
+from everbell.stores.locks import lock_definitions
+from everbell.stores.sql import Sql
+
+_DELETE = "DELETE FROM planned_holds WHERE id = $1"
+
+
+async def add_planned_hold(sql: Sql, plan: Hold) -> Hold:
+    """See PlannedHoldStore.add_planned_hold."""
+    await lock_definitions(sql)
+    query = """
+        SELECT min(id) FROM planned_holds
+        WHERE scope = $1 AND target_id = $2 AND until_us > $3 AND created_us < $4
+    """
+    other_id = await sql.value(query, plan.scope, plan.target_id, plan.created_us, plan.until_us)
+    if other_id is not None:
+        raise plans_overlap(other_id)
+    plan_id = await _new_hold_id(sql)
+    insert = f"INSERT INTO planned_holds ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
+    await sql.execute(insert, plan_id, *hold_values(plan))
+    return replace(plan, id=plan_id)
+
+
+async def _new_hold_id(sql: Sql) -> int:
+    new_id = await sql.new_id("holds")
+    if new_id is not None:
+        return new_id
+    # SQLite advances a sequence when it inserts a row. No other transaction sees this row.
+    [row] = await sql.returning(
+        "INSERT INTO holds (scope, target_id, reason, who, created_us)"
+        " VALUES ('', 0, '', '', 0) RETURNING id"
+    )
+    await sql.execute("DELETE FROM holds WHERE scope = ''")
+    return int(row[0])
+
+
+async def list_planned_holds(sql: Sql) -> list[Hold]:
+    """See PlannedHoldStore.list_planned_holds."""
+    query = f"SELECT {COLUMNS} FROM planned_holds ORDER BY created_us, id"
+    return [hold_of(row) for row in await sql.rows(query)]
+
+
+async def cancel_planned_hold(sql: Sql, plan_id: int) -> Hold:
+    """See PlannedHoldStore.cancel_planned_hold."""
+    plan = await _locked_plan(sql, plan_id)
+    await sql.execute(_DELETE, plan_id)
+    return plan
+
+
+async def start_planned_hold(sql: Sql, plan_id: int) -> Hold:
+    """See PlannedHoldStore.start_planned_hold."""
+    plan = await _locked_plan(sql, plan_id)
+    query = "SELECT id FROM holds WHERE scope = $1 AND target_id = $2"
+    other_id = await sql.value(query, plan.scope, plan.target_id)
+    if other_id is None:
+        await sql.execute(_DELETE, plan_id)
+        await insert_hold(sql, plan, plan_id)
+    elif plan.pause_retries:
+        update = "UPDATE holds SET pause_retries = true WHERE id = $1 AND NOT pause_retries"
+        await sql.execute(update, other_id)
+    return plan
+
+
+async def end_planned_hold(sql: Sql, plan_id: int, *, lists_slots: bool = False) -> Hold:
+    """See PlannedHoldStore.end_planned_hold."""
+    plan = await _locked_plan(sql, plan_id)
+    assert plan.until_us is not None
+    await sql.execute(_DELETE, plan_id)
+    await insert_release(
+        sql, plan, plan.then, plan.until_us, lists_slots=lists_slots, is_manual=False
+    )
+    return plan
+
+
+async def _locked_plan(sql: Sql, plan_id: int) -> Hold:
+    await lock_definitions(sql)
+    row = await sql.row(f"SELECT {COLUMNS} FROM planned_holds WHERE id = $1", plan_id)
+    if row is None:
+        raise no_such("hold", plan_id)
+    return hold_of(row)

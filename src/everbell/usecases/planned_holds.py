@@ -1,0 +1,86 @@
+"""Holds that start later. A *plan* is a ``Hold`` whose ``created_us`` is its start."""
+
+from __future__ import annotations
+
+from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.records import Hold
+from everbell.ports.observer import Change
+from everbell.usecases import holds
+from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services, missing
+
+
+async def add(  # noqa: PLR0913 - those of a hold, and the start
+    services: Services,
+    actor: Actor,
+    scope: holds.HoldScope,
+    target: int | str | None = None,
+    *,
+    project: int | str | None = None,
+    reason: str = "",
+    from_us: int,
+    end: holds.End | None,
+    pause_retries: bool = False,
+) -> Hold:
+    """Plan to hold everything, a project or a job from ``from_us`` until ``end``.
+
+    Raises ForbiddenError, ValidationError, NotFoundError, and ConflictError if another plan of
+    this target overlaps, or an older node is alive.
+    """
+    actor.require("write")
+    if end is None:
+        hint = "a planned hold needs an end"
+        raise ValidationError.of(FieldProblem("/until", "is missing", hint=hint))
+    _check_window(from_us, end.until_us, services.clock.now_us())
+    plan = Hold(
+        id=0,
+        scope=scope,
+        target_id=await holds.find_target_id(services, actor, scope, target, project),
+        reason=reason,
+        who=actor.name,
+        created_us=from_us,
+        until_us=end.until_us,
+        then=end.then,
+        pause_retries=pause_retries,
+    )
+    await require_format(services, actor, "a planned hold", Since.PLANNED_HOLDS)
+    project_id = await holds.project_of(services, plan)
+    store = audited_store(services, actor, "hold.plan", project_id=project_id)
+    stored = await store.add_planned_hold(plan)
+    services.hints.changed(Change())
+    await holds.keep_target_name(services, stored)
+    return stored
+
+
+def _check_window(from_us: int, until_us: int, now_us: int) -> None:
+    if from_us <= now_us:
+        hint = "leave it out to start the hold now"
+        raise ValidationError.of(FieldProblem("/from", "is in the past", hint=hint))
+    if until_us <= from_us:
+        raise ValidationError.of(FieldProblem("/until", "must be after the start of the hold"))
+    if until_us > now_us + holds.LATEST_US:
+        raise ValidationError.of(FieldProblem("/until", "is more than ten years ahead"))
+
+
+async def list_all(services: Services, actor: Actor) -> list[Hold]:
+    """Return the plans that affect projects of the actor, in the order of their starts."""
+    actor.require("read")
+    plans = await services.store.list_planned_holds()
+    return [plan for plan in plans if await holds.is_visible(services, actor, plan)]
+
+
+async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
+    """Delete a plan. Raises ForbiddenError, and NotFoundError, also if it has become a hold."""
+    actor.require("write")
+    plans = {plan.id: plan for plan in await services.store.list_planned_holds()}
+    plan = plans.get(plan_id)
+    if plan is None or not await holds.is_visible(services, actor, plan):
+        raise missing("hold", plan_id)
+    holds.require_release(actor, plan)
+    project_id = await holds.project_of(services, plan)
+    store = audited_store(services, actor, "hold.cancel", plan, project_id=project_id)
+    cancelled = await store.cancel_planned_hold(plan_id)
+    services.hints.changed(Change())
+    return cancelled
