@@ -118,6 +118,9 @@ class FakeStore:
     async def remember_many(self, entries):
         return [await self.remember(*entry) for entry in entries]
 
+    async def list_planned_holds(self) -> list[Hold]:
+        return []
+
     async def list_holds(self) -> list[Hold]:
         return []
 
@@ -282,6 +285,9 @@ class Bench:
         return
 
     def on_released(self) -> None:
+        return
+
+    def on_plans_changed(self) -> None:
         return
 
     def on_unverified(self) -> None:

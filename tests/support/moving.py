@@ -62,6 +62,9 @@ async def fill(path: Path) -> None:
     await store.drain("n2", "works on the disk", NOW)
     await ledger(store, plain, held, limited)
     await store.add_hold(making.hold("job", held.id))
+    start_us = 2 * making.NOW  # no node of a test reaches it
+    plan = replace(making.hold(), created_us=start_us, until_us=start_us + 1, pause_retries=True)
+    await store.add_planned_hold(plan)
     await store.close()
 
 
@@ -138,6 +141,7 @@ async def store_contents(store: Store) -> dict[str, object]:
         "earlier": [await store.earlier_actions(job.id) for job in jobs],
         "versions": [await store.job_versions(job.id) for job in jobs],
         "holds": await store.list_holds(),
+        "planned_holds": await store.list_planned_holds(),
         "limits": await store.list_limits(None),
         "runs": runs,
         "last": await store.last_runs([job.id for job in jobs]),

@@ -4,9 +4,9 @@ The database has a *change counter* that moves when, for example, a job is chang
 cancelled. This service polls it. After each change, it *verifies* the node's claims, so that runs
 of deleted or held jobs don't start. The node starts runs only while the last poll is *fresh*.
 
-Two other parts of the node depend on this counter instead of polling it themselves: the service for
-lingering work (``lingering.py``), and the catalog's salts, which select the secrets that sign
-callbacks.
+Other parts of the node depend on this counter instead of polling it themselves: the service for
+lingering work (``lingering.py``), the planned holds, and the catalog's salts, which select the
+secrets that sign callbacks.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from everbell.engine.catalog import Catalog
 from everbell.engine.claims import Claims
 from everbell.engine.inflight import InFlight
 from everbell.engine.lingering import LingeringWork
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore
@@ -52,6 +53,7 @@ class ChangeWatcher(Service):
         claims: Claims,
         inflight: InFlight,
         lingering: LingeringWork,
+        planned_holds: PlannedHolds,
         wake_loop: Callable[[], None],
         start_ready: Callable[[], None],
         has_wakeups: bool,
@@ -62,6 +64,7 @@ class ChangeWatcher(Service):
         self._claims = claims
         self._inflight = inflight
         self._lingering = lingering
+        self._planned_holds = planned_holds
         self._wake_loop = wake_loop
         self._start_ready = start_ready
         self._has_wakeups = has_wakeups
@@ -117,6 +120,8 @@ class ChangeWatcher(Service):
         if counter != self.counter:  # also at the first poll
             # A project may have replaced its signing secret.
             await self._catalog.read_salts()
+            await self._planned_holds.read()
+        self._planned_holds.confirm(polled.monotonic_us / US)
         self.counter = counter
         if self._is_distrusted:
             # ``distrust`` was called while this poll waited for the database, so no verification

@@ -103,6 +103,10 @@ class RunEvents(Protocol):
         """Start runs that are free to claim now, on this node or another one."""
         ...
 
+    def on_plans_changed(self) -> None:
+        """A planned hold was added, cancelled, started or ended."""
+        ...
+
     def on_unverified(self) -> None:
         """Poll for changes now: due runs wait for it."""
         ...

@@ -1,4 +1,4 @@
-"""Releases holds when they expire. Every node tries; the database lets only one succeed.
+"""Starts planned holds, and releases expired ones. Every node tries, and only one succeeds.
 
 A *hold* pauses the new runs of a job, a project or all jobs. Its ``then`` says what happens to the
 slots that passed during it. The *change counter* is a number in the database that a new hold
@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 
 from everbell.core.runs import may_list_slots
-from everbell.domain.audit import AuditEntry, digest
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US
 from everbell.domain.records import Hold
 from everbell.engine.node_clock import NodeClock
+from everbell.engine.planned_holds import PlannedHolds, audit_entry, end_us
 from everbell.engine.service import Service
 from everbell.ports.store import Store
 
@@ -41,20 +42,45 @@ class HoldEnds(Service):
         store: Store,
         on_released: Callable[[], None],
         changes: Callable[[], int | None],
+        *,
+        planned_holds: PlannedHolds,
     ) -> None:
         super().__init__(clock)
         self._store = store
         self._on_released = on_released
         self._changes = changes
+        self._planned_holds = planned_holds
         # If the last read found no hold with an end: the change counter at that time. While the
         # counter stays the same, there is nothing to read until ``_read_again_s``.
         self._counter_without_ends: int | None = None
         self._read_again_s = 0.0
 
     async def step(self) -> float:
-        """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
+        """Start and end holds; return the seconds until the next is due, or ``period_s``."""
         if not self.clock.agrees_with_database():
             return self.period_s
+        if self._planned_holds.plans:
+            await self._end_passed_plans()
+            await self._planned_holds.start_due()
+        pause_s = await self._release_expired()
+        now_us = self.clock.now_us()
+        next_us = self._planned_holds.next_change_us()
+        if next_us is not None and next_us > now_us:
+            return min(pause_s, (next_us - now_us) / US)
+        return pause_s
+
+    async def _end_passed_plans(self) -> None:
+        """Release the plans that never became holds: no node ran, or their target was held."""
+        now_us = self.clock.certain_us()
+        passed = [plan for plan in self._planned_holds.plans if end_us(plan) <= now_us]
+        for plan in passed:
+            entry = await audit_entry(self._store, plan, f"hold.end.{plan.then}", now_us)
+            lists_slots = await may_list_slots(self._store, now_us)
+            with suppress(NotFoundError):  # it was started, ended or cancelled meanwhile
+                await self._store.audited(entry).end_planned_hold(plan.id, lists_slots=lists_slots)
+
+    async def _release_expired(self) -> float:
+        """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
         counter = self._changes()
         now_s = self.clock.monotonic()
         is_unchanged = counter is not None and counter == self._counter_without_ends
@@ -65,9 +91,9 @@ class HoldEnds(Service):
         self._read_again_s = now_s + UNCHANGED_S
 
         # In the order of their ends, because the last release decides about the missed slots.
-        timed_holds.sort(key=_end_us)
+        timed_holds.sort(key=end_us)
         now_us = self.clock.certain_us()
-        expired = [hold for hold in timed_holds if _end_us(hold) <= now_us]
+        expired = [hold for hold in timed_holds if end_us(hold) <= now_us]
         for hold in expired:
             await self._release(hold, now_us)
         if expired:
@@ -75,36 +101,22 @@ class HoldEnds(Service):
         remaining = timed_holds[len(expired) :]
         if not remaining:
             return self.period_s
-        return min(self.period_s, (_end_us(remaining[0]) - now_us) / US)
+        return min(self.period_s, (end_us(remaining[0]) - now_us) / US)
 
     async def _release(self, hold: Hold, now_us: int) -> None:
-        entry = AuditEntry(
-            at_us=now_us,
-            who="everbell",
-            what=f"hold.end.{hold.then}",
-            kind="hold",
-            before=digest(hold),
-            project_id=await self._project_of(hold),
-        )
+        entry = await audit_entry(self._store, hold, f"hold.end.{hold.then}", now_us)
         try:
             # Whether skipped slots of one-time jobs are listed as failed work.
             lists_slots = await may_list_slots(self._store, now_us)
             # The hold applies to slots up to its end; the misfire policy to later ones.
             await self._store.audited(entry).release(
-                hold.id, hold.then, hold.until_us or now_us, lists_slots=lists_slots
+                hold.id,
+                hold.then,
+                hold.until_us or now_us,
+                lists_slots=lists_slots,
+                plan_at_us=self.clock.now_us(),
             )
         except NotFoundError:
             # Another node or a user has released it.
             return
         log.info("released the hold on %s %d: it has expired", hold.scope, hold.target_id)
-
-    async def _project_of(self, hold: Hold) -> int | None:
-        if hold.scope == "project":
-            return hold.target_id
-        jobs = await self._store.get_jobs([hold.target_id]) if hold.scope == "job" else []
-        return jobs[0].project_id if jobs else None
-
-
-def _end_us(hold: Hold) -> int:
-    assert hold.until_us is not None
-    return hold.until_us

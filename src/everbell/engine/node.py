@@ -134,6 +134,7 @@ class NodeEngine:
             claims=parts.claims,
             inflight=parts.inflight,
             lingering=parts.lingering,
+            planned_holds=parts.planned_holds,
             wake_loop=self.run_loop.wake,
             start_ready=self.run_loop.start_ready,
             has_wakeups=bool(transports.wakeups),
@@ -207,6 +208,7 @@ class NodeEngine:
             sessions=self.agents,
             catalog=parts.catalog,
             results=results,
+            planned_holds=parts.planned_holds,
         )
         self.clock_correction = ClockCorrection(
             clock,
@@ -229,7 +231,13 @@ class NodeEngine:
             period_s=max(settings.node.lease / 3, 0.2),
             observer=dependencies.observer,
         )
-        self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
+        self.holds = HoldEnds(
+            clock,
+            store,
+            self.on_released,
+            lambda: self.watcher.counter,
+            planned_holds=parts.planned_holds,
+        )
         self.retention = Retention(
             clock,
             store,
@@ -268,6 +276,7 @@ class NodeEngine:
             claims=self.parts.claims,
             node_id=lambda: self.node_id,
             next_due_us=self.run_loop.next_due_us,
+            planned_holds=self.parts.planned_holds,
             is_working=is_working,
             polling=polling,
         )
@@ -502,6 +511,12 @@ class NodeEngine:
         self.on_queued()
         self.run_loop.poll_now()
         self.notifier.notify()
+
+    def on_plans_changed(self) -> None:
+        """The planned holds have changed: wake the services that wait for their times."""
+        self.rest.interrupt()
+        self.holds.wake()
+        self.run_loop.wake()
 
     def on_unverified(self) -> None:
         """Due runs may have been cancelled or held since the last poll: poll for changes now."""

@@ -14,6 +14,7 @@ from everbell.domain.records import LIVING, Node
 from everbell.domain.run import ACTIVE
 from everbell.engine.claims import Claims
 from everbell.engine.node_clock import NodeClock
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.engine.service import Service, Wakeup
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.wakeups import Writes
@@ -40,7 +41,7 @@ class Rest(Service):
     name = "rest"
     clock: NodeClock
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
         self,
         clock: NodeClock,
         store: Store,
@@ -49,6 +50,7 @@ class Rest(Service):
         claims: Claims,
         node_id: Callable[[], str],
         next_due_us: Callable[[int], Awaitable[int | None]],
+        planned_holds: PlannedHolds,
         is_working: Callable[[], bool],
         polling: Sequence[Service],
     ) -> None:
@@ -58,6 +60,7 @@ class Rest(Service):
         self._claims = claims
         self._node_id = node_id
         self._next_due_us = next_due_us
+        self._planned_holds = planned_holds
         self._is_working = is_working
         self._polling = polling
         self._is_alone = False
@@ -137,7 +140,7 @@ class Rest(Service):
         return self._is_alone and clocks_agree and has_no_runs and self._is_working()
 
     async def _next_work_us(self) -> int:
-        """Return when the next run is due or a hold ends; 0 = something needs polls now."""
+        """Return when the next run is due, or a hold starts or ends; 0 = polls are needed now."""
         store = self._store
         now_us = self.clock.now_us()
         due_us = await self._next_due_us(now_us + LONGEST_US)
@@ -151,4 +154,7 @@ class Rest(Service):
         times_us = [hold.until_us for hold in await store.list_holds() if hold.until_us is not None]
         if due_us is not None:
             times_us.append(due_us)
+        plan_us = self._planned_holds.next_change_us()
+        if plan_us is not None:
+            times_us.append(plan_us)
         return min([now_us + LONGEST_US, *times_us])

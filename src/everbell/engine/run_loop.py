@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto
 from functools import partial
 
@@ -38,6 +38,7 @@ from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import pause_s
 from everbell.domain.ledger.planner import Plan
 from everbell.domain.pipelines.needs import NEEDS
+from everbell.domain.records import Hold
 from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.due_jobs import DueJobReader
@@ -139,6 +140,7 @@ class RunLoop(Service):
         self._lingering = parts.lingering
         self._loads = parts.loads
         self._needs = parts.needs
+        self._planned_holds = parts.planned_holds
         self._preloader = parts.preloader
         self._successors = parts.successors
 
@@ -226,6 +228,7 @@ class RunLoop(Service):
             seconds = await self._pause(NO_PROGRESS)  # which also chooses the mode again
             if self._mode is Mode.IDLE:
                 return seconds
+        await self._planned_holds.start_due()
         if not self._is_worker:
             return await self._scheduler_pass(node_id)
         if self._mode is Mode.STARTING:
@@ -235,6 +238,7 @@ class RunLoop(Service):
     async def _overloaded_pass(self, node_id: str) -> float:
         """Claim only alerts, so that an overloaded node can still report its problem."""
         self._events.on_active()  # the reporter stores which load is too high
+        await self._planned_holds.start_due()
         async with self._deciding:
             alerts = await self._queued.take_alerts(node_id, self.clock.now_us())
             self._accept(node_id, alerts)
@@ -286,6 +290,8 @@ class RunLoop(Service):
         if not self._is_scheduler:
             return NO_PROGRESS
         async with self._deciding:
+            # If a planned hold ends during the reads below, the jobs may lack its release.
+            earlier_plans = self._planned_holds.plans
             due = await self._read_due_jobs()
             if not due:
                 return NO_PROGRESS
@@ -295,7 +301,7 @@ class RunLoop(Service):
             due = await with_held_catch_ups(self._store, self._catalog, due, self.clock.now_us())
             if self._mode is Mode.STARTING:
                 due = await with_stranded_runs(self._store, due, self.clock.now_us())
-            plans = self._plan_jobs(due, free)
+            plans = self._plan_jobs(due, free, {*earlier_plans, *self._planned_holds.plans})
             waits_us = [
                 job_plan.wait_until_us
                 for _, job_plan in plans
@@ -325,10 +331,14 @@ class RunLoop(Service):
 
     # 2. Plan ---------------------------------------------------------------------------------
 
-    def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
+    def _plan_jobs(
+        self, due: list[DueJob], free: int, planned_holds: Collection[Hold]
+    ) -> list[tuple[DueJob, Plan]]:
         now_us = self.clock.now_us()
         self._claims.lost.on_planned(now_us)
-        return self._planner.plan_jobs(due, now_us, free=free, claims_ahead=self._claims_ahead())
+        return self._planner.plan_jobs(
+            due, now_us, free=free, claims_ahead=self._claims_ahead(), planned_holds=planned_holds
+        )
 
     # 3. Claim --------------------------------------------------------------------------------
 
@@ -396,7 +406,11 @@ class RunLoop(Service):
             return True  # its decision wasn't stored, or its job was deleted
         if slot.state not in UNFINISHED:
             return True
-        return await self._claims.cancel_older_runs(key.job_id, REPLACED_MAX, until_us)
+        job, _ = await self._catalog.read(slot)
+        if job is None:
+            return True
+        keep = max(job.definition.max_running, 1)
+        return await self._claims.cancel_older_runs(key.job_id, REPLACED_MAX, until_us, keep=keep)
 
     def _announce_queued(self, queued: list[RunKey]) -> None:
         """Wake the agents and nodes that may take the slots which this node has queued."""
@@ -418,6 +432,7 @@ class RunLoop(Service):
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
         """Claim queued runs that another node offered."""
+        await self._planned_holds.start_due()
         async with self._claims.claiming:
             node_id = self._events.node_id
             try:
@@ -514,12 +529,13 @@ class RunLoop(Service):
             is_foreign = run.key.job_id in self._catalog.foreign
             must_wait = job is not None and await self._attempts.must_wait(run, job)
             may_continue = await self._attempts.may_continue(attempt)
+            is_held = job is not None and self._planned_holds.holds_back(run, job)
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif must_wait or is_foreign or not is_readable(job):
+            elif must_wait or is_held or is_foreign or not is_readable(job):
                 self._inflight.give_up([run])  # for later, or for another node
                 self._events.on_unverified()
                 return

@@ -22,6 +22,7 @@ from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
 from everbell.engine.needs import WaitingRuns
 from everbell.engine.peer_notifier import PeerNotifier
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.engine.preloader import Preloader
 from everbell.engine.quarantine import Quarantine
 from everbell.engine.successors import Successors
@@ -55,6 +56,7 @@ class RunParts:
         # Jobs.
         self.earlier_jobs = EarlierJobs(store)
         self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
+        self.planned_holds = PlannedHolds(clock, store, events.on_plans_changed)
         self.preloader = Preloader(clock, store, self.catalog)
         self.decided = DecidedJobs(settings.node.roles, labels, wake_loop)
         self.quarantine = Quarantine(

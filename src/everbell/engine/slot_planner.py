@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from collections.abc import Collection
 
 from msgspec.structs import replace
 
@@ -20,6 +21,7 @@ from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.pauses import BLOCKED_S
 from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
 from everbell.domain.machines.machines import matches
+from everbell.domain.records import Hold
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.catalog import Catalog, Entry
 from everbell.engine.decided_jobs import DecidedJobs
@@ -65,14 +67,23 @@ class SlotPlanner:
         self._without_ranges.add(job_id)
 
     def plan_jobs(
-        self, due: list[DueJob], now_us: int, *, free: int, claims_ahead: bool
+        self,
+        due: list[DueJob],
+        now_us: int,
+        *,
+        free: int,
+        claims_ahead: bool,
+        planned_holds: Collection[Hold],
     ) -> list[tuple[DueJob, Plan]]:
         """Return the first jobs, or all of them, each with its plan.
 
         After ``free`` slots were claimed, those of further jobs are queued. With ``claims_ahead``,
-        slots are decided shortly before they are due.
+        slots are decided shortly before they are due. Slots stay undecided from the start of one
+        of the ``planned_holds`` on, because its release decides them.
         """
         options = self._options if claims_ahead else replace(self._options, look_ahead_us=0)
+        horizon_us = now_us + options.look_ahead_us
+        planned_holds = [hold for hold in planned_holds if hold.created_us <= horizon_us]
         outdated = self._finisher.outdated(due)
         ready = self._inflight.select("ready")
         waiting = Counter(run.key.job_id for run in ready if run.attempt == 1)
@@ -83,7 +94,7 @@ class SlotPlanner:
                 break
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
-            job_plan = self._plan(job, now_us, options, is_full=free <= 0)
+            job_plan = self._plan(job, now_us, options, planned_holds, is_full=free <= 0)
             # A run that only seems active must not make a slot be skipped, so such a plan waits.
             may_count_ended_runs = job.id in outdated or self._events.is_recovering()
             if may_count_ended_runs and job_plan.skips_or_replaces:
@@ -95,7 +106,15 @@ class SlotPlanner:
                 slots_left -= len(decision.claims) + sum(mark.count for mark in decision.marks)
         return plans
 
-    def _plan(self, job: DueJob, now_us: int, options: PlannerOptions, *, is_full: bool) -> Plan:
+    def _plan(
+        self,
+        job: DueJob,
+        now_us: int,
+        options: PlannerOptions,
+        planned_holds: Collection[Hold],
+        *,
+        is_full: bool,
+    ) -> Plan:
         """Plan a job's slots. If that fails, leave the job to other nodes."""
         entry = self._catalog.get(job.id, job.version)
         if entry is None:
@@ -114,6 +133,9 @@ class SlotPlanner:
             if job.id in self._without_ranges:
                 self._without_ranges.discard(job.id)
                 options = replace(options, ranges=False)
+            if planned_holds:
+                starts_us = [hold.created_us for hold in planned_holds if hold.covers(entry.job)]
+                options = replace(options, held_from_us=min(starts_us, default=None))
             return plan(job, entry.job.definition, entry.schedule, now_us, options)
         except PLANNING_ERRORS as error:
             log.exception("job %s can't be planned", job.id, extra={"job_id": job.id})

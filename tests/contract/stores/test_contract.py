@@ -71,6 +71,10 @@ class TestDeletedJobs(contracts.DeletedJobsContract):
     """See the contract."""
 
 
+class TestPlannedHolds(contracts.PlannedHoldsContract):
+    """See the contract."""
+
+
 class TestSecrets(contracts.SecretsContract):
     """See the contract."""
 

@@ -19,6 +19,7 @@ from support.contracts.jobs import JobsContract
 from support.contracts.ledger import LedgerContract
 from support.contracts.needs import NeedsContract
 from support.contracts.placement import PlacementContract
+from support.contracts.planned_holds import PlannedHoldsContract
 from support.contracts.queue import QueueContract
 from support.contracts.recovery import RecoveryContract
 from support.contracts.results import ResultsContract
@@ -45,6 +46,7 @@ __all__ = [
     "LedgerContract",
     "NeedsContract",
     "PlacementContract",
+    "PlannedHoldsContract",
     "QueueContract",
     "RecoveryContract",
     "ResultsContract",

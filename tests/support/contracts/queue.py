@@ -274,12 +274,12 @@ class QueueContract:
         self, store: Store
     ) -> None:
         job, other = await add_jobs(store, new_job("a"), new_job("b"))
-        slots = (NOW, NOW + 1, NOW + SEC)  # due before the hold, during it, and after it
+        slots = (NOW, NOW + 1, NOW + SEC)  # due before the hold, at its start, and after it
         marks = tuple(mark(slot_us, "queued") for slot_us in slots)
         marks += (replace(mark(NOW + 2, "queued"), trigger="catch_up"),)  # of an earlier release
         await store.decide("n1", [decision(it, marks=marks) for it in (job, other)], NOW)
         await store.enqueue(replace(new_run(job), key=RunKey(NOW + 1, job.id, "m1")), NOW)
-        held = await store.add_hold(hold("job", job.id))
+        held = await store.add_hold(replace(hold("job", job.id), created_us=NOW + 1))
         await store.release(held.id, "skip", NOW + SEC)
         [run] = await store.list_runs(RunFilter(states=("skipped",)), 10)
         assert (run.key, run.reason) == (RunKey(NOW + 1, job.id), "held")

@@ -35,6 +35,8 @@ _WRITES = {
     "INSERT ON holds": "'holds'",
     "UPDATE ON holds": "'holds'",
     "DELETE ON holds": "'holds'",
+    "INSERT ON planned_holds": "'holds'",
+    "DELETE ON planned_holds": "'holds'",
 }
 
 
@@ -95,12 +97,19 @@ class Observer:
 
     async def _read_holds(self, choice):
         now, holds = self.world.now(), self.record.holds
-        listed = {it["id"]: it for it in (await self.reader.get("/holds")).data}
+        # Plans first, so that one which starts between the two requests is in a list.
+        plans = (await self.reader.get("/holds?planned=true")).data
+        starts = {plan["id"]: seconds(plan["starts_at"]) for plan in plans}
+        listed = {it["id"]: it for it in plans + (await self.reader.get("/holds")).data}
         for key, it in listed.items():
             end = seconds(it["until"]) if it["until"] else NEVER
-            holds.setdefault(key, Hold(it["scope"], it["target_id"], now, end, it["then"] or ""))
-        for key, hold in holds.items():
-            if key not in listed and hold.removed == NEVER:
+            begin = starts.get(key, now)
+            hold = Hold(it["scope"], it["target_id"], begin, end, it["then"] or "", requested=now)
+            holds.setdefault(key, hold).is_plan = key in starts
+        for key, hold in list(holds.items()):
+            if key not in listed and hold.is_plan and hold.end > now:
+                del holds[key]  # it was cancelled
+            elif key not in listed and hold.removed == NEVER:
                 hold.removed = now
                 if hold.end > now or choice:
                     hold.end, hold.choice = now, choice

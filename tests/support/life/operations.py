@@ -286,14 +286,45 @@ async def hold(step, route):
         step.afterwards(seconds, lambda it, key=key: release(it, it.route(*_RELEASES[:2]), key))
 
 
+@operation("POST /holds", "POST /ui/holds/new")
+async def plan_hold(step, route):
+    start = round(step.now + step.duration()) + 1
+    start += -start % 60  # slots are due at whole minutes, so one may be exactly at the start
+    until = start + step.duration()
+    until += (33 - until) % 60
+    scope = step.pick("job", "job", "project", "all")
+    body = {"scope": scope, "from": iso(start), "until": iso(until), "then": step.pick(*CHOICES)}
+    if is_web(route):
+        body |= {"job": step.job.id, "ends": "until"}
+    else:
+        body["target"] = {"job": step.job.id, "project": PROJECT}.get(scope)
+    step.world.stop_at(start)
+    step.world.stop_at(until)
+    step.life.look_after(until - step.now + 720)
+    await step.send(route, step.job.id, body)
+
+
+@operation("POST /holds/{id}/release", "POST /ui/holds/{id}/cancel")
+async def cancel_plan(step, route):
+    await step.prepare(plan_hold, "POST /ui/holds/new")
+    plans = [key for key, hold in step.life.record.holds.items() if hold.begin > step.now]
+    if plans:
+        await step.send(route, step.pick(*plans), {})
+
+
 _RELEASES = ("POST /holds/{id}/release", "POST /ui/holds/{id}/release", "POST /ui/selected/release")
+
+
+def _active_holds(step):
+    holds = step.life.record.holds
+    return [key for key, hold in holds.items() if hold.end > step.now and not hold.is_plan]
 
 
 @operation(*_RELEASES)
 async def release(step, route, key=None):
-    if key is None and all(it.end <= step.now for it in step.life.record.holds.values()):
+    if key is None and not _active_holds(step):
         await step.prepare(hold, "POST /ui/holds/new")
-    held = [key for key, it in step.life.record.holds.items() if it.end > step.now]
+    held = _active_holds(step)
     if held and (key is None or key in held):
         choice = step.pick(*CHOICES, "once")
         body = {"missed": choice} | ({"job": step.job.id} if "selected" in route else {})

@@ -53,7 +53,7 @@ _MONTHS = Pace(
     limited=0.1,
     looks=0.4,
     tries=0,
-    operations="fail hang run run_later cancel hold outage lose_agent",
+    operations="fail hang run run_later cancel hold plan_hold outage lose_agent",
     fields="overlap needs delivery run_on",
 )
 PACES = (

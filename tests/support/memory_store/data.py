@@ -251,7 +251,7 @@ class Data:
                     state="queued",
                     trigger="manual",
                     reason=run.reason,
-                    due_us=run.at_us,
+                    due_us=run.due_us,
                 )
             )
 
@@ -307,7 +307,7 @@ class Data:
             if run.state != "queued" or run.attempt > 1 or run.trigger != "schedule":
                 continue
             job, slot_us = self.jobs[run.key.job_id], run.key.slot_us
-            was_held = any(it.covers(job) and it.created_us < slot_us for it in overlapping)
+            was_held = any(it.covers(job) and it.created_us <= slot_us for it in overlapping)
             if was_held and slot_us < now_us and hold.covers(job) and not self.held(job):
                 self.put(replace(run, state="skipped", reason="held", finished_us=now_us))
                 skipped.append(run.key)

@@ -21,7 +21,7 @@ from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.testing.virtual import SimClock
 from support.sim.history import Changed, Checked, End, History, Moved, Released, Start
 
-AFFECT_CLAIMS = frozenset({"change_job", "delete_job", "add_hold"})
+AFFECT_CLAIMS = frozenset({"change_job", "delete_job", "add_hold", "start_planned_hold"})
 READS = frozenset(
     {
         "get_project", "list_projects", "find_credential", "get_credential", "list_credentials",
@@ -31,7 +31,7 @@ READS = frozenset(
         "still_claimed", "cancel_flags", "read_output", "get_run", "attempts", "list_runs",
         "suspects", "blocked_lanes", "shard_uses", "sum_runs", "list_lingering",
         "count_future_runs", "get_runs", "read_inputs", "jobs_with_failures_or_spells",
-        "last_runs", "lost_machines", "current_nodes",
+        "last_runs", "lost_machines", "current_nodes", "list_planned_holds",
         "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
         "read_links", "stand_ins", "unlinked_runs", "list_failed", "count_failed", "list_expired",

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.catalog import Catalog
 from everbell.engine.change_watcher import ChangeWatcher
+from everbell.engine.planned_holds import PlannedHolds
 from support.contracts.making import project
 from support.engine_bench import (
     BASE_US,
@@ -28,6 +29,7 @@ def watcher(store, catalog=None) -> ChangeWatcher:
         claims=AsyncMock(has_unreturned=lambda: False),
         inflight=Mock(running={}, unstarted=lambda: 0),
         lingering=Mock(),
+        planned_holds=AsyncMock(spec=PlannedHolds),
         wake_loop=Mock(),
         start_ready=Mock(),
         has_wakeups=True,

@@ -215,7 +215,7 @@ def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_
     async def story():
         bench, times = Bench(ClaimStore(make_job()), FakeExecutor()), []
         bench.on_stored_time = times.append
-        bench.run_loop._plan_jobs([], 1)
+        bench.run_loop._plan_jobs([], 1, ())
         bench.claims.lost.expect()
         for _ in range(len(SEARCH_PAUSES_S) + 2):
             await bench.claims.lost.find()

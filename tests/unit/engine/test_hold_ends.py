@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.engine.holds import HoldEnds
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import NOW, SEC, add_job, hold
 from support.memory_store import MemoryStore
@@ -24,6 +25,8 @@ class Clock:
     def certain_us(self):
         return self.us
 
+    now_us = certain_us
+
     def monotonic(self):
         return self.us / SEC
 
@@ -37,7 +40,9 @@ async def store(request):
 
 def service(store, clock, changes=lambda: None):
     on_released = Mock()
-    made = HoldEnds(clock, store, on_released, changes)
+    made = HoldEnds(
+        clock, store, on_released, changes, planned_holds=PlannedHolds(clock, store, Mock())
+    )
     return made, on_released
 
 

@@ -33,6 +33,7 @@ from everbell.engine.agents.sessions import AgentSessions
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.node_clock import NodeClock
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.ports.agents import FRESH_S, MAX_REPORTS, MAX_WAIT_S, Claim, Orders, Stop, Sync
 from everbell.ports.store import RunFilter
 
@@ -71,6 +72,7 @@ class Dispatcher:
         sessions: AgentSessions,
         catalog: Catalog,
         results: AgentResults,
+        planned_holds: PlannedHolds,
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
@@ -78,7 +80,10 @@ class Dispatcher:
         self._sessions = sessions
         self._catalog = catalog
         self._results = results
-        self._orders = OrderWriter(clock, settings, dependencies, self._catalog, results)
+        self._planned_holds = planned_holds
+        self._orders = OrderWriter(
+            clock, settings, dependencies, self._catalog, results, planned_holds=planned_holds
+        )
         self._max_project_runs = settings.engine.max_project_runs
         # A sync follows each wait, so an idle agent renews its lease several times before it ends.
         self._wait_s = min(settings.agents.lease / 4, MAX_WAIT_S)
@@ -200,6 +205,7 @@ class Dispatcher:
         keys = [run.key for run in waiting if is_for(agent, run, catalog)]
         if not keys:
             return []
+        await self._planned_holds.start_due()
         serves_several_projects = agent.project_id is None and catalog.has_several_projects
         room = Capacity(
             workers=free_workers + len(occupying),

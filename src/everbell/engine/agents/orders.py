@@ -26,6 +26,7 @@ from everbell.domain.runs.run_rules import awaits_retry, holding
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.planned_holds import PlannedHolds
 from everbell.ports.agents import Order
 from everbell.ports.clock import Clock
 
@@ -52,10 +53,13 @@ class OrderWriter:
         dependencies: NodeDependencies,
         catalog: Catalog,
         results: AgentResults,
+        *,
+        planned_holds: PlannedHolds,
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
         self._catalog = catalog
+        self._planned_holds = planned_holds
         self._results = results
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, job_defaults(settings))
@@ -87,6 +91,8 @@ class OrderWriter:
         orders: list[tuple[Run, Order]] = []
         refused: list[Run] = []
         reply_bytes = 0
+        if due:
+            await self._planned_holds.start_due()
         has_retries = any(run.attempt > 1 for run in due)
         holds = await self._store.list_holds() if has_retries else []
         for run in due[:ORDERS_MAX]:
@@ -95,7 +101,8 @@ class OrderWriter:
                 refused.append(run)
                 continue
             must_wait = run.attempt > 1 and await self._must_wait(run, job, holds)
-            if run.cancel_requested or must_wait or not may_be_sent(agent, job):
+            is_held = self._planned_holds.holds_back(run, job)
+            if run.cancel_requested or must_wait or is_held or not may_be_sent(agent, job):
                 refused.append(run)
                 continue
             has_secrets = self._catalog.has_secrets(job)

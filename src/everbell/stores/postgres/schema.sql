@@ -765,8 +765,10 @@ CREATE FUNCTION may_start_3(j jobs, r runs) RETURNS boolean
     LANGUAGE sql STABLE
     AS $$
     SELECT (j.held = 0 OR r.attempt > r.crashes + 1 AND NOT pauses_retries_1(j))
-        AND j.quarantined = '' AND (r.attempt > 1
-        OR (r.cause = 'manual' AND r.trigger_id NOT LIKE 'at-%') OR (j.enabled AND j.parked = ''))
+        AND j.quarantined = ''
+        AND (r.attempt > 1
+            OR (r.cause = 'manual' AND r.trigger_id NOT LIKE 'at-%' AND r.trigger_id NOT LIKE 'i%')
+            OR (j.enabled AND j.parked = ''))
 $$;
 
 CREATE FUNCTION pauses_retries_1(j jobs) RETURNS boolean
@@ -1506,6 +1508,18 @@ CREATE TABLE pending_reports (
     queued_us bigint NOT NULL
 );
 
+CREATE TABLE planned_holds (
+    id bigint NOT NULL,
+    scope text NOT NULL,
+    target_id bigint NOT NULL,
+    reason text NOT NULL,
+    who text NOT NULL,
+    created_us bigint NOT NULL,
+    until_us bigint NOT NULL,
+    choice text NOT NULL,
+    pause_retries boolean NOT NULL
+);
+
 CREATE TABLE projects (
     id bigint NOT NULL,
     uuid text NOT NULL,
@@ -1522,7 +1536,8 @@ CREATE TABLE releases (
     from_us bigint NOT NULL,
     until_us bigint NOT NULL,
     choice text NOT NULL,
-    set_back_us bigint
+    set_back_us bigint,
+    earlier text DEFAULT 'choice'::text NOT NULL
 );
 
 CREATE TABLE remembered (
@@ -1690,6 +1705,9 @@ ALTER TABLE ONLY partitions
 
 ALTER TABLE ONLY pending_reports
     ADD CONSTRAINT pending_reports_pkey PRIMARY KEY (alert_id, job_id);
+
+ALTER TABLE ONLY planned_holds
+    ADD CONSTRAINT planned_holds_pkey PRIMARY KEY (id);
 
 ALTER TABLE ONLY projects
     ADD CONSTRAINT projects_name_key UNIQUE (name);

@@ -66,6 +66,16 @@ class Account:
             is_repeated = row is not None and any(it.state == "succeeded" for it in row.phases[:-1])
             if calls.pop((call.run, call.attempt), 0) > 1 or is_repeated:
                 yield self.job.broken(call.at, "attempt repeated", call.run)
+            if row is not None and row.is_planned and self._is_held(row.slot, call.at):
+                yield self.job.broken(call.at, "held slot started", call.run)
+
+    def _is_held(self, slot: float, at: float) -> bool:
+        """Return whether a slot belongs to a hold that still lasts at a time."""
+        # A slot may be claimed half a second before a hold is requested.
+        return any(
+            max(hold.begin, hold.requested + 0.5) <= slot <= at < hold.end - 1
+            for hold in self.record.holds_of(self.job)
+        )
 
     def _eras(self) -> list[_Era]:
         eras: list[_Era] = []
@@ -171,7 +181,7 @@ class Account:
             choices = {
                 it.choice for it in self.record.holds_of(job) if row.slot <= it.end <= row.closed
             }
-            lacks_room = body["overlap"] == "replace" or len(self.rows) > 1000
+            lacks_room = body.get("overlap") == "replace" or len(self.rows) > 1000
             is_explained = (
                 "skip" in choices if reason == "held" else "each" in choices and lacks_room
             )

@@ -179,7 +179,7 @@ class Job:
 class Hold:
     """``choice``: what its release does with the slots that have passed.
 
-    ``removed`` is after its ``end`` if no node was up then.
+    ``removed`` is after its ``end`` if no node was up then. ``is_plan``: it hasn't become active.
     """
 
     scope: str
@@ -188,6 +188,8 @@ class Hold:
     end: float = NEVER
     choice: str = ""
     removed: float = NEVER
+    is_plan: bool = False
+    requested: float = NEVER
 
 
 @dataclass

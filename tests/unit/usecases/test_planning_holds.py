@@ -1,0 +1,49 @@
+"""When a hold can be planned, and how a plan meets other holds."""
+
+import pytest
+
+from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import ConflictError, ValidationError
+from everbell.domain.job import US
+from everbell.usecases import holds, planned_holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.database import restoring
+from support.contracts.making import node
+from support.engine_bench import BASE_US, passes
+from support.small_cluster import story
+
+
+async def plan(small, start_s=10, end_s=20):
+    end = holds.End(BASE_US + end_s * US, "skip")
+    return await planned_holds.add(
+        small.services, LOCAL, "all", from_us=BASE_US + start_s * US, end=end
+    )
+
+
+@pytest.mark.parametrize(("start_s", "end_s"), [(0, 20), (10, 10), (10, 10**9)])
+def test_an_impossible_window_is_refused(start_s, end_s):
+    with pytest.raises(ValidationError):
+        story(lambda small: plan(small, start_s, end_s), nodes=0)
+
+
+def test_no_plan_is_stored_while_a_node_would_ignore_it():
+    async def tell(small):
+        await small.store.heartbeat(node(lease=BASE_US + 9 * US, format=Since.PLANNED_HOLDS - 1))
+        with pytest.raises(ConflictError, match="older version"):
+            await plan(small)
+
+    story(tell, nodes=0)
+
+
+def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():
+    async def tell(small):
+        await holds.add(small.services, LOCAL, "all")
+        added = await plan(small)
+        await passes(12)
+        await restoring._hold_everything(small.services)
+        [held] = await small.store.list_holds()
+        assert held.until_us is None
+        await holds.release(small.services, LOCAL, held.id, "each")
+        assert await small.store.list_holds() == [added]
+
+    story(tell, nodes=0)
