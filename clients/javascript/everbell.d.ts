@@ -213,10 +213,11 @@ export interface Failed {
 
 export interface Holds {
   create (body: schemas.HoldIn): Promise<schemas.HoldOut>
-  /** All holds; or those that pause a `job`, or else all jobs of a `project`. */
-  list (query?: InProject & { job?: JobRef }): Pages<schemas.HoldOut>
+  /** All active holds, or all `planned` ones; or those that pause a `job`, or else all jobs of a `project`. */
+  list (query?: InProject & { job?: JobRef, planned?: boolean }): Pages<schemas.HoldOut>
   get (hold: Key): Promise<schemas.HoldEffectOut>
-  release (hold: Key, body: schemas.ReleaseIn): Promise<schemas.HoldOut>
+  /** A planned hold is cancelled, and needs no `missed`. */
+  release (hold: Key, body?: schemas.ReleaseIn): Promise<schemas.HoldOut>
 }
 
 export interface Limits {

@@ -761,7 +761,7 @@ class Holds extends Group {
   create (body) { return this._data('holds_create', { body }) }
   list (query) { return this._list('holds_list', query) }
   get (id) { return this._data('holds_get', { id }) }
-  release (id, body) { return this._data('holds_release', { id, body }) }
+  release (id, body = {}) { return this._data('holds_release', { id, body }) }
 }
 
 class Limits extends Group {

@@ -521,12 +521,13 @@ export interface WorkOut {
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
 }
 
-/** A hold: no new runs start in its scope. `target`: the name of its job or project. */
+/** A hold: no new runs start in its scope. `target`: the name of its job or project. Only a planned hold has `starts_at`. Its `created_at` is the same time. */
 export interface HoldOut {
   id: number
   scope: string
   target: string | null
   then: "each" | "once" | "skip" | null
+  starts_at?: string | null
   target_id: number
   reason: string
   who: string
@@ -793,7 +794,7 @@ export interface NewValueIn {
   value: string
 }
 
-/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides on missed runs (default: skip). With `pause_retries`, retries of runs that have started wait too. */
+/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides on missed runs (default: skip). With `pause_retries`, retries of runs that have started wait too. With `from`, which requires `until`, the hold is planned and starts at that time. */
 export interface HoldIn {
   scope: "all" | "job" | "project"
   target?: number | string | null
@@ -802,6 +803,7 @@ export interface HoldIn {
   until?: string | Date | null
   then?: "each" | "once" | "skip" | null
   pause_retries?: boolean
+  from?: string | Date | null
 }
 
 /** A hold and the `slots` that have passed under it. Without `is_whole`, there are more. */
@@ -819,9 +821,9 @@ export interface HeldBackOut {
   slots: number
 }
 
-/** What to do with the runs missed during the hold. */
+/** What to do with the runs missed during the hold. Only a planned hold needs no choice. */
 export interface ReleaseIn {
-  missed: "each" | "once" | "skip"
+  missed?: "each" | "once" | "skip" | null
 }
 
 /** A process of the cluster. `drained`: why an operator drained it; `reason`: why it currently takes no new runs. `load` is the work in its `shards`, in seconds per hour. `machine_cpu` (average percent), `cores` and memory describe its machine. `clock_offset_s`: the database's clock minus its own; null = unknown. `notes` are warnings, such as different time zone rules on other nodes. `processes`: how many were started together; workers, runs and memory are their sums. */
@@ -1186,6 +1188,7 @@ export interface StatusOut {
   totals?: Record<string, number>
   has_uncounted?: boolean
   server_problems?: Array<ServerProblemOut>
+  planned_holds?: Array<HoldOut>
 }
 
 /** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `cannot_start_python`, `offline`, `lost_machine`, `second_instance` (of an agent), `two_primaries`, `no_scheduler` or `no_worker`. `node` is empty for the last three, and for a credential of one project. */

@@ -84,7 +84,7 @@ def problem(line):
     [
         ("job run NAME --wait | tail", ""),
         ("job run NAME --hurry", "--hurry"),
-        ("hold release 1", "--missed"),
+        ("backfill nightly", "--from"),
         ("job hurry NAME", "hurry"),
         ("job get NAME OTHER", "OTHER"),
     ],

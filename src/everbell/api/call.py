@@ -17,7 +17,7 @@ from everbell import __version__
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.records import ReleaseChoice, Scope
-from everbell.domain.times import parse_time
+from everbell.domain.times import counts_from_start, parse_time
 from everbell.ports.store import Page
 from everbell.serving.bodies import decode, read, read_body
 from everbell.serving.limits import Share
@@ -126,8 +126,13 @@ class Call:
         now_us = self.services.clock.now_us()
         return parse_time(text, now_us, zone_of(zone), past=past)
 
-    def hold_end(self, until: str | None, then: ReleaseChoice | None) -> End | None:
-        """Return when a hold ends; None = when it is released. Raises ValidationError."""
+    def hold_end(
+        self, until: str | None, then: ReleaseChoice | None, from_us: int | None = None
+    ) -> End | None:
+        """Return when a hold ends; None = when it is released. Raises ValidationError.
+
+        ``from_us``: the start of a planned hold, from which a duration counts.
+        """
         if until is None:
             if then is None:
                 return None
@@ -135,6 +140,8 @@ class Call:
                 FieldProblem("/then", "requires `until`", hint="say when the hold ends")
             )
         try:
+            if from_us is not None and counts_from_start(until):
+                return End(parse_time(until, from_us), then or "skip")
             return End(self.time(until), then or "skip")
         except ValueError as error:
             problem = FieldProblem("/until", str(error), hint=TIME_HINT)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -10,7 +11,7 @@ from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, no_content
 from everbell.domain.audit import AuditFilter
-from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import MAX_SCHEDULE
 from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.serving.problems import NotReady
@@ -30,7 +31,7 @@ from everbell.shapes.records import (
     ReleaseIn,
 )
 from everbell.shapes.times import TIME_HINT, iso
-from everbell.usecases import audit, holds, views
+from everbell.usecases import audit, holds, planned_holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import as_key, missing
 from everbell.usecases.health import long_runs, overview, stalls
@@ -54,9 +55,11 @@ _NODE = Param("id", "Id or name of the node.")
 async def create_hold(call: Call) -> Response:
     """Hold all jobs, a project or a job.
 
-    No new runs start until the hold is released or ends.
+    No new runs start until the hold is released or ends. With ``from``, the hold starts later.
     """
     body = await call.body(HoldIn)
+    if body.from_ is not None:
+        return await _plan_hold(call, body, body.from_)
     hold = await holds.add(
         call.services,
         call.actor,
@@ -73,6 +76,27 @@ async def create_hold(call: Call) -> Response:
     return answer(shown, 201, **extra)
 
 
+async def _plan_hold(call: Call, body: HoldIn, start: str) -> Response:
+    try:
+        from_us = call.time(start)
+    except ValueError as error:
+        raise ValidationError.of(FieldProblem("/from", str(error), hint=TIME_HINT)) from None
+    end = call.hold_end(body.until, body.then, from_us)
+    plan = await planned_holds.add(
+        call.services,
+        call.actor,
+        body.scope,
+        body.target,
+        project=body.project,
+        reason=body.reason,
+        from_us=from_us,
+        end=end,
+        pause_retries=body.pause_retries,
+    )
+    [shown] = await views.planned_holds(call.services, [plan])
+    return answer(shown, 201, **call.notes)
+
+
 @Endpoint(
     "GET /holds",
     "holds_list",
@@ -80,6 +104,7 @@ async def create_hold(call: Call) -> Response:
     query=(
         Param("job", "Only the holds that pause this job.", NAMED),
         PROJECT,
+        Param("planned", "List planned holds instead of active ones.", {"type": "boolean"}),
     ),
     answer=HoldOut,
     many=True,
@@ -89,10 +114,16 @@ async def list_holds(call: Call) -> Response:
 
     With ``project`` alone: those that pause all jobs of that project.
     """
-    pausing_holds = await holds.pausing(
-        call.services, call.actor, call.typed("job"), call.typed("project")
-    )
-    shown = await views.holds(call.services, pausing_holds)
+    services = call.services
+    job = call.typed("job")
+    project = call.typed("project")
+    if call.flag("planned"):
+        plans = await planned_holds.list_all(services, call.actor)
+        plans = await holds.covering(services, call.actor, plans, job, project)
+        shown = await views.planned_holds(services, plans)
+    else:
+        active = await holds.pausing(services, call.actor, job, project)
+        shown = await views.holds(services, active)
     return answer(shown, page=PageOut(limit=len(shown), offset=0, total=len(shown)))
 
 
@@ -101,6 +132,10 @@ async def get_hold(call: Call) -> Response:
     """Show a hold, and the slots that have passed under it."""
     services = call.services
     key = as_key(call.key)
+    for plan in await planned_holds.list_all(services, call.actor):
+        if plan.id == key:
+            [shown] = await views.planned_holds(services, [plan])
+            return answer(HoldEffectOut(hold=shown, slots=0, jobs=(), is_whole=True))
     matching = [hold for hold in await holds.list_all(services, call.actor) if hold.id == key]
     if not matching:
         raise missing("hold", call.key)
@@ -117,14 +152,25 @@ async def get_hold(call: Call) -> Response:
 
 @Endpoint("POST /holds/{id}/release", "holds_release", "write", body=ReleaseIn, answer=HoldOut)
 async def release_hold(call: Call) -> Response:
-    """Release a hold, and choose what happens to the runs it held back."""
+    """Release a hold, and choose what happens to the runs it held back.
+
+    A planned hold that hasn't started is cancelled.
+    """
     body = await call.body(ReleaseIn)
     key = as_key(call.key)
     if not isinstance(key, int):
         raise missing("hold", call.key)
+    # Plans come first: one that starts meanwhile is then found among the active holds.
+    with suppress(NotFoundError):
+        plan = await planned_holds.cancel(call.services, call.actor, key)
+        [shown] = await views.planned_holds(call.services, [plan])
+        return answer(shown, **call.notes)
+    if body.missed is None:
+        hint = "once, each or skip; only a planned hold needs no choice"
+        raise ValidationError.of(FieldProblem("/missed", "is missing", hint=hint))
     released = await holds.release(call.services, call.actor, key, body.missed)
     [shown] = await views.holds(call.services, [released])
-    return answer(shown)
+    return answer(shown, **call.notes)
 
 
 @Endpoint("GET /nodes", "nodes_list", "read", answer=NodeOut, many=True)

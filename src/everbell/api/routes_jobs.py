@@ -43,7 +43,7 @@ from everbell.shapes.earlier_readers import for_reader
 from everbell.shapes.job import Draft, JobIn, JobOut, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, PageOut, RunOut, SlotOut
-from everbell.usecases import holds, idempotency, views
+from everbell.usecases import holds, idempotency, planned_holds, views
 from everbell.usecases.jobs import (
     job_details,
     job_pages,
@@ -458,7 +458,9 @@ async def next_slots(call: Call) -> Response:
     """Show the next planned times of a job."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     count = call.integer("n", NEXT_SLOTS.default, 1, NEXT_SLOTS.maximum)
-    zone, slots = await job_slots(call.services, job, count)
+    all_holds = await holds.list_all(call.services, call.actor)
+    all_holds += await planned_holds.list_all(call.services, call.actor)
+    zone, slots = await job_slots(call.services, job, count, holds=all_holds)
     return answer([views.slot(slot, zone) for slot in slots])
 
 

@@ -39,7 +39,7 @@ from everbell.shapes.overview import (
 )
 from everbell.shapes.report import ReportOut
 from everbell.shapes.times import iso
-from everbell.usecases import holds
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import as_key
 from everbell.usecases.health import overview, status
 from everbell.usecases.jobs import jobs
@@ -187,6 +187,7 @@ async def get_ledger(call: Call) -> Response:
         where = JobFilter(project_ids=query_filter.project_ids, without_alerts=True)
         page_jobs, total = await jobs.list_all(services, actor, where, paging.page)
     all_holds = await holds.list_all(services, actor)
+    all_holds += await planned_holds.list_all(services, actor)
     rows = []
     for job in page_jobs:
         slots = await timeline.recorded(services, actor, job, (from_us, to_us), step_us)

@@ -13,6 +13,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect
+from everbell.cli.hold_notes import hold_text
 from everbell.cli.messages import UsageError, plain, say
 from everbell.cli.output import (
     Column,
@@ -73,6 +74,7 @@ GROUP_NAMES = 5
 SECTIONS = (
     "nodes",
     "holds",
+    "planned_holds",
     "running",
     "lingering",
     "waiting",
@@ -216,7 +218,8 @@ def status() -> None:
     _show_parked(data, problems_by_job)
     _show_failing(data, problems_by_job)
     _show_failed_work(data["failed_work"])
-    _show_holds(data["holds"])
+    _show_section("holds", [hold_text(hold) for hold in data["holds"]], always=True)
+    _show_section("planned holds", [hold_text(plan) for plan in data["planned_holds"]])
 
 
 def _show_running(data: dict[str, Any]) -> None:
@@ -284,14 +287,6 @@ def _show_failed_work(summary: dict[str, Any]) -> None:
     if lines := summary_lines(summary, SHOWN):
         total = summary["failed"] + summary["retrying"] + summary["expired"]
         _show_section("failed work", [*lines, "`everbell failed list` shows them"], total)
-
-
-def _show_holds(holds: list[dict[str, Any]]) -> None:
-    lines = [
-        f"{hold['id']}  {hold['scope']} {hold['target_id'] or ''}  {hold['reason']}"
-        for hold in holds
-    ]
-    _show_section("holds", lines, always=True)
 
 
 def _show_with_total(

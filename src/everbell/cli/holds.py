@@ -10,10 +10,13 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
+from everbell.cli.hold_notes import hold_text, planned_holds
 from everbell.cli.messages import UsageError, say, show_notes
 from everbell.cli.output import Column, print_answer, print_record
-from everbell.cli.values import TIME, default_help
-from everbell.client.errors import ApiError
+from everbell.cli.values import TIME, PlannedEnd, default_help
+from everbell.client.errors import ApiError, Invalid
+from everbell.core.importing import local_zone
+from everbell.domain.errors import NotFoundError
 from everbell.domain.records import Hold, ReleaseChoice
 
 COLUMNS: list[Column] = [
@@ -32,7 +35,18 @@ COLUMNS: list[Column] = [
 def _options(function: Any) -> Any:
     options = (
         click.option("--reason", default="", help="Reason, shown with the hold."),
-        click.option("--until", type=TIME, help="Release it automatically: 18:00, 2h."),
+        click.option(
+            "--from",
+            "from_",
+            type=TIME,
+            is_eager=True,
+            help="Start it later, such as `friday 22:00`; needs --until.",
+        ),
+        click.option(
+            "--until",
+            type=PlannedEnd(),
+            help="Release it automatically: 18:00, or 2h after its start.",
+        ),
         click.option(
             "--then",
             type=click.Choice(get_args(ReleaseChoice)),
@@ -86,57 +100,117 @@ def job(key: str, project: str | None, **options: str | bool | None) -> None:
 def _create(api: Api, body: dict[str, Any]) -> None:
     if not body["pause_retries"]:
         del body["pause_retries"]  # an older server refuses the field
+    if start := body.pop("from_"):
+        if body["until"] is None:
+            raise UsageError("--from needs --until", hint="say when the hold ends: --until 2h")
+        body["from"] = start
     answer = api.call("holds_create", body=body)
-    print_record(_shown(answer), COLUMNS)
+    created = answer["data"]
+    print_record({**answer, "data": _shown(created)}, _columns(has_plans=bool(start)))
     show_notes(answer)
-    say(f"release it with: everbell hold release {answer['data']['id']} --missed once|each|skip")
+    if start:
+        say(f"cancel it with: everbell hold release {created['id']}")
+    else:
+        say(f"release it with: everbell hold release {created['id']} --missed once|each|skip")
 
 
 @hold.command("list")
 def list_() -> None:
-    """List holds."""
-    print_answer(_shown(connect(state(), reads=True).call("holds_list")), COLUMNS)
+    """List active and planned holds."""
+    api = connect(state(), reads=True)
+    answer = api.call("holds_list")
+    rows = answer["data"]
+    plans = planned_holds(api)
+    if state().form == "table":
+        rows += plans
+    elif plans:
+        answer["planned"] = plans  # programs take each row for an active hold
+    print_answer({**answer, "data": [_shown(row) for row in rows]}, _columns(has_plans=bool(plans)))
 
 
-def _shown(answer: dict[str, Any]) -> dict[str, Any]:
-    """Say in tables that a global hold has no single target, whose id would be 0."""
-    if state().form not in {"table", "csv"}:
-        return answer
-    data = answer["data"]
-    holds = data if isinstance(data, list) else [data]
-    shown = [{**row, "target_id": row["target_id"] or "all jobs"} for row in holds]
-    return {**answer, "data": shown if isinstance(data, list) else shown[0]}
+def _columns(*, has_plans: bool) -> list[Column]:
+    columns = list(COLUMNS)
+    if has_plans and state().form == "table":
+        columns.insert(columns.index(("UNTIL", "until")), ("STARTS", "starts_at"))
+    return columns
+
+
+def _shown(row: dict[str, Any]) -> dict[str, Any]:
+    """Return a hold for the chosen format. A table names its target; CSV keeps the id."""
+    target_id = row["target_id"] or "all jobs"
+    if state().form == "csv":
+        return {**row, "target_id": target_id}
+    if state().form != "table":
+        return row
+    return {
+        **row,
+        "target_id": row.get("target") or target_id,
+        "created_at": None if row.get("starts_at") else row["created_at"],
+        "timezone": local_zone(),  # in which --from and --until are read
+    }
 
 
 @hold.command("release")
-@click.argument("hold_id", metavar="[ID]", required=False)
+@click.argument("hold_id", metavar="[ID|NAME]", required=False)
 @click.option(
     "--missed",
     type=click.Choice(get_args(ReleaseChoice)),
-    required=True,
-    help="For each job, run the missed runs once, run each of them, or skip them.",
+    help="For each job, run the missed runs once, run each of them, or skip them."
+    " Required, except for a planned hold.",
 )
-def release(hold_id: str | None, missed: str) -> None:
+def release(hold_id: str | None, missed: str | None) -> None:
     """Release a hold, and decide what to do with the runs missed during it.
 
-    Without ID, it releases the only hold. Requested runs that waited start, whatever you decide.
+    NAME is that of the held job or project. Without an argument, it releases the only active hold.
+    Requested runs that waited start, whatever you decide. To cancel a planned hold, give its ID.
     """
     api = connect(state(), changes=True)
-    if hold_id is None:
-        ids = [str(row["id"]) for row in api.call("holds_list")["data"]]
-        if len(ids) != 1:
-            message = f"there are {len(ids)} holds" if ids else "nothing is on hold"
-            raise UsageError(
-                message, hint="`everbell hold list` shows the ID of each" if ids else ""
-            )
-        hold_id = ids[0]
-    released = api.call("holds_release", hold_id, body={"missed": missed})["data"]
+    if hold_id is None or not hold_id.isdigit():
+        hold_id = _active_hold_id(api, hold_id)
+    try:
+        answer = api.call("holds_release", hold_id, body={"missed": missed})
+    except Invalid:
+        if missed is not None:
+            raise
+        hint = f"decide on the missed runs: everbell hold release {hold_id} --missed once|each|skip"
+        raise UsageError("missing option '--missed'", hint=hint) from None
+    released = answer["data"]
+    if released.get("starts_at"):
+        say(f"planned hold {hold_id} cancelled")
+        return
     say(f"hold {hold_id} released; missed runs: {missed}")
+    show_notes(answer)
     scope = released["scope"]
     # The credential may not read, the job may be gone, or the server may be of an older release.
     with contextlib.suppress(ApiError):
         if scope != "all":
             _show_remaining_hold(api, scope, released["target_id"])
+
+
+def _active_hold_id(api: Api, name: str | None) -> str:
+    """Return the id of the only active hold, or of the only one of a job or project with a name.
+
+    Raises UsageError, and NotFoundError for a name without a hold.
+    """
+    active = api.call("holds_list")["data"]
+    matching = [row for row in active if name is None or row.get("target") == name]
+    if len(matching) == 1:
+        return str(matching[0]["id"])
+    hint = "`everbell hold list` shows the ID of each hold"
+    if matching and name is None:
+        raise UsageError(f"there are {len(matching)} holds", hint=hint)
+    if matching:
+        choices = (f"{row['id']} (of {row['scope']} {row['target_id']})" for row in matching)
+        message = f"{len(matching)} held jobs or projects are named `{name}`"
+        raise UsageError(message, hint=f"give the ID of the hold: {' or '.join(choices)}")
+    plans = [plan for plan in planned_holds(api) if name is None or plan["target"] == name]
+    if plans:
+        hint = f"{hold_text(plans[0])}; `everbell hold release {plans[0]['id']}` cancels it"
+    elif not active:
+        hint = ""
+    if name is None:
+        raise UsageError("nothing is on hold", hint=hint)
+    raise NotFoundError(f"no job or project `{name}` has its own active hold", hint=hint)
 
 
 def _show_remaining_hold(api: Api, scope: str, target_id: int) -> None:

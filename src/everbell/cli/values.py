@@ -18,6 +18,7 @@ from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
 from everbell.domain.times import (
+    counts_from_start,
     duration_text,
     is_recurring,
     is_time_of_day,
@@ -115,6 +116,20 @@ class PeriodStart(Time):
         return super().convert(value, param, ctx)
 
 
+class PlannedEnd(Time):
+    """The end of a period that may start later. The option ``from_`` needs ``is_eager``."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return ISO 8601 in UTC; a duration or a time of day counts from the start."""
+        start = None if ctx is None else ctx.params.get("from_")
+        if not isinstance(start, str) or not counts_from_start(str(value)):
+            return super().convert(value, param, ctx)
+        try:
+            return _read(str(value), local_zone(), past=False, after=start)
+        except ValueError as error:
+            self.fail(f"`{value}` {error}", param, ctx)
+
+
 class PeriodEnd(Time):
     """The end of a period that a command only shows: ``23:59`` is today's."""
 
@@ -169,7 +184,7 @@ def time_in(
 
     get_zone(zone, zone, 0)
     try:
-        return _read(text, zone, past=past, after=after)
+        return _read(text, zone, past=past, after=after if is_recurring(text) else None)
     except ValueError as error:
         hint = f"more examples: {'2h' if past else 'now + 5 minutes'}, noon, friday 18:00"
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
@@ -187,11 +202,12 @@ def _read(
     """Return a time as ISO 8601 in UTC, and say which zone was used if that may surprise.
 
     ``usual``: a zone that the user may have expected, besides that of this machine.
+    ``after``: the time from which the text counts, instead of now.
     ``period_start``: unless it is None, the time is read by ``parse_period_end``.
     """
     now_us = SystemClock().now_us()
     here = local_zone()
-    if after is not None and is_recurring(text):
+    if after is not None:
         now_us = parse_time(after, None)
 
     def read_in(name: str) -> int:

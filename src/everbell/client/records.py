@@ -604,12 +604,16 @@ class Work(Record, frozen=True, kw_only=True):
 
 
 class Hold(Record, frozen=True, kw_only=True):
-    """A hold: no new runs start in its scope. ``target``: the name of its job or project."""
+    """A hold: no new runs start in its scope. ``target``: the name of its job or project.
+
+    Only a planned hold has ``starts_at``. Its ``created_at`` is the same time.
+    """
 
     id: int
     scope: str = ""
     target: str | None = None
     then: str | None = None
+    starts_at: datetime | None = None
     target_id: int = 0
     reason: str = ""
     who: str = ""
@@ -1242,6 +1246,7 @@ class Status(Record, frozen=True, kw_only=True):
     totals: dict[str, int] = {}
     has_uncounted: bool = False
     server_problems: tuple[ServerProblem, ...] = ()
+    planned_holds: tuple[Hold, ...] = ()
 
 
 class ServerProblem(Record, frozen=True, kw_only=True):

@@ -171,6 +171,17 @@ def is_recurring(text: str) -> bool:
     return day[1] in _WEEKDAY if day else is_time_of_day(text)
 
 
+def counts_from_start(text: str) -> bool:
+    """Return whether the end of a planned period counts from its start, instead of from now.
+
+    ``2h``, ``04:00`` and ``monday`` do; ``in 2h`` and ``tomorrow 04:00`` don't.
+    """
+    text = text.strip().lower()
+    if len(text) > MAX_LENGTH or text.startswith(("in ", "now")):
+        return False
+    return is_recurring(text) or _span_us(text) is not None
+
+
 def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int | None:
     """Return a relative time; None if the text isn't one."""
     day = _DAY.fullmatch(text)

@@ -62,6 +62,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     totals: dict[str, int] = msgspec.field(default_factory=dict)
     has_uncounted: bool = False
     server_problems: tuple[ServerProblemOut, ...] = ()
+    planned_holds: tuple[HoldOut, ...] = ()
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

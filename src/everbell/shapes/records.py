@@ -227,11 +227,12 @@ class RunOut(Out, frozen=True, kw_only=True):
     matching_line: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
-class HoldIn(In, frozen=True, kw_only=True):
+class HoldIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):
     """A hold. ``target`` is an id, uuid or name; ``project`` is the project of a job's name.
 
     With ``until`` it ends automatically; ``then`` decides on missed runs (default: skip). With
-    ``pause_retries``, retries of runs that have started wait too.
+    ``pause_retries``, retries of runs that have started wait too. With ``from``, which requires
+    ``until``, the hold is planned and starts at that time.
     """
 
     scope: Literal["all", "project", "job"]
@@ -241,6 +242,7 @@ class HoldIn(In, frozen=True, kw_only=True):
     until: TimeIn | None = None
     then: ReleaseChoice | None = None
     pause_retries: bool = False
+    from_: TimeIn | None = None
 
 
 class JobHoldIn(In, frozen=True, kw_only=True):
@@ -256,18 +258,22 @@ class JobHoldIn(In, frozen=True, kw_only=True):
 
 
 class ReleaseIn(In, frozen=True, kw_only=True):
-    """What to do with the runs missed during the hold."""
+    """What to do with the runs missed during the hold. Only a planned hold needs no choice."""
 
-    missed: ReleaseChoice
+    missed: ReleaseChoice | None = None
 
 
 @shows(Hold)
 class HoldOut(Out, frozen=True, kw_only=True):
-    """A hold: no new runs start in its scope. ``target``: the name of its job or project."""
+    """A hold: no new runs start in its scope. ``target``: the name of its job or project.
+
+    Only a planned hold has ``starts_at``. Its ``created_at`` is the same time.
+    """
 
     scope: str
     target: str | None
     then: ReleaseChoice | None
+    starts_at: Time | None = None
 
 
 class PreviewIn(In, frozen=True, kw_only=True):

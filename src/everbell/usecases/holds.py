@@ -122,7 +122,18 @@ async def pausing(
 
     Raises ForbiddenError, NotFoundError.
     """
-    holds = await list_all(services, actor)
+    return await covering(services, actor, await list_all(services, actor), job, project)
+
+
+async def covering(
+    services: Services,
+    actor: Actor,
+    holds: list[Hold],
+    job: int | str | None,
+    project: int | str | None,
+) -> list[Hold]:
+    """Select among active or planned holds as ``pausing`` does, with the same errors."""
+    actor.require("read")
     if job is not None:
         paused = await jobs.find(services, actor, job, project)
         return [hold for hold in holds if hold.covers(paused)]

@@ -388,6 +388,12 @@ async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
     return [hold(record, names.get((record.scope, record.target_id))) for record in found]
 
 
+async def planned_holds(services: Services, plans: Sequence[Hold]) -> list[HoldOut]:
+    """Show planned holds with their starts, and the names of their jobs and projects."""
+    pairs = zip(plans, await holds(services, plans), strict=True)
+    return [msgspec.structs.replace(shown, starts_at=iso(plan.created_us)) for plan, shown in pairs]
+
+
 def audit(it: AuditEntry) -> AuditOut:
     """Show an entry of the audit log."""
     return show(AuditOut, it, credential_id=it.credential_id or None)

@@ -1,17 +1,17 @@
-"""Holding jobs, and releasing a hold."""
+"""Holding jobs now or later, and releasing a hold."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import get_args
 
 from starlette.responses import Response
 
 from everbell.domain.errors import LimitError
-from everbell.domain.job import US
+from everbell.domain.job import US, Job
 from everbell.domain.records import ReleaseChoice
-from everbell.usecases import holds
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import missing
 from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, jobs
@@ -19,6 +19,7 @@ from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.overview import job_row
 from everbell.web.render import page
+from everbell.web.rows import named_plans
 from everbell.web.sheets import submit
 from everbell.web.strips import Axis
 from everbell.web.visit import Needs, Route, Visit, invalid
@@ -53,12 +54,10 @@ async def hold_jobs(visit: Visit) -> Response:
     async def hold() -> Response:
         scope = visit.choice("scope", SCOPES)
         why = reason(visit)
-        end = None
         pause_retries = bool(visit.text("pause_retries"))
-        if visit.text("ends") == "until":
-            if (until_us := visit.instant("until")) is None:
-                raise invalid("until", "is missing")
-            end = holds.End(until_us, visit.choice("then", CHOICES))
+        if (from_us := visit.instant("from")) is not None:
+            return await _plan(visit, scope, selected_jobs, owner, from_us)
+        end = _end(visit) if visit.text("ends") == "until" else None
         if scope != "job" or len(selected_jobs) == 1:
             target = {"all": None, "project": owner, "job": keys[0]}[scope]
             new_hold = await holds.add(
@@ -70,16 +69,89 @@ async def hold_jobs(visit: Visit) -> Response:
         results = await batches.perform(
             services, actor, "hold", keys, reason=why, end=end, pause_retries=pause_retries
         )
-        errors = [result.error for result in results if result.error is not None]
-        if len(errors) == len(results):
-            raise errors[0]
-        message = f"{count(len(results) - len(errors), 'job')} on hold"
-        if errors:
-            message += f". Not held: {errors[0].message}"
-        return visit.done(message, "jobs")
+        return _done(visit, results, "on hold")
 
-    done = await submit(visit, hold, ("scope", "reason", "until", "then"))
+    done = await submit(visit, hold, ("scope", "reason", "from", "until", "then"))
     return done or await page(visit, "hold.html", jobs=selected_jobs, project=project)
+
+
+def _end(visit: Visit, from_us: int | None = None) -> holds.End:
+    until_us = visit.instant("until", start_us=from_us)
+    if until_us is None:
+        raise invalid("until", "is missing")
+    return holds.End(until_us, visit.choice("then", CHOICES))
+
+
+async def _plan(
+    visit: Visit,
+    scope: holds.HoldScope,
+    selected: Sequence[Job],
+    project: int | str | None,
+    from_us: int,
+) -> Response:
+    """Plan a hold of the selected jobs, of the project or of everything."""
+    services = visit.services
+    actor = visit.actor
+    why = reason(visit)
+    end = _end(visit, from_us)
+    pause_retries = bool(visit.text("pause_retries"))
+    period = f"from {visit.times.clock(from_us)} until {visit.times.clock(end.until_us)}"
+    if scope == "job" and len(selected) > 1:
+        results = await batches.plan_holds(
+            services,
+            actor,
+            selected,
+            reason=why,
+            from_us=from_us,
+            end=end,
+            pause_retries=pause_retries,
+        )
+        return _done(visit, results, f"will be on hold {period}")
+    job_id = selected[0].id if selected else None
+    target = {"all": None, "project": project, "job": job_id}[scope]
+    await planned_holds.add(
+        services,
+        actor,
+        scope,
+        target,
+        reason=why,
+        from_us=from_us,
+        end=end,
+        pause_retries=pause_retries,
+    )
+    destination = ("jobs", job_id) if selected else ()
+    return visit.done(f"The hold is planned {period}", *destination)
+
+
+def _done(visit: Visit, results: Sequence[batches.Result], outcome: str) -> Response:
+    """Say how many jobs got a hold. If none did, raise the first error for the form."""
+    errors = [result.error for result in results if result.error is not None]
+    if len(errors) == len(results):
+        raise errors[0]
+    message = f"{count(len(results) - len(errors), 'job')} {outcome}"
+    if errors:
+        message += f". Not held: {errors[0].message}"
+    return visit.done(message, "jobs")
+
+
+@Route("GET POST", "holds/{id}/cancel", Needs("cancel planned holds", "write"))
+async def cancel_plan(visit: Visit) -> Response:
+    """Cancel a planned hold after a confirmation. For one that has started, offer its release."""
+    services = visit.services
+    plans = await planned_holds.list_all(services, visit.actor)
+    matching = [plan for plan in plans if str(plan.id) == visit.key]
+    if not matching:
+        for hold in await holds.list_all(services, visit.actor):
+            if str(hold.id) == visit.key:
+                return visit.go(visit.url("holds", hold.id, "release"), "The hold has started")
+        raise missing("hold", visit.key)
+    [plan] = await named_plans(visit, matching)
+
+    async def cancel() -> Response:
+        await planned_holds.cancel(services, visit.actor, plan.hold.id)
+        return visit.done("Cancelled the planned hold")
+
+    return await submit(visit, cancel, ()) or await page(visit, "cancel_plan.html", plan=plan)
 
 
 @Route("GET POST", "holds/{id}/release", Needs("release holds", "write"))

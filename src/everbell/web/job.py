@@ -20,7 +20,7 @@ from everbell.domain.rights.masking import masked
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.usecases import holds, views
+from everbell.usecases import holds, planned_holds, views
 from everbell.usecases.alerts import deliveries
 from everbell.usecases.cluster import nodes
 from everbell.usecases.health import job_health
@@ -86,9 +86,11 @@ async def show_job(visit: Visit) -> Response:
         return await _not_found(visit)
     visit.has_dates = True
     held = await holds.list_all(services, actor)
+    plans = [plan for plan in await planned_holds.list_all(services, actor) if plan.covers(job)]
+    all_holds = [*held, *plans]
     at_us = visit.instant("at", past=True)
     (past, coming), why, [shown], problems, changes = await asyncio.gather(
-        timeline.by_slot(services, actor, job, held, (PAST, AHEAD)),
+        timeline.by_slot(services, actor, job, all_holds, (PAST, AHEAD)),
         explain_run.why(services, job, at_us, actor),
         views.jobs(services, actor, [job]),
         job_health.problems_of(services, actor, job),
@@ -123,6 +125,7 @@ async def show_job(visit: Visit) -> Response:
         next=next_start(job, held, future[0].key.slot_us if future else None),
         is_in_other_zone=zone_name(job.definition.timezone) != zone_name(visit.zone),
         hold=holds.held_by(job, held),
+        plans=plans,
         problems=[await attention.described(visit, problem) for problem in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
@@ -140,7 +143,7 @@ async def show_job(visit: Visit) -> Response:
         chosen=chosen and run_row(chosen, job, length=None, cause=causes.get(chosen.key, "")),
         history=history,
         names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
-        slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
+        slots=(await preview.job_slots(services, job, 5, holds=all_holds))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
         changes=[(change, changed_names(change)) for change in changes],
         running=await runs.list_all(services, actor, running, RUNNING),

@@ -15,7 +15,7 @@ from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder, Page
-from everbell.usecases import holds
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.health import overview
 from everbell.usecases.health.overview import Group
 from everbell.usecases.jobs import batches, jobs, text_search
@@ -92,12 +92,13 @@ async def list_jobs(visit: Visit) -> Response:
         holds.list_all(services, actor),
         projects.list_all(services, actor, Page(limit=PROJECTS)),
     )
+    plans = await planned_holds.list_all(services, actor)
     future = await future_starts(visit, [job.id for job in listed_jobs]) if listed_jobs else {}
     return await page(
         visit,
         "jobs.html",
         rows=await asyncio.gather(
-            *(row(visit, job, held, future.get(job.id)) for job in listed_jobs)
+            *(row(visit, job, held, future.get(job.id), plans=plans) for job in listed_jobs)
         ),
         owners=await projects.by_ids(services, {job.project_id for job in listed_jobs}),
         zones=_zones(visit, listed_jobs),
@@ -160,9 +161,17 @@ async def _inside(visit: Visit, where: JobFilter) -> text_search.FoundJobs | Non
     return text_search.FoundJobs(others, after)
 
 
-async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | None = None) -> Row:
+async def row(
+    visit: Visit,
+    job: Job,
+    held: Sequence[Hold],
+    future_us: int | None = None,
+    *,
+    plans: Sequence[Hold] = (),
+) -> Row:
     """Return a job with its last 24 and next 4 slots."""
-    past, coming = await timeline.by_slot(visit.services, visit.actor, job, held, (24, 4))
+    all_holds = [*held, *plans]
+    past, coming = await timeline.by_slot(visit.services, visit.actor, job, all_holds, (24, 4))
     ran = [slot.run for slot in past if slot.run is not None]
     causes = await causes_of_waits(visit.services, ran[-1:])
     took = [took_s(run) for run in ran if run.state == "succeeded"]

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
-from everbell.usecases import audit, holds
+from everbell.usecases import audit, holds, planned_holds
 from everbell.usecases.health import job_health, overview, server
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import timeline, totals
@@ -27,7 +27,7 @@ from everbell.web import attention, strips
 from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
 from everbell.web.render import page
-from everbell.web.rows import Next, future_starts, links, next_start
+from everbell.web.rows import Next, future_starts, links, named_plans, next_start
 from everbell.web.strips import Axis, Column
 from everbell.web.visit import Route, Visit
 from everbell.web.words import count
@@ -90,6 +90,7 @@ async def show_overview(visit: Visit) -> Response:
             failing -= 1
     problems = await attention.listed(visit, list(problem_by_job.values()), lost, ATTENTION)
     future = await future_starts(visit)
+    plans = await planned_holds.list_all(services, actor)
     paused = {hold.target_id: hold for hold in held if hold.scope == "job"}
     shown = [problem.job for problem in problems]
     if total <= BY_PROJECT:
@@ -99,7 +100,7 @@ async def show_overview(visit: Visit) -> Response:
         room = row_count - len(shown)
         shown += await _coming_jobs(visit, soon, held, future, without=needy_ids, room=room)
     rows = await asyncio.gather(
-        *(job_row(visit, axis, job, held, future.get(job.id)) for job in shown)
+        *(job_row(visit, axis, job, held, future.get(job.id), plans=plans) for job in shown)
     )
     jobs_with_rows = list(zip(shown, rows, strict=True))
     changes = await audit.list_all(services, actor, 50) if actor.has("admin") else []
@@ -131,6 +132,8 @@ async def show_overview(visit: Visit) -> Response:
         has_alerts=bool(alerts),
         unsent=unsent,
         paused=paused,
+        plans=await named_plans(visit, plans[:LINES]),
+        plan_count=len(plans),
         held=await jobs.by_ids(services, actor, list(paused)[:NEXT]),
     )
 
@@ -172,7 +175,13 @@ async def _coming_jobs(
 
 
 async def job_row(
-    visit: Visit, axis: Axis, job: Job, held: Sequence[Hold], future_us: int | None = None
+    visit: Visit,
+    axis: Axis,
+    job: Job,
+    held: Sequence[Hold],
+    future_us: int | None = None,
+    *,
+    plans: Sequence[Hold] = (),
 ) -> Row:
     """Return the slots of a job on a time axis."""
     services = visit.services
@@ -186,7 +195,9 @@ async def job_row(
     )
     visit.is_pending |= recorded is None
     slots = [slot for slot in recorded or () if slot.last_us >= axis.from_us]
-    slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
+    slots += timeline.undecided(
+        job, [*held, *plans], (axis.from_us, now_us, axis.to_us), axis.step_us
+    )
     placed = [(axis.place(slot), slot) for slot in slots]
     strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
     link = visit.url("jobs", job.id)

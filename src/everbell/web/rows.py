@@ -13,6 +13,7 @@ from everbell.domain.ledger.why import delay_of, reason_text, request_text, show
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
+from everbell.usecases import views
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.runs import future_runs
@@ -43,6 +44,23 @@ class Next(NamedTuple):
 async def future_starts(visit: Visit, job_ids: Sequence[int] = ()) -> dict[int, int]:
     """Return the time (us) of the next future run by job id, soonest first; no ids = any job."""
     return await future_runs.starts(visit.services, visit.actor, job_ids, len(job_ids) or FUTURE)
+
+
+class NamedPlan(NamedTuple):
+    """A planned hold, and what it will pause, in words that can start a sentence."""
+
+    hold: Hold
+    target: str
+
+
+async def named_plans(visit: Visit, plans: Sequence[Hold]) -> list[NamedPlan]:
+    """Return planned holds with the names of their targets."""
+    named = []
+    for plan, shown in zip(plans, await views.holds(visit.services, plans), strict=True):
+        name = shown.target or str(plan.target_id)
+        target = {"all": "Everything", "project": f"Project {name}", "job": name}[plan.scope]
+        named.append(NamedPlan(plan, target))
+    return named
 
 
 def next_start(job: Job, holds: Sequence[Hold], future_us: int | None = None) -> Next:

@@ -17,7 +17,7 @@ from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, ForbiddenError, UserError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.records import Hold, Scope
-from everbell.domain.times import parse_period_end, parse_time
+from everbell.domain.times import counts_from_start, parse_period_end, parse_time
 from everbell.serving.limits import Share
 from everbell.shapes.times import zone_of
 from everbell.usecases import holds
@@ -137,12 +137,16 @@ class Visit:
             raise invalid(name, "is not a whole number")
         return number
 
-    def instant(self, name: str, *, past: bool = False) -> int | None:
-        """Return a time in the reader's zone (us); None = empty. Raises ValidationError."""
+    def instant(self, name: str, *, past: bool = False, start_us: int | None = None) -> int | None:
+        """Return a time in the reader's zone (us); None = empty. Raises ValidationError.
+
+        ``start_us``: the start of the planned period that this time ends.
+        """
         times = self.times
         text = self.text(name)
+        base_us = start_us if start_us is not None and counts_from_start(text) else times.now_us
         try:
-            at_us = parse_time(text, times.now_us, times.zone, past=past) if text else None
+            at_us = parse_time(text, base_us, times.zone, past=past) if text else None
         except (ValueError, OverflowError) as error:
             raise invalid(name, str(error)) from None
         if at_us is not None and not 0 <= at_us <= MAX_TIME_US:

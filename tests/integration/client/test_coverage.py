@@ -284,10 +284,17 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "holds.create": (
         "holds_create",
         lambda c: c.holds.create(
-            "job", "nightly", project="ops", reason="x", until=NOON, then="once", pause_retries=True
+            "job",
+            "nightly",
+            project="ops",
+            reason="x",
+            start=NOON,
+            until=NOON,
+            then="once",
+            pause_retries=True,
         ),
     ),
-    "holds.list": ("holds_list", lambda c: c.holds.list(job="a", project="ops")),
+    "holds.list": ("holds_list", lambda c: c.holds.list(job="a", project="ops", planned=True)),
     "holds.release": ("holds_release", lambda c: c.holds.release(1, "once")),
     "limits.list": (
         "limits_list",

@@ -75,7 +75,7 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         (["retry", "x"], "no command `everbell retry`", "see `everbell --help`"),
         (["execute", "x"], "no command `everbell execute`", "see `everbell --help`"),
         (["config", "show", "--orign"], "'--orign'", "did you mean `--origin`?"),
-        (["hold", "release", "1"], "missing option '--missed'", "everbell hold release"),
+        (["backfill", "x"], "missing option '--from'", "everbell backfill"),
         (["config", "show", "--set", "x"], "--set needs KEY=VALUE", "server.port=9000"),
         (["config", "show", "--set", "server.prt=1"], "server.prt", "did you mean `server.port`?"),
         (["-config", "nope.toml", "config", "show"], "nope.toml doesn't exist", "config init"),

@@ -73,7 +73,7 @@ def test_why_writes_all_times_in_the_zone_of_the_job(ready):
     assert not re.search(r"\dT\d", ready.out)
 
 
-@pytest.mark.parametrize("option", ["--at", "--from"])
+@pytest.mark.parametrize("option", ["--at", "--start"])
 def test_an_unlike_option_is_not_suggested(cli, option):
     assert cli("hold", "all", option, "22:00") == 2
     assert "did you mean" not in cli.err.lower()

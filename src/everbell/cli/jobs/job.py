@@ -19,6 +19,7 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job
+from everbell.cli.hold_notes import hold_text, holds_in_list, holds_of, is_held_at, note_holds
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.messages import UsageError, say, show_notes
@@ -187,6 +188,8 @@ def list_(limit: int, **query: Any) -> None:
     zones = {row["timezone"] for row in answer["data"]}
     zone = zones.pop() if len(zones) == 1 else local_zone()
     print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda job: _in_zone(_status(job), zone))
+    if state().form == "table":
+        note_holds(holds_in_list(api, answer["data"]), zone)
 
 
 def _in_zone(job: dict[str, Any], zone: str) -> dict[str, Any]:
@@ -201,6 +204,8 @@ def _status(job: dict[str, Any]) -> dict[str, Any]:
     if (job.get("failures") or 0) > 1:
         times = f"failed {job['failures']} times"
         status = times if status in {"failed", "timed_out", "lost"} else f"{status}, {times}"
+    if job.get("held_by"):
+        status = f"on hold, {status}" if job.get("failures") else "on hold"
     for name in ("disabled", "parked", "quarantined"):
         if job.get(name) or (name == "disabled" and not job["enabled"]):
             status = name
@@ -209,8 +214,10 @@ def _status(job: dict[str, Any]) -> dict[str, Any]:
 
 
 def _without_next(job: dict[str, Any]) -> dict[str, Any]:
-    """Return a job for display: a parked one has no next run, whatever its schedule says."""
+    """Return a job for display: without a next run if it is parked, or held at that time."""
     if job.get("parked") or job.get("quarantined"):
+        return {**job, "next_run": None}
+    if job["next_run"] and is_held_at(job.get("held_by", []), job["next_run"]):
         return {**job, "next_run": None}
     return {**job}
 
@@ -224,7 +231,10 @@ def get(key: str, project: str | None) -> None:
     answer = api.call("jobs_get", get_job(api, key, project)["id"])
     columns = list(DETAILS)
     if state().form == "table":
-        data = _without_next(answer["data"])
+        holds = holds_of(api, answer["data"])
+        data = _without_next({**answer["data"], "held_by": holds})
+        data["holds"] = "; ".join(hold_text(hold, data["timezone"]) for hold in holds)
+        columns.insert(columns.index(("NEXT", "next_run")) + 1, ("HOLDS", "holds"))
         data["words"] = schedule_in_words(api, data)
         explained = ("OVERRIDE", "override") if data.get("override") else ("SCHEDULE", "schedule")
         columns.insert(columns.index(explained) + 1, ("IN WORDS", "words"))

@@ -20,6 +20,7 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.hold_notes import holds_of, note_holds
 from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
@@ -323,11 +324,16 @@ def create(
 
 
 def _show_created(api: Api, answer: dict[str, Any]) -> None:
-    show_changed(answer, "created")
-    if state().form == "table":
-        if words := schedule_in_words(api, answer["data"]):
-            click.echo(f"schedule: {words}")
-        show_urls(answer["data"])
+    if state().form != "table":
+        show_changed(answer, "created")
+        return
+    job = answer["data"]
+    holds = holds_of(api, job)
+    show_changed({**answer, "data": {**job, "held_by": holds}}, "created")
+    if words := schedule_in_words(api, job):
+        click.echo(f"schedule: {words}")
+    note_holds(holds, job["timezone"])
+    show_urls(job)
 
 
 @click.command("edit", cls=TakesCommand, layout=_EDIT)

@@ -9,6 +9,7 @@ import click
 
 from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect, get_job
+from everbell.cli.hold_notes import holds_of, note_holds
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import Column, local_time, print_answer
 from everbell.cli.runs.future_runs import list_future
@@ -114,6 +115,8 @@ def _show_next_slots(api: Api, job: dict[str, Any], number: int) -> None:
     for row in answer["data"]:
         row["timezone"] = job["timezone"]
     print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
+    if state().form == "table":
+        note_holds(holds_of(api, job), job["timezone"])
 
 
 def _iso_in(at: str, zone: str) -> str:

@@ -37,9 +37,9 @@ def without_future(api: Api, query: dict[str, Any]) -> tuple[dict[str, Any], int
 
 
 def jobs_with_future(api: Api, query: dict[str, Any], limit: int) -> dict[str, Any]:
-    """Return a list of jobs in which ``next_run`` also considers their future runs."""
+    """Return jobs with their holds; ``next_run`` also considers their future runs."""
     try:
-        answer = api.pages("jobs_list", query | {"include": "future_run"}, limit)
+        answer = api.pages("jobs_list", query | {"include": "future_run,held_by"}, limit)
         soonest = {job["id"]: job.get("future_run") for job in answer["data"]}
     except (BadRequest, Invalid):  # a server before 1.3
         answer = api.pages("jobs_list", query, limit)

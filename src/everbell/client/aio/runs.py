@@ -179,6 +179,7 @@ class AsyncHolds:
         *,
         project: ProjectRef | None = None,
         reason: str = "",
+        start: datetime | str | None = None,
         until: datetime | str | None = None,
         then: str | None = None,
         pause_retries: bool | None = None,
@@ -187,6 +188,7 @@ class AsyncHolds:
 
         With ``until`` it ends automatically; ``then`` decides on the runs missed by then: once,
         each or skip. With ``pause_retries``, retries of runs that have started wait too.
+        With ``start``, which requires ``until``, the hold is planned and starts at that time.
         """
         body = given(
             scope=scope,
@@ -197,13 +199,18 @@ class AsyncHolds:
             then=then,
             pause_retries=pause_retries,
         )
+        if start is not None:
+            body["from"] = start
         return await self._core.data(Ask("holds_create", body=body), Hold)
 
     def list(
-        self, *, job: JobRef | None = None, project: ProjectRef | None = None
+        self, *, job: JobRef | None = None, project: ProjectRef | None = None, planned: bool = False
     ) -> AsyncPages[Hold]:
-        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``."""
-        ask = Ask("holds_list", query={"job": job, "project": project})
+        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``.
+
+        With ``planned``, list planned holds instead of active ones.
+        """
+        ask = Ask("holds_list", query={"job": job, "project": project, "planned": planned or None})
         return AsyncPages(self._core, ask, Hold)
 
     async def get(self, hold: int | Hold) -> HoldEffect:
@@ -211,10 +218,13 @@ class AsyncHolds:
         key = hold.id if isinstance(hold, Hold) else hold
         return await self._core.data(Ask("holds_get", key), HoldEffect)
 
-    async def release(self, hold: int | Hold, missed: str) -> Hold:
-        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
+    async def release(self, hold: int | Hold, missed: str | None = None) -> Hold:
+        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip.
+
+        A planned hold is cancelled, and needs no ``missed``.
+        """
         key = hold.id if isinstance(hold, Hold) else hold
-        return await self._core.data(Ask("holds_release", key, body={"missed": missed}), Hold)
+        return await self._core.data(Ask("holds_release", key, body=given(missed=missed)), Hold)
 
 
 class AsyncLimits:

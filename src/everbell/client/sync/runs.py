@@ -180,6 +180,7 @@ class Holds:
         *,
         project: ProjectRef | None = None,
         reason: str = "",
+        start: datetime | str | None = None,
         until: datetime | str | None = None,
         then: str | None = None,
         pause_retries: bool | None = None,
@@ -188,6 +189,7 @@ class Holds:
 
         With ``until`` it ends automatically; ``then`` decides on the runs missed by then: once,
         each or skip. With ``pause_retries``, retries of runs that have started wait too.
+        With ``start``, which requires ``until``, the hold is planned and starts at that time.
         """
         body = given(
             scope=scope,
@@ -198,11 +200,18 @@ class Holds:
             then=then,
             pause_retries=pause_retries,
         )
+        if start is not None:
+            body["from"] = start
         return self._core.data(Ask("holds_create", body=body), Hold)
 
-    def list(self, *, job: JobRef | None = None, project: ProjectRef | None = None) -> Pages[Hold]:
-        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``."""
-        ask = Ask("holds_list", query={"job": job, "project": project})
+    def list(
+        self, *, job: JobRef | None = None, project: ProjectRef | None = None, planned: bool = False
+    ) -> Pages[Hold]:
+        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``.
+
+        With ``planned``, list planned holds instead of active ones.
+        """
+        ask = Ask("holds_list", query={"job": job, "project": project, "planned": planned or None})
         return Pages(self._core, ask, Hold)
 
     def get(self, hold: int | Hold) -> HoldEffect:
@@ -210,10 +219,13 @@ class Holds:
         key = hold.id if isinstance(hold, Hold) else hold
         return self._core.data(Ask("holds_get", key), HoldEffect)
 
-    def release(self, hold: int | Hold, missed: str) -> Hold:
-        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
+    def release(self, hold: int | Hold, missed: str | None = None) -> Hold:
+        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip.
+
+        A planned hold is cancelled, and needs no ``missed``.
+        """
         key = hold.id if isinstance(hold, Hold) else hold
-        return self._core.data(Ask("holds_release", key, body={"missed": missed}), Hold)
+        return self._core.data(Ask("holds_release", key, body=given(missed=missed)), Hold)
 
 
 class Limits:

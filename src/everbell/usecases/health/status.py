@@ -10,12 +10,12 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
 from everbell.domain.run import Run, State
-from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.keys import has_chosen_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job import JobOut
 from everbell.shapes.overview import ServerProblemOut, StatusOut
 from everbell.shapes.records import RunOut
-from everbell.usecases import holds, views
+from everbell.usecases import holds, planned_holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, server
@@ -41,6 +41,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     project_ids = actor.project_ids
     now_us = services.clock.now_us()
     held = await holds.list_all(services, actor)
+    plans = await planned_holds.list_all(services, actor)
 
     totals: dict[str, int] = {}
 
@@ -66,6 +67,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         timezone=services.settings.server.timezone,
         nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
         holds=tuple(await views.holds(services, held)),
+        planned_holds=tuple(await views.planned_holds(services, plans)),
         running=tuple(await views.runs(services, running)),
         lingering=tuple(
             replace(views.run(work.as_run(), None), job=work.job_name, why=work.text)
@@ -121,7 +123,7 @@ async def overdue(
     late_runs = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
     waiting_ids = {run.key.job_id for run in late_runs}
     # A run that was requested for a later time is meant to wait while its job is disabled.
-    late_even_if_disabled = {run.key.job_id for run in late_runs if not is_later(run.key)}
+    late_even_if_disabled = {run.key.job_id for run in late_runs if not has_chosen_time(run.key)}
     if among is None:
         where = JobFilter(project_ids=project_ids, enabled=True, parked=False, order="next")
         first_due, _ = await store.list_jobs(where, Page(limit=SEARCHED, max_bytes=PAGE_BYTES))

@@ -16,7 +16,7 @@ from everbell.domain.job import Job
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.run import Run
 from everbell.shapes.job import Draft, as_body, to_draft
-from everbell.usecases import holds
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs, referrers
 from everbell.usecases.runs import runs
@@ -134,6 +134,33 @@ async def tag(
         return draft
 
     return await _each(actor, selected, lambda job: jobs.change(services, actor, job.id, edit))
+
+
+async def plan_holds(
+    services: Services,
+    actor: Actor,
+    selected: Sequence[Job],
+    *,
+    reason: str,
+    from_us: int,
+    end: holds.End,
+    pause_retries: bool,
+) -> list[Result]:
+    """Plan a hold of each job. Raises ForbiddenError, StoreError."""
+
+    async def plan_one(job: Job) -> None:
+        await planned_holds.add(
+            services,
+            actor,
+            "job",
+            job.id,
+            reason=reason,
+            from_us=from_us,
+            end=end,
+            pause_retries=pause_retries,
+        )
+
+    return await _each(actor, selected, plan_one)
 
 
 async def release(

@@ -53,16 +53,26 @@ def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> 
     return 1 + (most - 1) * (last_us - slots[0]) // (slots[-1] - slots[0])
 
 
-def hold_at(holds: Sequence[Hold], at_us: int) -> Hold | None:
-    """Return the first of the holds that hasn't ended at a time."""
-    return next((hold for hold in holds if hold.until_us is None or at_us < hold.until_us), None)
+def hold_at(holds: Sequence[Hold], at_us: int, now_us: int) -> Hold | None:
+    """Return the first of the active or planned holds that keeps a slot from starting."""
+    # A slot that is overdue also waits for a hold that began after it.
+    begun = (hold for hold in holds if hold.created_us <= max(at_us, now_us))
+    return next((hold for hold in begun if hold.until_us is None or at_us < hold.until_us), None)
+
+
+def hold_note(hold: Hold, now_us: int, extent: str = "") -> str:
+    """Return the note for slots under a hold. ``extent`` says if it covers only some of them."""
+    words = "planned hold" if hold.created_us > now_us else "on hold"
+    if extent:
+        words += f" {extent}"
+    return f"{words}: {hold.reason}" if hold.reason else words
 
 
 def _undecided(job: Job, at_us: int, now_us: int, holds: Sequence[Hold]) -> Stretch:
     """Return a slot that has no row yet; ``holds`` are those of its job."""
     if job.parked or job.quarantined:
         return Stretch("held", at_us, at_us, why="the job is parked")
-    if hold := hold_at(holds, at_us):
+    if hold := hold_at(holds, at_us, now_us):
         return Stretch("held", at_us, at_us, why=hold.reason)
     if at_us > now_us:
         return Stretch("planned", at_us, at_us)

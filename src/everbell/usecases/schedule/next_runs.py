@@ -14,10 +14,10 @@ from everbell.domain.records import Hold
 from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.explain import mark_slots
 from everbell.ports.store import JobFilter, RunFilter
-from everbell.usecases import holds
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.timeline import hold_at, schedule_of
+from everbell.usecases.ledger.timeline import hold_at, hold_note, schedule_of
 from everbell.usecases.runs import future_runs
 from everbell.usecases.schedule.outlook import job_pages
 from everbell.usecases.schedule.preview import skipped_note
@@ -105,10 +105,11 @@ async def in_period(services: Services, actor: Actor, request: Request) -> NextR
     slots = await _with_skips(services, search, slots)
     runs = sorted([*slots, *await _requested(services, actor, search)], key=_order)
     all_holds = await holds.list_all(services, actor)
+    all_holds += await planned_holds.list_all(services, actor)
     return NextRuns(
         from_us=from_us,
         to_us=to_us,
-        runs=tuple(_with_obstacle(run, all_holds) for run in runs[: request.limit]),
+        runs=tuple(_with_obstacle(run, all_holds, now_us) for run in runs[: request.limit]),
         is_cut=len(runs) > request.limit,
     )
 
@@ -182,7 +183,7 @@ async def _requested(services: Services, actor: Actor, search: _Search) -> list[
     ]
 
 
-def _with_obstacle(run: NextRun, all_holds: Sequence[Hold]) -> NextRun:
+def _with_obstacle(run: NextRun, all_holds: Sequence[Hold], now_us: int) -> NextRun:
     """Return a run with the state of its job, if that keeps the run from starting."""
     job = run.job
     if run.state == "skipped":
@@ -191,12 +192,15 @@ def _with_obstacle(run: NextRun, all_holds: Sequence[Hold]) -> NextRun:
         return _blocked(run, "disabled", "the job is disabled")
     if job.parked or job.quarantined:
         return _blocked(run, "parked", "the job is parked")
-    hold = hold_at([hold for hold in all_holds if hold.covers(job)], run.at_us)
-    if hold is None:
-        return run
-    ends_within = hold.until_us is not None and hold.until_us <= (run.last_us or 0)
-    words = "on hold at first" if ends_within else "on hold"
-    return _blocked(run, "held", f"{words}: {hold.reason}" if hold.reason else words)
+    job_holds = [hold for hold in all_holds if hold.covers(job)]
+    last_us = run.last_us or run.at_us
+    if hold := hold_at(job_holds, run.at_us, now_us):
+        ends_within = hold.until_us is not None and hold.until_us <= last_us
+        return _blocked(run, "held", hold_note(hold, now_us, "at first" if ends_within else ""))
+    for plan in job_holds:
+        if run.at_us < plan.created_us <= last_us:
+            return replace(run, note=hold_note(plan, now_us, "later"))
+    return run
 
 
 def _blocked(run: NextRun, state: State, why: str) -> NextRun:

@@ -1,0 +1,78 @@
+"""Names active and planned holds in the output of commands."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from everbell.cli.messages import note
+from everbell.cli.output import local_time
+from everbell.client.errors import BadRequest, ClientError, Invalid
+from everbell.core.importing import local_zone
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+NOTES_MAX = 3
+"""More notes would push the command's own output off the screen."""
+
+
+def planned_holds(api: Api, **query: object) -> list[dict[str, Any]]:
+    """Return all planned holds, or those that cover a ``job``."""
+    try:
+        return list(api.call("holds_list", query={**query, "planned": True})["data"])
+    except (BadRequest, Invalid):  # a server before 1.6
+        return []
+
+
+def holds_of(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the active and planned holds that cover a job, as far as they can be read."""
+    try:
+        active = api.call("holds_list", query={"job": job["id"]})["data"]
+        return [*active, *planned_holds(api, job=job["id"])]
+    except ClientError:  # such as an older server, or a key that can only write
+        return []
+
+
+def holds_in_list(api: Api, jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the active and planned holds of jobs that were listed with ``held_by``."""
+    active = {hold["id"]: hold for job in jobs for hold in job.get("held_by", ())}
+    targets = set()
+    for job in jobs:
+        targets |= {("all", 0), ("project", job["project_id"]), ("job", job["id"])}
+    plans = [plan for plan in planned_holds(api) if (plan["scope"], plan["target_id"]) in targets]
+    return [*active.values(), *plans]
+
+
+def is_held_at(holds: list[dict[str, Any]], time: str) -> bool:
+    """Return whether one of the holds stops a run at an ISO time."""
+    at = datetime.fromisoformat(time)
+    for hold in holds:
+        has_begun = not hold.get("starts_at") or datetime.fromisoformat(hold["starts_at"]) <= at
+        has_ended = hold["until"] and datetime.fromisoformat(hold["until"]) <= at
+        if has_begun and not has_ended:
+            return True
+    return False
+
+
+def hold_text(hold: dict[str, Any], zone: str | None = None) -> str:
+    """Say what a hold pauses, when and why. Times are in ``zone``, or in this machine's."""
+    zone = zone or local_zone()
+    target = "all jobs"
+    if hold["scope"] != "all":
+        target = f"{hold['scope']} `{hold.get('target') or hold['target_id']}`"
+    if start := hold.get("starts_at"):
+        text = f"hold {hold['id']} will pause {target} from {local_time(start, zone)}"
+    else:
+        text = f"hold {hold['id']} pauses {target}"
+    if end := hold.get("until"):
+        text += f" until {local_time(end, zone)}"
+    return f"{text}: {hold['reason']}" if hold["reason"] else text
+
+
+def note_holds(holds: list[dict[str, Any]], zone: str) -> None:
+    """Print a note for each of the first holds."""
+    for hold in holds[:NOTES_MAX]:
+        note(hold_text(hold, zone))
+    if len(holds) > NOTES_MAX:
+        note(f"`everbell hold list` shows {len(holds) - NOTES_MAX} more")

@@ -1,0 +1,84 @@
+"""Holds by name, holds in the output about jobs, and planned holds."""
+
+import json
+from datetime import datetime, timedelta
+
+import pytest
+
+pytestmark = pytest.mark.slow
+PLAN = ("hold", "job", "report", "--until", "2h", "--from", "90m", "--reason", "new disk")
+
+
+@pytest.fixture
+def ready(ready):
+    assert ready("job", "create", "report", "--every", "1h", "--", "true") == 0
+    return ready
+
+
+def document(cli, *command):
+    assert cli(*command, "--json") == 0, cli.err
+    return json.loads(cli.out)
+
+
+@pytest.mark.parametrize("command", ["job list", "job get report", "job next report", "status"])
+def test_active_and_planned_holds_are_named(ready, command):
+    assert ready("hold", "project", "default") == ready(*PLAN) == 0
+    assert ready(*command.split()) == 0
+    assert "hold 1 pauses project `default`" in ready.out + ready.err
+    assert "hold 2 will pause job `report` from" in ready.out + ready.err
+
+
+def test_a_new_job_promises_no_run_under_a_hold(ready):
+    assert ready("hold", "all") == 0
+    assert ready("job", "create", "sync", "--every", "1h", "--", "true") == 0
+    assert "next run" not in ready.out
+    assert "hold 1 pauses all jobs" in ready.err
+
+
+def test_a_name_releases_only_the_active_hold(ready):
+    assert ready(*PLAN) == ready("hold", "job", "report") == 0
+    assert ready("hold", "release", "report", "--missed", "skip") == 0
+    assert ready("hold", "release", "report", "--missed", "skip") == 5
+    assert ready("hold", "release", "--missed", "skip") == 2
+    listed = document(ready, "hold", "list")
+    assert listed["data"] == []
+    assert [plan["target"] for plan in listed["planned"]] == ["report"]
+
+
+def test_an_ambiguous_name_releases_nothing(ready):
+    assert ready("project", "create", "report") == 0
+    assert ready("hold", "job", "report") == ready("hold", "project", "report") == 0
+    assert ready("hold", "release", "report", "--missed", "skip") == 2
+    assert len(document(ready, "hold", "list")["data"]) == 2
+
+
+def test_only_a_plan_ends_without_a_choice(ready):
+    assert ready(*PLAN) == ready("hold", "all") == 0
+    assert ready("hold", "release", "1") == 0
+    assert ready("hold", "release", "2") == 2
+    assert "missing option '--missed'" in ready.err
+    status = document(ready, "status")["data"]
+    assert status["planned_holds"] == []
+    assert len(status["holds"]) == 1
+
+
+@pytest.mark.parametrize("until", ["3h", "01:00"])
+def test_the_end_counts_from_the_start(ready, until):
+    plan = document(ready, "hold", "all", "--until", until, "--from", "tomorrow 22:00")["data"]
+    length = datetime.fromisoformat(plan["until"]) - datetime.fromisoformat(plan["starts_at"])
+    assert length == timedelta(hours=3)
+
+
+def test_next_runs_are_held_only_inside_the_plan(ready):
+    assert ready(*PLAN) == 0
+    runs = document(ready, "job", "next", "--until", "6h")["data"]
+    assert [run["note"] for run in runs if run["state"] == "held"] == ["planned hold: new disk"] * 2
+
+
+def test_a_release_shows_its_warnings(ready, monkeypatch):
+    async def warnings(*_):
+        return ["the job misses a run"]
+
+    monkeypatch.setattr("everbell.usecases.holds.release_warnings", warnings)
+    assert ready("hold", "all") == ready("hold", "release", "--missed", "skip") == 0
+    assert "note: the job misses a run" in ready.err
