@@ -33,7 +33,13 @@ from everbell.domain.errors import (
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
-from everbell.domain.runs.run_rules import awaits_retry, cancel_reason, kill_scope, may_start
+from everbell.domain.runs.run_rules import (
+    awaits_retry,
+    cancel_reason,
+    is_delayed_follower,
+    kill_scope,
+    may_start,
+)
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import RunEvents
@@ -179,10 +185,13 @@ class Claims:
     def _on_stored(self, local: LocalRun, _: Finished) -> None:
         self._inflight.move(local, "gone")
 
-    async def cancel_older_runs(self, job_id: int, limit: int, until_us: int) -> bool:
-        """Cancel a job's unfinished runs up to the slot ``until_us``, except the newest of them.
+    async def cancel_older_runs(
+        self, job_id: int, limit: int, until_us: int, *, keep: int = 1
+    ) -> bool:
+        """Cancel a job's unfinished runs up to the slot ``until_us``, except the ``keep`` newest.
 
         Runs that were requested for a specific time aren't cancelled. They take turns instead.
+        Neither are followers whose delay isn't over.
         Return False if the call must be repeated: a run is locked, a request may have been lost,
         or there may be more runs than ``limit``. Raises StoreError.
         """
@@ -193,9 +202,11 @@ class Claims:
             future=False,
             now_us=_BEFORE_ALL_RUNS_US,
         )
-        newest_first = await self._store.list_runs(without_requested_times, limit)
-        is_complete = len(newest_first) < limit
-        for run in newest_first[1:]:
+        newest_first = await self._store.list_runs(without_requested_times, keep + limit)
+        competing = [run for run in newest_first if not is_delayed_follower(run, until_us)]
+        older = competing[keep:]
+        is_complete = len(newest_first) < keep + limit or not older
+        for run in older:
             try:
                 await self._store.request_cancel(run.key, self._clock.now_us(), "replaced")
             except NotFoundError:

@@ -22,7 +22,8 @@ from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
 from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import is_of_slot, work_in_key
+from everbell.domain.runs.keys import work_in_key
+from everbell.domain.runs.run_rules import is_delayed_follower
 from everbell.engine.catalog import Catalog
 from everbell.engine.service import Service
 from everbell.engine.waits import follow_changes
@@ -143,7 +144,11 @@ class WaitingRuns(Service):
         queued = await self._store.runs_of_jobs(dict.fromkeys(index_by_job), where, QUEUE_MAX)
         for job_id, index in index_by_job.items():
             first_attempts = [run for run in queued[job_id] if run.attempt == 1]
-            not_waiting = [run for run in first_attempts if not is_waiting(run, now_us)]
+            not_waiting = [
+                run
+                for run in first_attempts
+                if not is_waiting(run, now_us) and not is_delayed_follower(run, now_us)
+            ]
             due[index] = replace(due[index], queued=len(not_waiting))
         return due
 
@@ -187,7 +192,7 @@ class WaitingRuns(Service):
         if has_waiting_runs:
             self._poll_at_s = min(self._poll_at_s, self._polled_s + self.period_s)
         self._page_end = page[-1] if len(page) == PAGE else None
-        self._unchecked |= {run.key: run.version for run in page if is_of_slot(run.key)}
+        self._unchecked |= {run.key: run.version for run in page}
 
     async def _check(self, batch: _Versions) -> None:
         """Advance the runs that can start or be skipped, and note what the others wait for."""

@@ -10,6 +10,7 @@ Every scheduler and worker runs this service. It doesn't matter which of them de
 
 from __future__ import annotations
 
+from everbell.core.ledger import note_deletion
 from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.runs import link_earlier_runs
 from everbell.domain.cluster.formats import Since
@@ -51,6 +52,8 @@ class Retention(Service):
         self._store = store
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
+        self._noted_us = 0
+        """The start of the history that this node has last stored."""
         self._is_purging = False
         """Whether the last step has deleted a full batch of a table, so that more may be left."""
         self._last_work: RunKey | None = None
@@ -85,6 +88,9 @@ class Retention(Service):
         audit_start_us = max(now_us - self._audit_us, 0)
         # In whole days (UTC), because some databases can drop these at once.
         day_start_us = history_start_us - history_start_us % DAY_US
+        if day_start_us != self._noted_us:
+            await note_deletion(self._store, day_start_us, now_us)
+            self._noted_us = day_start_us
         return max(
             await self._store.purge(day_start_us, PURGE_MAX),
             await self._store.purge_audit(audit_start_us, PURGE_MAX),

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
-from everbell.core.batching import Batches, batching
+from everbell.core.batching import Batches, batching, together
 from everbell.core.health.durations import ShortRuns, Success
 from everbell.core.health.ends import Ends
 from everbell.core.health.records import read_record
@@ -33,9 +33,11 @@ from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, is_late, output_event, reports
 from everbell.domain.health.health import OVERDUE_US
 from everbell.domain.job import AlertOn, Job, Record
+from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import NewRun, Run, Settlement, State
+from everbell.domain.run import NewRun, Run, RunKey, Settlement, State
+from everbell.domain.runs.work import may_be_other_work
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
@@ -117,6 +119,7 @@ class Successors(Service):
             bool(job.definition.then)
             or settlement.state in FAILED
             or _is_old(run, self.clock.now_us())
+            or _slot_behind(run, job, self.clock.now_us()) is not None
             or job.project_id in self._alerts
             or self.clock.monotonic() >= self._read_again_s  # the project may have a new alert
         )
@@ -137,6 +140,10 @@ class Successors(Service):
             return then  # the end of a message causes no further message here
         if await self._may_be_overlooked(run, settlement, now_us):
             await self._health.note(run.key)  # adds the run to its job's health record
+        slot = _slot_behind(run, job, now_us)
+        if slot is not None and await self._store.read_input(run.key):
+            # Further runs with input could hide that the work of this slot wasn't done.
+            await together(self._health.note(key) for key in (run.key, slot))
         project_alerts = await self._alerts_of(job.project_id, state)
         if project_alerts and state in FAILED:
             # After a rename during the run, alerts select the job by its new name.
@@ -301,6 +308,17 @@ def _by_project(alerts: Sequence[Job]) -> dict[int, list[Job]]:
 
 def _is_wanted(end: _End, on: AlertOn) -> bool:
     return any(has_event(alert, on) for alert in end.alerts)
+
+
+def _slot_behind(run: Run, job: Job, now_us: int) -> RunKey | None:
+    """Return the latest slot that may have been skipped because of a requested run."""
+    if not may_be_other_work(run) or job.definition.overlap != "skip":
+        return None
+    schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+    slot_us = None if schedule is None else schedule.previous_us(now_us)
+    if slot_us is None or slot_us < run.key.slot_us:
+        return None
+    return RunKey(slot_us, job.id)
 
 
 def _is_old(run: Run, now_us: int) -> bool:

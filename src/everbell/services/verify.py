@@ -1,8 +1,8 @@
 """Checks that every slot is accounted for: compares the stored runs with the schedules."""
 
+from everbell.compat.earlier.output import DELETED
 from everbell.usecases.ledger.verify import (
     BEFORE_MAX,
-    DELETED,
     FEW_FROM,
     FINDINGS_MAX,
     LATE_US,

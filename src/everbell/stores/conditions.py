@@ -73,13 +73,14 @@ def _is_from(prefix: str) -> str:
 
 
 IS_RETRY = _is_from(RETRY)
+IS_REPLACEMENT = _is_from(INSTEAD)
 IS_LATER = _is_from(LATER)
 """Whether a run was requested for a later time, which is its ``slot_us``."""
 COMES_FROM_LATER = (
     f"({IS_LATER} OR {IS_RETRY} AND substr(trigger_id, length(trigger_id)) = '{OF_LATER}')"
 )
 """Whether it is such a run, or the retry of one."""
-IS_FOR_NOW = f"(trigger_id <> '' AND NOT {_is_from(INSTEAD)} AND NOT {IS_LATER})"
+IS_FOR_NOW = f"(trigger_id <> '' AND NOT {IS_REPLACEMENT} AND NOT {IS_LATER})"
 """Whether a run was requested to start at once."""
 FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 """Whether a run is a future run; format it with the current time."""
@@ -105,7 +106,7 @@ MAY_TAKE = (
     f" AND NOT EXISTS (SELECT 1 FROM holds WHERE pause_retries AND {COVERS}))"
 )
 """Whether holds let the run start. See ``run_rules.holding``."""
-IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER}))"
+IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER} AND NOT {IS_REPLACEMENT}))"
 """Whether the run starts although its job is disabled or parked."""
 TAKEABLE = f"{MAY_TAKE} AND quarantined = '' AND ({IGNORES_STOP} OR (enabled AND parked = ''))"
 """Whether a node may claim the run, if limits allow."""

@@ -22,7 +22,8 @@ from everbell.stores.sql import Sql
 
 WAITS = (
     f"attempt = 1 AND {has_code(NEEDS)}"
-    f" AND (trigger_id = '' OR {conditions.IS_RETRY} OR cause = 'backfill')"
+    " AND (trigger_id = '' OR cause = 'backfill'"
+    f" OR {conditions.IS_RETRY} OR {conditions.IS_REPLACEMENT})"
 )
 """Whether a queued run waits for other jobs. Only runs of a slot do."""
 FIELD = """'"needs":{"jobs":['"""

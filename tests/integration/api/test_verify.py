@@ -1,5 +1,6 @@
 """Verify over the API: what adds up, what does not, and what explains it."""
 
+from everbell.core.ledger import note_deletion
 from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.run import RunKey
 from everbell.ports.store import Finish
@@ -150,11 +151,11 @@ async def test_what_is_no_longer_kept_is_not_missed(world):
     assert "unaccounted" not in why.text
 
     # As if `history_days` had been lower for a while.
+    await note_deletion(world.store, slots[700] + 1, world.clock.us)
     assert await world.store.purge(slots[700] + 1, 1000) == 1
     got = await verified(world)
-    assert (got["unexplained"], got["explained"]) == (0, 2)
-    forgotten, undecided = got["findings"]
-    assert ("deleted" in forgotten["why"], forgotten["count"]) == (True, 50)
+    assert (got["unexplained"], got["explained"]) == (0, 1)
+    [undecided] = got["findings"]
     assert "no node is up" in undecided["why"]
 
 

@@ -11,7 +11,7 @@ from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
 from everbell.domain.job import NotifyAction, Pin
 from everbell.domain.ledger.decision import Release, ReplacementRun, UndecidedSlots
 from everbell.domain.records import Hold
-from everbell.domain.run import RunKey
+from everbell.domain.run import NewRun, RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,
@@ -94,6 +94,42 @@ class ChangesContract:
         assert (run.trigger, run.due_us, run.reason) == ("manual", NOW + SEC, "instead")
         assert await store.take_queued("n1", NOW, 10) == []
         assert len(await store.take_queued("n1", NOW + SEC, 10)) == 1
+
+    async def test_a_moved_run_waits_for_other_jobs(self, store: Store) -> None:
+        job = await add_job(store, cursor=AHEAD)
+        instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="needs: moved", wait_us=SEC)
+        await store.change_job(
+            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=(), instead=instead)
+        )
+        assert await store.take_queued("n1", NOW, 10) == []
+        [waiting] = await store.waiting_runs(NOW, 10)
+        await store.advance([waiting.key], NOW)
+        assert len(await store.take_queued("n1", NOW, 10)) == 1
+
+    async def test_a_moved_run_waits_while_its_job_is_disabled(self, store: Store) -> None:
+        job = await add_job(store, cursor=AHEAD)
+        instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="")
+        await store.change_job(
+            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=(), instead=instead)
+        )
+        await store.change_job(replace(job, enabled=False), 2, NOW)
+        assert await store.take_queued("n1", NOW, 10) == []
+        assert await store.take_queued("n1", NOW, 10, [RunKey(NOW, job.id, "i1")]) == []
+        await store.change_job(job, 3, NOW)
+        assert len(await store.take_queued("n1", NOW, 10)) == 1
+
+    async def test_a_delayed_follower_counts_as_queued_once_it_is_due(self, store: Store) -> None:
+        job = await add_job(store, cursor=NOW)
+        follower = NewRun(
+            key=RunKey(NOW - SEC, job.id, "1-abcdef01"),
+            project_id=job.project_id,
+            version=job.version,
+            trigger="chain",
+            due_us=NOW + SEC,
+        )
+        await store.enqueue(follower, NOW)
+        assert [due.queued for due in await store.due(NOW, 10)] == [0]
+        assert [due.queued for due in await store.due(NOW + SEC, 10)] == [1]
 
     async def test_slots_that_were_decided_meanwhile_are_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)

@@ -16,6 +16,7 @@ from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, lane_of
+from everbell.domain.runs.run_rules import is_delayed_follower
 from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
@@ -55,6 +56,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
                 queued=sum(
                     run.state == "queued" and run.attempt == 1 and run.key.slot_us <= until_us
                     for run in data.unfinished_of(job.id)
+                    if not is_delayed_follower(run, until_us)
                 ),
                 releases=data.releases_of(job),
             )

@@ -56,9 +56,13 @@ def needs_come_first(history: History) -> Iterator[Violation]:
                 succeeded.add(slot)
             elif slot in replaced and event.key.trigger_id[0] in "ir":
                 succeeded.add(replaced[slot])
-        if not isinstance(event, Start | Checked) or not is_for_a_slot(event.key):
+        if not isinstance(event, Start | Checked):
             continue
         job_id, slot_us = event.key.job_id, event.key.slot_us
+        if event.key.trigger_id.startswith("i"):
+            slot_us = int(event.key.trigger_id[1:])
+        elif not is_for_a_slot(event.key):
+            continue
         for name in (it for it in needs.get(job_id, ()) if it in ids):
             rows = planned[ids[name]]
             count = bisect_right(rows, slot_us, key=lambda row: row.key.slot_us)

@@ -30,3 +30,7 @@ RENAMED_SERVICES = {"runs": "firing", "notifier": "messenger", "answers": "upgra
 def csv_columns(columns: Sequence[Column]) -> list[Column]:
     """Return the columns of a table, followed by those that were renamed."""
     return [*columns, *(old for column in columns for old in _RENAMED_COLUMNS.get(column, ()))]
+
+
+DELETED = "the run that covered these slots has been deleted because of its age"
+"""How ``verify`` explained a gap up to 1.5. Programs may still import it from ``services``."""

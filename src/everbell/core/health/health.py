@@ -52,6 +52,7 @@ from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
 from everbell.domain.runs.waiting import Lingering
+from everbell.domain.runs.work import is_skipped_for_others, may_be_other_work
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 
 JUDGED = 1000
@@ -213,8 +214,24 @@ class Examiner:
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
             wait_text=await wait_text(store, job, now_us) if unfinished else "",
             threads=await self._lingering_threads(job),
+            released_us=await self._released_us(job, unfinished),
         )
-        return await self._with_record(facts, record)
+        facts = await self._with_record(facts, record)
+        return replace(facts, with_input=await self._runs_with_input(facts))
+
+    async def _runs_with_input(self, facts: Facts) -> frozenset[RunKey]:
+        """Return the requested runs with an input that were active at or after a skipped slot."""
+        skipped_us = [run.key.slot_us for run in facts.passed if is_skipped_for_others(run)]
+        if not skipped_us:
+            return frozenset()
+        first_us = min(skipped_us)
+        ended = (*facts.results, *facts.passed)
+        runs = [run for run in ended if (run.finished_us or 0) >= first_us]
+        runs += [run for run in facts.unfinished if run.state in ACTIVE]
+        keys = [run.key for run in runs if may_be_other_work(run)]
+        inputs = await together(self._store.read_input(key) for key in keys)
+        with_input = [key for key, stored in zip(keys, inputs, strict=True) if stored]
+        return frozenset((*with_input, *facts.record.with_input))
 
     async def _facts_from_copies(self, job: Job) -> Facts:
         """Return the facts of a job with ``on_each``, which has a copy for each machine.
@@ -332,6 +349,14 @@ class Examiner:
         # The runs whose attempts weren't read get the latest of these times.
         latest_us = max(read_us.values(), default=0)
         return {run.key: read_us.get(run.key, latest_us) for run in waiting_again}
+
+    async def _released_us(self, job: Job, unfinished: Sequence[Run]) -> int:
+        """Return when a job's last hold ended; 0 = never, or none of its open work is old."""
+        slots_us = [run.key.slot_us for run in unfinished]
+        slots_us.append(job.next_slot_us or self._now_us)
+        if min(slots_us) > self._now_us - OVERDUE_US:
+            return 0
+        return await self._store.last_release_us(job.id, self._now_us)
 
     async def _no_machine(self, job: Job) -> str:
         """Return why nothing can take the job's runs; "" = something can."""

@@ -22,7 +22,7 @@ from everbell.core.pipelines.slots import need_of_copy, need_of_job, need_of_lat
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_waited, must_wait
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.keys import slot_in_key, work_in_key
 from everbell.ports.store import Store
 
 
@@ -112,7 +112,10 @@ def _is_claimed_after_wait(run: Run) -> bool:
 
 async def _read_direct_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[list[Need]]:
     """Return the needs of each run. Runs that ask the same question share its answer."""
-    questions_by_run = [_questions_of(job, key) for job, key in runs]
+    # Only its link shows that a retry repeats a moved run.
+    retries = [key for job, key in runs if job.definition.needs and work_in_key(key) is None]
+    work_by_retry = dict(await store.read_links(retries)) if retries else {}
+    questions_by_run = [_questions_of(job, work_by_retry.get(key, key)) for job, key in runs]
     distinct = {question for questions in questions_by_run for question in questions}
     answers = await _answer(store, sorted(distinct))
     needs_by_run = []
@@ -126,9 +129,10 @@ async def _read_direct_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -
 
 def _questions_of(job: Job, key: RunKey) -> list[_Question]:
     needs = job.definition.needs
-    if needs is None or not is_of_slot(key):  # other runs, such as manual ones, don't wait
+    slot_us = slot_in_key(key)
+    if needs is None or slot_us is None:  # other runs, such as manual ones, don't wait
         return []
-    return [_Question(job.project_id, name, key.slot_us) for name in needs.jobs]
+    return [_Question(job.project_id, name, slot_us) for name in needs.jobs]
 
 
 async def _answer(store: Store, questions: list[_Question]) -> dict[_Question, list[Need]]:

@@ -16,7 +16,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
-from everbell.core.runs import work_key
+from everbell.core.runs import with_replacements, work_key
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
 from everbell.domain.projects.hints import project_flag
@@ -128,7 +128,7 @@ async def _open_slots(store: Store, job: Job) -> list[_Slot]:
             runs_by_slot.setdefault(run.key.slot_us, []).append(run)
     slots = []
     for position, runs in enumerate(runs_by_slot.values()):
-        run = deciding_run(runs)
+        run = deciding_run(await with_replacements(store, runs))
         is_latest = position == 0
         if _waits(run) or (is_latest and has_given_up(run)):
             slots.append(_Slot(job, run.key, run))

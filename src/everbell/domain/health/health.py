@@ -24,10 +24,10 @@ from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
-from everbell.domain.runs.keys import is_later, is_of_slot
+from everbell.domain.runs.keys import has_chosen_time, is_of_slot
 from everbell.domain.runs.run_rules import awaits_retry
 from everbell.domain.runs.waiting import Lingering
-from everbell.domain.runs.work import gave_way
+from everbell.domain.runs.work import gave_way, is_skipped_for_others
 from everbell.domain.times import time_text
 
 OVERDUE_US = 600 * US
@@ -108,7 +108,7 @@ class HealthRecord(Record, frozen=True, omit_defaults=True, forbid_unknown_field
     ``runs``: copies of the finished runs that decide. ``noted``: runs that were about to end, and
     that a search may not find. ``resolved_us``: when a person ended its failures. ``gone_us``: when
     Everbell disabled it, because its container was gone. ``has_unreported``: no alert was sent when
-    its latest slots were recorded as missed.
+    its latest slots were recorded as missed. ``with_input``: those of ``runs`` that had an input.
     """
 
     runs: tuple[Run, ...] = ()
@@ -116,6 +116,7 @@ class HealthRecord(Record, frozen=True, omit_defaults=True, forbid_unknown_field
     resolved_us: int = 0
     gone_us: int = 0
     has_unreported: bool = False
+    with_input: tuple[RunKey, ...] = ()
 
 
 class Facts(Record, frozen=True):
@@ -129,7 +130,9 @@ class Facts(Record, frozen=True):
     ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
     ``wait_text``: the full limit that its runs wait for. ``threads``: those past their timeout.
     ``remembered``: the runs that are only known from ``record``; ``deleted``: those of them that
-    are known to have left the history.
+    are known to have left the history. ``with_input``: the requested runs that have an input, as
+    far as that matters for a skipped slot. ``released_us``: when its last hold ended, if it has old
+    unfinished work.
     """
 
     job: Job
@@ -148,6 +151,15 @@ class Facts(Record, frozen=True):
     has_busy_limit: bool = False
     wait_text: str = ""
     threads: Sequence[Lingering] = ()
+    with_input: frozenset[RunKey] = frozenset()
+    released_us: int = 0
+
+
+class _Displaced(Record, frozen=True):
+    """A slot that was skipped behind a run with other input, which has ended since."""
+
+    slot: Run
+    behind: Run
 
 
 def problems(facts: Facts, now_us: int) -> list[Problem]:
@@ -186,6 +198,9 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
         runs.append(success)
     if dropped:
         runs += _abandoned(facts, replaced, now_us)
+    displaced = _displaced(facts, replaced, now_us)
+    if displaced is not None:
+        runs += [displaced.slot, displaced.behind]
     snapshots = {run.key: replace(run, error=run.error[:REMEMBERED_ERROR]) for run in runs}
     is_gone = _is_gone(facts) or record.gone_us > now_us - SETTLED_US
     next_record = replace(
@@ -193,8 +208,9 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
         runs=tuple(snapshots.values()),
         gone_us=record.gone_us if is_gone else 0,
         has_unreported=record.has_unreported and bool(dropped),
+        with_input=tuple(key for key in snapshots if key in facts.with_input),
     )
-    is_pending = bool(failed or record.noted or (dropped and record.runs)) or is_gone
+    is_pending = bool(failed or displaced or record.noted or (dropped and record.runs)) or is_gone
     # The latest rows alone may show a problem that an old slot's success or a person has ended.
     latest = replace(
         facts,
@@ -364,6 +380,11 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     if running and not is_usual(running[:1], facts.results, now_us):
         yield from _hanging(job, running)
 
+    displaced = _displaced(facts, replaced, now_us)
+    is_being_done = any(run.key not in facts.with_input for run in running)
+    if displaced is not None and not is_being_done:
+        yield _displaced_stall(job, displaced)
+
     waiting = _waiting_since(facts, replaced)
     if facts.wait_text and waiting:
         # Attempts that fail and queue up again keep a full limit busy, and never give a result.
@@ -377,6 +398,8 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     if waiting:
         oldest_us = min(waiting)
         since_us = _begin_us(facts, oldest_us, done_us)
+        if facts.unfinished:
+            since_us = _after_release_us(facts, since_us)
         yield _explained(facts, since_us, waiting[oldest_us], dropped, running, now_us=now_us)
 
 
@@ -385,7 +408,7 @@ def _undone_while_enabled(facts: Facts) -> Iterator[Problem]:
     job = facts.job
     if facts.undecided_us is not None:
         cause = facts.no_machine or "no node plans its runs"
-        yield _stall(job, _waiting_code(facts), facts.undecided_us, cause)
+        yield _stall(job, _waiting_code(facts), _after_release_us(facts, facts.undecided_us), cause)
     if facts.threads:
         thread = facts.threads[0]
         stall = _stall(job, "hanging", thread.started_us, thread.text)
@@ -416,11 +439,19 @@ def _waiting_since(facts: Facts, replaced: Collection[RunKey]) -> dict[int, Run]
     waiting = {}
     for run in facts.unfinished:
         # A run that was requested for a later time is meant to wait while its job is disabled.
-        if run.started_us is None and (facts.job.enabled or not is_later(run.key)):
+        if run.started_us is None and (facts.job.enabled or not has_chosen_time(run.key)):
             due_us = run.due_us or run.key.slot_us
             returned_us = facts.returned_us.get(run.key, 0)
             waiting[max(due_us, returned_us, moved_us)] = run
     return waiting
+
+
+def _after_release_us(facts: Facts, since_us: int) -> int:
+    """Return from when a wait counts: from the end of a hold, unless another obstacle remains."""
+    has_older_run = any(0 < _start_us(run) < facts.released_us for run in facts.unfinished)
+    if has_older_run or facts.no_machine or facts.job.parked:
+        return since_us
+    return max(since_us, facts.released_us)
 
 
 def _expects_slots(job: Job) -> bool:
@@ -461,6 +492,34 @@ def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[
     if slot is None or _end_us(slot) <= _done_us(others, replaced, now_us):
         return []
     return [slot, manual]
+
+
+def _displaced(facts: Facts, replaced: Collection[RunKey], now_us: int) -> _Displaced | None:
+    """Return the first slot that gave way to a run with input, if its work is still not done."""
+    if not facts.with_input or not _expects_slots(facts.job):
+        return None
+    without_input = replace(
+        facts,
+        results=[run for run in facts.results if run.key not in facts.with_input],
+        passed=[run for run in facts.passed if run.key not in facts.with_input],
+    )
+    done_us = _done_us(without_input, replaced, now_us)
+    skipped = [run for run in facts.passed if is_skipped_for_others(run) and _end_us(run) > done_us]
+    others = [run for run in (*facts.results, *facts.passed) if run.key in facts.with_input]
+    for slot in sorted(skipped, key=_end_us):
+        for other in others:
+            if other.key.slot_us <= slot.key.slot_us <= _end_us(other):
+                return _Displaced(slot=slot, behind=other)
+    return None
+
+
+def _displaced_stall(job: Job, displaced: _Displaced) -> Problem:
+    cause = (
+        f"its run for {time_text(displaced.slot.key.slot_us)} was skipped because of run"
+        f" {displaced.behind.id}, which had other input"
+    )
+    stall = _stall(job, "missed", _end_us(displaced.behind), cause, displaced.slot)
+    return replace(stall, hint=f"everbell job run {quote(job.name)}")
 
 
 def _explained(

@@ -48,7 +48,8 @@ class DueJob(Record, frozen=True, gc=False):
     """A job whose cursor is due.
 
     ``active``: its claimed and running runs, its retries wherever they wait, and its lingering
-    work. ``queued``: its other queued runs whose slot isn't after the time that was asked for.
+    work. ``queued``: its other queued runs whose slot isn't after the time that was asked for,
+    except followers whose delay lasts beyond that time.
 
     ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
     the active runs have had no attempt because a limit of the node is full. ``has_late_run``:
@@ -107,11 +108,20 @@ class SlotDecision(Record, frozen=True):
 
 
 class ReplacementRun(Record, frozen=True):
-    """A manual run at ``at_us`` that replaces a slot."""
+    """A manual run at ``at_us`` that replaces a slot.
+
+    ``wait_us``: how long after that time it gives up waiting for the jobs that it needs.
+    """
 
     at_us: int
     trigger_id: str
     reason: str
+    wait_us: int = 0
+
+    @property
+    def due_us(self) -> int:
+        """When the run is due, unless the jobs that it needs make it due sooner."""
+        return self.at_us + self.wait_us
 
 
 class UndecidedSlots(Record, frozen=True):

@@ -1,8 +1,8 @@
 """Decides whether a run of a job with ``needs`` may start. Pure.
 
 For a slot, each needed job counts with its latest slot at or before it. Only runs that do the
-work of a slot (``is_of_slot``) wait. These count, and so does the run of ``run-instead``;
-other manual runs and chained runs don't. If that slot was missed under the misfire policy
+work of a slot wait and count: planned runs, backfills, runs of ``run-instead``, and their retries.
+Other manual runs and chained runs don't. If that slot was missed under the misfire policy
 ``latest``, the slot that ran in its place counts.
 """
 
@@ -15,7 +15,7 @@ from everbell.domain.job import US, Definition, Needs, Record
 from everbell.domain.reasons import NEEDS as NEEDS  # noqa: PLC0414 - offered here too
 from everbell.domain.reasons import NEEDS_MET as NEEDS_MET  # noqa: PLC0414 - offered here too
 from everbell.domain.run import PLANNED, Outcome, Run
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.keys import is_of_slot, is_replacement, is_retry
 from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import time_text
 
@@ -87,7 +87,10 @@ def wait_us(needs: Needs, slot_us: int, next_slot_us: int | None) -> int:
 
 def has_waited(run: Run) -> bool:
     """Return whether a run has the reason ``needs``."""
-    return bool(run.reason) and run.reason_parts.code == NEEDS and is_of_slot(run.key)
+    if not run.reason or run.reason_parts.code != NEEDS:
+        return False
+    # For other runs, the word can only be a user's note.
+    return is_of_slot(run.key) or is_replacement(run.key) or is_retry(run.key)
 
 
 def is_waiting(run: Run, now_us: int) -> bool:

@@ -77,6 +77,12 @@ def work_in_key(key: RunKey) -> RunKey | None:
     return None if is_retry(key) else key
 
 
+def slot_in_key(key: RunKey) -> int | None:
+    """Return the slot whose work a run does; None = it has none, or the key doesn't say."""
+    work = work_in_key(key)
+    return work.slot_us if work is not None and is_of_slot(work) else None
+
+
 def later_key(at_us: int, job_id: int, rights: Rights, unique: str) -> RunKey:
     """Return the key of a run at a time, which starts only if its job takes at most ``rights``."""
     return RunKey(at_us, job_id, f"{LATER}{rights:d}{unique}")
@@ -85,6 +91,14 @@ def later_key(at_us: int, job_id: int, rights: Rights, unique: str) -> RunKey:
 def is_later(key: RunKey) -> bool:
     """Return whether a run was requested for a time."""
     return key.trigger_id.startswith(LATER)
+
+
+def has_chosen_time(key: RunKey) -> bool:
+    """Return whether a run was requested for a time, or moved to one.
+
+    Such a run waits while its job is disabled or parked.
+    """
+    return is_later(key) or is_replacement(key)
 
 
 def comes_from_later(key: RunKey) -> bool:

@@ -12,7 +12,7 @@ from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import ACTIVE, Run, RunKey
-from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.keys import has_chosen_time
 
 # A claim belongs to its node: no other process can know whether the run has started. Changing,
 # disabling or holding a job leaves its claims alone, and cancelling only asks the node to end one.
@@ -62,6 +62,12 @@ def is_between_attempts(run: Run) -> bool:
     return run.state in {"queued", "claimed"} and run.attempt > 1
 
 
+def is_delayed_follower(run: Run, now_us: int) -> bool:
+    """Return whether a run follows another one, and its delay isn't over. It is in no run's way."""
+    is_unstarted = run.state == "queued" and run.attempt == 1
+    return run.trigger == "chain" and is_unstarted and run.due_us > now_us
+
+
 def has_place(run: Run) -> bool:
     """Return whether a run counts for the overlap of its job, and for shared limits."""
     return run.state in ACTIVE or is_between_attempts(run)
@@ -78,9 +84,9 @@ def waits(run: Run, now_us: int) -> bool:
 def ignores_stop(run: Run) -> bool:
     """Return whether a run starts although its job is disabled or parked.
 
-    Retries do, and manual runs unless they were requested for a time.
+    Retries do, and manual runs unless they were requested for a time or replace a slot.
     """
-    return run.attempt > 1 or (run.trigger == "manual" and not is_later(run.key))
+    return run.attempt > 1 or (run.trigger == "manual" and not has_chosen_time(run.key))
 
 
 def after_end(failures: int, parked: str, end: Failures, park_after: int) -> tuple[int, str]:

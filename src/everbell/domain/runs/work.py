@@ -14,7 +14,13 @@ from everbell.domain.job import Definition, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import FINAL, Listing, Run, RunKey, State
-from everbell.domain.runs.keys import comes_from_later, is_of_slot, is_replacement, replacement_id
+from everbell.domain.runs.keys import (
+    comes_from_later,
+    is_of_slot,
+    is_replacement,
+    replacement_id,
+    slot_in_key,
+)
 
 _RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
 _RETRY_NOTE = re.compile(f"retry of {_RUN_ID}$")
@@ -103,6 +109,16 @@ def gave_way(slot: Run, other: Run) -> bool:
     if (slot.state, slot.reason) != ("skipped", "overlap") or other.started_us is None:
         return False
     return other.started_us <= slot.key.slot_us <= (other.finished_us or slot.key.slot_us)
+
+
+def is_skipped_for_others(slot: Run) -> bool:
+    """Return whether a slot was skipped because other runs of its job hadn't finished."""
+    return slot.state == "skipped" and slot.reason in {"overlap", "backlog"}
+
+
+def may_be_other_work(run: Run) -> bool:
+    """Return whether a run is a request that does other work than a slot, if it has an input."""
+    return bool(run.key.trigger_id) and not run.parent and slot_in_key(run.key) is None
 
 
 def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:

@@ -31,7 +31,7 @@ _QUEUE = """
     INSERT INTO runs (
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason, due_us
     )
-    VALUES (:at, :job, :trigger, :project, :version, 'queued', 'manual', :reason, :at)
+    VALUES (:at, :job, :trigger, :project, :version, 'queued', 'manual', :reason, :due)
     ON CONFLICT DO NOTHING
 """
 _EXTEND_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
@@ -97,6 +97,7 @@ def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
     insert = named(
         _QUEUE,
         at=run.at_us,
+        due=run.due_us,
         job=job.id,
         trigger=run.trigger_id,
         project=job.project_id,

@@ -30,7 +30,7 @@ from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.health.lost_machines import lost_machine_problems
 from everbell.usecases.jobs import job_warnings
-from everbell.usecases.jobs.referrers import broken_references
+from everbell.usecases.jobs.referrers import broken_references, dormant_links
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import other_user, without_machine
 from everbell.usecases.rights import control
@@ -268,6 +268,7 @@ async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
     findings = [
         Finding(WARN, "rights", text) for text in await control.stopped_links(store, chained)
     ]
+    findings += [Finding(WARN, "jobs", text) for text in await dormant_links(store, chained)]
     for job in await control.unchecked_jobs(store, rules, chained):
         text = f"`{job.name}` feeds a command, with text that a user with fewer rights"
         if kind_of(job.definition.action).sends_messages:

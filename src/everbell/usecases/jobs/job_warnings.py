@@ -33,7 +33,7 @@ from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
 from everbell.usecases.importing.twins import twin_notes
-from everbell.usecases.jobs.referrers import lost_reference_notes, removal_notes
+from everbell.usecases.jobs.referrers import dormant_links, lost_reference_notes, removal_notes
 from everbell.usecases.jobs.validate import job_warnings
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.chains import LOOKUPS_MAX, missing_followers
@@ -73,6 +73,7 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
     notes += await coverage.empty_alerts(store, jobs, beside=jobs)
     notes += await needs_warnings(services, jobs)
     notes += await stopped_links(store, jobs)
+    notes += await dormant_links(store, jobs)
     return notes + await missing_followers(store, _with_outside_followers(jobs))
 
 

@@ -41,12 +41,15 @@ def _watched(definition: Definition) -> tuple[str, ...]:
     return (*reported, *needed_names(definition))
 
 
-def _refers_to(job: Job, target: Job) -> bool:
-    is_follower = any(
+def _is_followed_by(job: Job, target: Job) -> bool:
+    return job.project_id == target.project_id and any(
         link.job in {target.name, target.uuid} or whole_number(link.job) == target.id
         for link in job.definition.then
     )
-    is_named = is_follower or target.name in _watched(job.definition)
+
+
+def _refers_to(job: Job, target: Job) -> bool:
+    is_named = _is_followed_by(job, target) or target.name in _watched(job.definition)
     return is_named and job.project_id == target.project_id
 
 
@@ -60,6 +63,43 @@ async def linked_from(store: Store, targets: Sequence[Job]) -> dict[int, Job]:
 async def referrers(store: Store, target: Job) -> list[Job]:
     """Return the jobs that start or need a job, or report on it, by id. Raises StoreError."""
     return [job for job in await _referring(store, (target.project_id,)) if _refers_to(job, target)]
+
+
+async def dormant_links(store: Store, jobs: Sequence[Job]) -> list[str]:
+    """Return a sentence for each link from or to these jobs whose follower runs on each machine.
+
+    Such a follower never starts. The jobs needn't be stored yet. Raises StoreError.
+    """
+    parents = [job for job in jobs if job.definition.then]
+    followers = [job for job in jobs if job.definition.on_each]
+    given_ids = {job.id for job in jobs}
+    stored_followers = await _stored_followers(store, parents)
+    if followers:
+        referring = await _referring(store, tuple({job.project_id for job in followers}))
+        parents += [job for job in referring if job.id not in given_ids]
+    followers += [
+        job for job in stored_followers if job.definition.on_each and job.id not in given_ids
+    ]
+    return [
+        f"job `{follower.name:.80}` doesn't run after `{parent.name:.80}`, because it runs on each"
+        f" machine; let one of its copies follow, as in `{follower.name:.80}@web1`"
+        for follower in followers
+        for parent in parents
+        if _is_followed_by(parent, follower)
+    ]
+
+
+async def _stored_followers(store: Store, parents: Sequence[Job]) -> list[Job]:
+    """Return the existing jobs that directly follow these jobs, each once."""
+    links = {(job.project_id, link.job) for job in parents for link in job.definition.then}
+    names = sorted(links)[:CHECKED_MAX]
+    by_name = await jobs_by_name(store, names)
+    by_id = {}
+    for project_id, name in names:
+        follower = by_name.get((project_id, name)) or await find_job(store, project_id, name)
+        if follower is not None:
+            by_id[follower.id] = follower
+    return list(by_id.values())
 
 
 async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[Job]) -> list[str]:

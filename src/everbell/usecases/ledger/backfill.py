@@ -7,6 +7,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
+from everbell.core.ledger import deleted_until_us
 from everbell.core.runs import with_replacements
 from everbell.domain.amounts import count
 from everbell.domain.errors import (
@@ -24,7 +25,7 @@ from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.reasons import Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot
-from everbell.domain.runs.work import deciding_run, replacement_in_note
+from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
@@ -53,8 +54,8 @@ class Slot(Record, frozen=True):
 class Filled(Record, frozen=True):
     """The slots without a successful run, oldest first; ``more`` further ones are left out.
 
-    ``done`` slots have a successful run, and ``waiting`` ones a run that has not ended, or that a
-    node is going to catch up.
+    ``done`` slots have a run that succeeded or had nothing to do. ``waiting`` ones have a run that
+    has not ended, or that a node is going to catch up.
     """
 
     slots: tuple[Slot, ...]
@@ -94,6 +95,7 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     """
     actor.require("run")
     _check_range(services, request)
+    await _check_history(services, job, request)
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)
     open_slots, done, waiting = await services.offload.run(_classify, slots, rows)
@@ -140,7 +142,7 @@ def _classify(
         runs = rows.get(slot_us, {})
         deciding = deciding_run(list(runs.values())) if runs else None
         # A slot whose replacement has left the history must not run a second time.
-        if deciding and (deciding.state == "succeeded" or replacement_in_note(deciding)):
+        if deciding and (is_done(deciding) or replacement_in_note(deciding)):
             done += 1
         elif deciding and deciding.state not in FINAL:
             waiting += 1
@@ -262,7 +264,22 @@ def _check_range(services: Services, request: BackfillRequest) -> None:
     raise ValidationError.of(problem)
 
 
+async def _check_history(services: Services, job: Job, request: BackfillRequest) -> None:
+    """Raise ValidationError if runs of the range may have been deleted under an earlier setting."""
+    deleted_us = await deleted_until_us(services.store)
+    has_lost_runs = job.created_us < deleted_us
+    if has_lost_runs and request.from_us < deleted_us:
+        message = f"is before {time_text(deleted_us)}, up to which runs have been deleted"
+        hint = "it is unknown which of those slots have run; use that time or a later one"
+        raise ValidationError.of(FieldProblem("/from", message, hint=hint))
+
+
 def _checked_schedule(job: Job, request: BackfillRequest) -> Schedule:
+    if job.definition.on_each:
+        raise ConflictError(
+            f"job {job.name!r:.80} runs on each machine",
+            hint=f"name one, as in `{job.name:.80}@web1`; `everbell job list` shows them",
+        )
     states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
     for state, applies in states.items():
         if applies:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, with_line
 from everbell.core.health.health import Examiner
+from everbell.core.ledger import deleted_until_us
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.runs import read_work
 from everbell.core.waiting import full_limit, lingering_text
@@ -48,6 +49,7 @@ from everbell.ports.store import RunFilter
 from everbell.ports.work import WorkFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Actor, Services, require_on
+from everbell.usecases.jobs.referrers import dormant_links
 from everbell.usecases.ledger.run_state import Explanation, explain_state, is_unstarted
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.slot_graph import repair_hint
@@ -373,6 +375,8 @@ class _Explainer:
         days = self._services.settings.engine.history_days
         if slot_us < self._now_us - int(days * 86_400 * US):
             return Summary("", f"no longer known: runs are kept for {days:g} days")
+        if slot_us < await deleted_until_us(self._store):
+            return Summary("", "no longer known: the runs of that time have been deleted")
         if not job.enabled or job.next_slot_us is None or slot_us < job.next_slot_us:
             detail = "there is no run and no explanation (see `everbell verify`)"
             return Summary("", f"unaccounted for: {detail}")
@@ -422,6 +426,7 @@ class _Explainer:
     async def _job_facts(self) -> list[str]:
         job = self._job
         facts = list(await stopped_links(self._store, [job]))
+        facts += await dormant_links(self._store, [job])
         failed_work = await self._store.count_failed(WorkFilter(job_ids=(job.id,)))
         if failed_work.text:
             facts.append(f"{failed_work.text}; see `everbell failed list --job {job.id}`")

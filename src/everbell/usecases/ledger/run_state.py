@@ -20,7 +20,7 @@ from everbell.domain.ledger.why import (
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE, Run, RunKey
-from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import time_text
@@ -164,7 +164,7 @@ async def _start_text(store: Store, run: Run, job: Job) -> str:
         starts = _retry_text(run, job, await store.list_holds())
         return f"{starts}; last error: {error}" if error else starts
     starts = f"starts at {time_text(run.due_us)}"
-    blocked = blocked_text(job, await store.list_holds()) if is_later(run.key) else ""
+    blocked = blocked_text(job, await store.list_holds()) if has_chosen_time(run.key) else ""
     return f"{starts}, but {blocked}" if blocked else starts
 
 

@@ -156,6 +156,9 @@ def _invalid(pointer: str, message: str, hint: str) -> ValidationError:
 def _simulate_job(
     job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: int
 ) -> JobResult:
+    if job.definition.on_each:
+        note = f"runs on each machine; its copies have the slots, as in `{job.name:.80}@web1`"
+        return JobResult(job=job, counts={}, outcomes=(), note=note)
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:

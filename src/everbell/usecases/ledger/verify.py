@@ -8,6 +8,7 @@ from types import MappingProxyType
 
 from msgspec.structs import replace
 
+from everbell.core.ledger import deleted_until_us
 from everbell.domain.job import US, Job, JobVersion, Record
 from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
 from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
@@ -35,8 +36,6 @@ REQUEST_JOBS = 500
 FINDINGS_MAX = 1_000
 BEFORE_MAX = 50
 """How many runs before the first slot are searched for ranges that include it."""
-
-DELETED = "the run that covered these slots has been deleted because of its age"
 
 
 class VerifyCursor(Record, frozen=True):
@@ -103,6 +102,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     now_us = services.clock.now_us()
     look_ahead_us = int(engine.look_ahead * US)
     history_us = int(engine.history_days * 86_400 * US)
+    deleted_us = await deleted_until_us(services.store)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
     cluster = _Cluster(
         await services.store.list_holds(),
@@ -131,7 +131,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
             has_more = False
             break
         job = queue.pop(0)
-        oldest_us = services.clock.now_us() - history_us
+        oldest_us = max(services.clock.now_us() - history_us, deleted_us)
         first_us = max(oldest_us, job.created_us - 1, (request.from_us or 0) - 1)
         if cursor is not None and cursor.job_id == job.id and cursor.from_us is not None:
             first_us = max(first_us, cursor.from_us)
@@ -168,7 +168,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         if unfinished:
             break
     return Verified(
-        from_us=max(services.clock.now_us() - history_us, request.from_us or 0),
+        from_us=max(services.clock.now_us() - history_us, deleted_us, request.from_us or 0),
         to_us=to_us,
         jobs=jobs,
         slots=slots,
@@ -289,7 +289,6 @@ class _JobCheck:
         self._first_us = times.first_us
         self._to_us = times.to_us
         self._history_us = times.history_us
-        self._first_slot_us: int | None = None
         self._prefetched: Sequence[Run] | None = None
         self._no_node = cluster.no_node(job)
         self.work_left = work_left
@@ -359,10 +358,7 @@ class _JobCheck:
         return runs[:limit]
 
     def _compare(self, account: Account, slots: Slots, planned: Sequence[Run]) -> None:
-        needed = [slot for slot, must in slots.must.items() if must]
-        self.slots += len(needed)
-        if self._first_slot_us is None:
-            self._first_slot_us = min(needed, default=None)
+        self.slots += sum(slots.must.values())
         self._add(account.page(slots, planned))
 
     def _add(self, findings: Iterable[Finding]) -> None:
@@ -372,10 +368,7 @@ class _JobCheck:
             why = finding.why
             if finding.kind == "gap" and finding.last_us <= oldest_us:
                 continue  # the runs have been deleted meanwhile
-            if finding.kind == "gap" and self._first_us <= oldest_us:
-                if finding.first_us == self._first_slot_us:
-                    why = DELETED
-            elif finding.kind == "undecided":
+            if finding.kind == "undecided":
                 why = (
                     self._cluster.blocked(self._job) or self._no_node or self._cluster.no_scheduler
                 )

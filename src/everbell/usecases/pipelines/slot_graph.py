@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
 from everbell.core.pipelines.repair import repair_of
-from everbell.core.runs import work_key
+from everbell.core.runs import with_replacements, work_key
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.pipelines.needs import (
@@ -19,7 +19,7 @@ from everbell.domain.pipelines.needs import (
     replaced_until_us,
 )
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.keys import is_of_slot, is_replacement
 from everbell.domain.runs.work import deciding_run
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
@@ -132,9 +132,10 @@ async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
             if len(given_up) > RETRIES_MAX:
                 break
             for run in await _slots_behind(store, needed_job, slot_us, dependent):
-                if (dependent.id, run.key.slot_us) not in seen:
-                    seen.add((dependent.id, run.key.slot_us))
-                    waiting.append((dependent, run.key.slot_us))
+                work = await work_key(store, run)
+                if (dependent.id, work.slot_us) not in seen:
+                    seen.add((dependent.id, work.slot_us))
+                    waiting.append((dependent, work.slot_us))
                     if has_given_up(run) and not dependent.quarantined:
                         given_up.append((run, dependent))
     has_more = bool(waiting) or len(given_up) > RETRIES_MAX
@@ -154,9 +155,10 @@ async def _slots_behind(store: Store, job: Job, slot_us: int, dependent: Job) ->
     for run in reversed(await store.list_runs(where, 2 * SEARCHED_MAX)):
         if is_of_slot(run.key):
             slots.setdefault(run.key.slot_us, []).append(run)
+    runs_of_slots = [await with_replacements(store, slot_runs) for slot_runs in slots.values()]
     runs = [
         deciding_run(slot_runs)
-        for slot_runs in slots.values()
+        for slot_runs in runs_of_slots
         if any(has_given_up(run) or run.state not in FINAL for run in slot_runs)
     ]
     needs_by_run = await read_needs(store, [(dependent, run.key) for run in runs])
@@ -194,6 +196,8 @@ async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
     first = min(unmet, key=lambda need: need.state in {"undecided", "queued", "running"})
     others = f" (and for {len(unmet) - 1} more)" if len(unmet) > 1 else ""
     local = partial(_local_time, zone_of(job.definition.timezone) or UTC, now_us)
+    if is_replacement(run.key) and run.key.slot_us > now_us:
+        others += f", and starts at {local(run.key.slot_us)} at the earliest"
     return f"waits for {first.text(local)}{others}; the wait ends at {local(run.due_us)}"
 
 

@@ -202,7 +202,7 @@ async def new_retry(services: Services, job: Job, run: Run, key: RunKey, work: R
 async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
     """Return a retry or a backfill that waits, unless the jobs that it needs have ended."""
     needs = job.definition.needs
-    if needs is None or not must_wait(await needs_of(store, job, new.key)):
+    if needs is None or not must_wait(await needs_of(store, job, new.work or new.key)):
         return new
     due_us = new.due_us + int(needs.wait_s * US)
     return msgspec.structs.replace(new, due_us=due_us, reason=Reason(NEEDS, new.reason).stored)

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.pipelines.needed import needs_of
 from everbell.core.runs import read_work
 from everbell.domain.errors import (
     ConflictError,
@@ -16,6 +17,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
+from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_replacement, replacement_id
@@ -99,6 +101,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
         because = f": {request.reason}" if request.reason else ""
         reason = f"instead of {key.id}{because}"
         instead = ReplacementRun(at_us=at_us, trigger_id=trigger_id, reason=reason)
+        instead = await _with_wait(services, job, key, instead)
         instead_key = RunKey(at_us, job.id, trigger_id)
         note = f"{instead_key.id} runs instead{because}"
     why = Reason(BY_HAND, note).stored
@@ -123,6 +126,24 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
         if instead_key is not None:
             run = await services.store.get_run(instead_key)
     return Skipped(stored, row, run)
+
+
+async def _with_wait(
+    services: Services, job: Job, slot: RunKey, run: ReplacementRun
+) -> ReplacementRun:
+    """Return a replacement that waits, unless the jobs that its slot needs have ended."""
+    needs = job.definition.needs
+    if needs is None or not must_wait(await needs_of(services.store, job, slot)):
+        return run
+    # The needed jobs may only run at the time of the slot, so the wait counts from then at least.
+    early_us = max(slot.slot_us - run.at_us, 0)
+    if early_us:
+        services.warn(
+            "the moved run still waits for the jobs that its slot needs; move those too, or use"
+            " `everbell job run NAME --at TIME` to run without them"
+        )
+    wait_us = early_us + int(needs.wait_s * US)
+    return replace(run, wait_us=wait_us, reason=Reason(NEEDS, run.reason).stored)
 
 
 def _planned(job: Job) -> tuple[Schedule, int]:

@@ -46,6 +46,8 @@ class Cause(NamedTuple):
     begin: float
     end: float
     failure: Row | None = None
+    is_skipped_slot: bool = False
+    """A run with input doesn't do the work of such a slot."""
 
 
 class Health:
@@ -150,7 +152,12 @@ class Health:
         for row in self.dropped:
             is_caught_up = any(0 <= (it.started or 0) - row.seen + 2 < 60 for it in self.rows)
             if row.last.state != "missed":
-                yield Cause(row.slot, row.slot + OVERDUE, row.closed)
+                yield Cause(
+                    row.slot,
+                    row.slot + OVERDUE,
+                    row.closed,
+                    is_skipped_slot=row.last.state == "skipped",
+                )
             elif not (covers(joined(self.paused), row.slot, row.until) and is_caught_up):
                 yield Cause(row.slot, row.seen, row.seen)
         for row in self.rows:
@@ -202,7 +209,10 @@ class Health:
     def _cleared(self, cause: Cause) -> float:
         """Return when a cause certainly ended."""
         if cause.failure is None:
-            ends = [it.closed for it in self.successes if it.closed >= cause.end - 1]
+            successes = [
+                row for row in self.successes if not (cause.is_skipped_slot and row.has_input)
+            ]
+            ends = [row.closed for row in successes if row.closed >= cause.end - 1]
             return min(ends, default=NEVER)
         later = (it for it in self.successes if it.ended > cause.since and it.closed >= cause.end)
         changes = (begin for begin, _ in self.each if begin > cause.end)

@@ -1,0 +1,25 @@
+"""Remembers up to when retention has deleted runs.
+
+The setting ``engine.history_days`` doesn't show that after it was raised. All functions raise
+StoreError.
+"""
+
+from __future__ import annotations
+
+from everbell.ports.store import Store
+
+_KEY = "history_deleted_until"
+
+
+async def deleted_until_us(store: Store) -> int:
+    """Return the time before which runs may have been deleted; 0 = no node has stored one."""
+    return int(await store.meta(_KEY) or 0)
+
+
+async def note_deletion(store: Store, until_us: int, now_us: int) -> None:
+    """Note that the runs before ``until_us`` are about to be deleted."""
+    stored_us = await deleted_until_us(store)
+    # A clock that was far ahead must not hide the runs that are still to come.
+    latest_us = min(max(stored_us, until_us), now_us)
+    if latest_us != stored_us:
+        await store.meta(_KEY, str(latest_us), overwrite=True)
