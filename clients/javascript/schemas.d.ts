@@ -823,7 +823,7 @@ export interface HeldBackOut {
 
 /** What to do with the runs missed during the hold. Only a planned hold needs no choice. */
 export interface ReleaseIn {
-  missed?: "each" | "once" | "skip" | null
+  missed?: "each" | "once" | "skip"
 }
 
 /** A process of the cluster. `drained`: why an operator drained it; `reason`: why it currently takes no new runs. `load` is the work in its `shards`, in seconds per hour. `machine_cpu` (average percent), `cores` and memory describe its machine. `clock_offset_s`: the database's clock minus its own; null = unknown. `notes` are warnings, such as different time zone rules on other nodes. `processes`: how many were started together; workers, runs and memory are their sums. */

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -165,7 +166,7 @@ async def release_hold(call: Call) -> Response:
         plan = await planned_holds.cancel(call.services, call.actor, key)
         [shown] = await views.planned_holds(call.services, [plan])
         return answer(shown, **call.notes)
-    if body.missed is None:
+    if body.missed is UNSET:
         hint = "once, each or skip; only a planned hold needs no choice"
         raise ValidationError.of(FieldProblem("/missed", "is missing", hint=hint))
     released = await holds.release(call.services, call.actor, key, body.missed)

@@ -168,7 +168,7 @@ def release(hold_id: str | None, missed: str | None) -> None:
     if hold_id is None or not hold_id.isdigit():
         hold_id = _active_hold_id(api, hold_id)
     try:
-        answer = api.call("holds_release", hold_id, body={"missed": missed})
+        answer = api.call("holds_release", hold_id, body={"missed": missed} if missed else {})
     except Invalid:
         if missed is not None:
             raise

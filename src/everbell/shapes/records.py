@@ -260,7 +260,7 @@ class JobHoldIn(In, frozen=True, kw_only=True):
 class ReleaseIn(In, frozen=True, kw_only=True):
     """What to do with the runs missed during the hold. Only a planned hold needs no choice."""
 
-    missed: ReleaseChoice | None = None
+    missed: ReleaseChoice | msgspec.UnsetType = msgspec.UNSET
 
 
 @shows(Hold)

@@ -30,7 +30,8 @@ NEEDS = {
         slot_graph.graph_at explain_run.comparison output_lines.end_of_output output_lines.last_line
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
         future_runs.soonest future_runs.starts job_pages.read versions.entries
-        coverage.covered next_runs.in_period shares.of_nodes rhythms.of_next_jobs""",
+        coverage.covered next_runs.in_period shares.of_nodes rhythms.of_next_jobs holds.covering
+        planned_holds.list_all""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
         lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
@@ -39,7 +40,7 @@ NEEDS = {
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
-        finished.delete patches.change""",
+        finished.delete patches.change batches.plan_holds planned_holds.add planned_holds.cancel""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
         audit.list_all credentials.create credentials.get credentials.list_all
@@ -56,7 +57,7 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
-    request.with_projects stored_jobs.read_stored"""
+    request.with_projects stored_jobs.read_stored holds.find_target_id holds.is_visible"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 
