@@ -23,7 +23,7 @@ NEEDS = {
         job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count
         failed_work.recent_count failed_work.list_all
         job_details.show status.overdue status.status server.problems
-        agents.list_all nodes.replication
+        lost_machines.of_cluster agents.list_all nodes.replication
         runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
         slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible
         nodes.ids_of alerts.new_alert job_health.attention job_health.problems_of
@@ -40,7 +40,7 @@ NEEDS = {
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
-        finished.delete patches.change batches.plan_holds planned_holds.add planned_holds.cancel""",
+        undelete.undelete undelete.erase finished.delete patches.change batches.plan_holds planned_holds.add planned_holds.cancel""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
         audit.list_all credentials.create credentials.get credentials.list_all
@@ -57,7 +57,7 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
-    request.with_projects stored_jobs.read_stored holds.find_target_id holds.is_visible"""
+    kept_definitions.read request.with_projects stored_jobs.read_stored holds.find_target_id holds.is_visible"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 
