@@ -177,7 +177,7 @@ class Account:
             return "started early"
         if was_free and row.seen > row.slot + 3 and not body["needs"]:
             return "decided late"
-        if state == "missed" and reason != "misfire":
+        if state == "missed" and reason in {"held", "queue_full"}:
             choices = {
                 it.choice for it in self.record.holds_of(job) if row.slot <= it.end <= row.closed
             }
