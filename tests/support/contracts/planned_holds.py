@@ -43,6 +43,13 @@ class PlannedHoldsContract:
         assert stored.target == str(added.id)
         assert await store.change_counter() != counter
 
+    async def test_an_early_release_moves_the_change_counter(self, store: Store) -> None:
+        added = await store.add_planned_hold(plan())
+        await store.start_planned_hold(added.id)
+        counter = await store.change_counter()
+        await store.release(added.id, "each", START + SEC)
+        assert await store.change_counter() != counter  # or nodes would guard the whole window
+
     async def test_plans_of_one_target_may_touch_but_not_overlap(self, store: Store) -> None:
         later = await store.add_planned_hold(plan())
         with pytest.raises(ConflictError):

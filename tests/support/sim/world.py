@@ -21,7 +21,18 @@ from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.testing.virtual import SimClock
 from support.sim.history import Changed, Checked, End, History, Moved, Released, Start
 
-AFFECT_CLAIMS = frozenset({"change_job", "delete_job", "add_hold", "start_planned_hold"})
+AFFECT_CLAIMS = frozenset(
+    {
+        "change_job",
+        "delete_job",
+        "add_hold",
+        "release",
+        "add_planned_hold",
+        "cancel_planned_hold",
+        "start_planned_hold",
+        "end_planned_hold",
+    }
+)
 READS = frozenset(
     {
         "get_project", "list_projects", "find_credential", "get_credential", "list_credentials",
