@@ -67,7 +67,7 @@ async def with_held_catch_ups(
     releases_us = await together(
         store.last_release_us(run.key.job_id, now_us) for run in previous_runs
     )
-    # Otherwise the previous slot catches up after an outage.
+    # Without a release since, the previous slot catches up after an outage, not after a hold.
     held_ids = {
         run.key.job_id
         for run, release_us in zip(previous_runs, releases_us, strict=True)

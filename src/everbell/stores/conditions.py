@@ -82,6 +82,8 @@ COMES_FROM_LATER = (
 """Whether it is such a run, or the retry of one."""
 IS_FOR_NOW = f"(trigger_id <> '' AND NOT {IS_REPLACEMENT} AND NOT {IS_LATER})"
 """Whether a run was requested to start at once."""
+IS_FOLLOWER = "(replace(trigger_id, '-', '') <> trigger_id AND cause = 'chain')"
+"""Whether a run follows another. Its id has a dash, which SQLite can test in an index."""
 FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 """Whether a run is a future run; format it with the current time."""
 NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"

@@ -51,8 +51,7 @@ def first_attempts_of_job(job: str, until: str) -> str:
 
     Followers whose delay lasts beyond that time don't count (``run_rules.is_delayed_follower``).
     """
-    # The id of each follower has a dash. Testing that first saves SQLite from reading other rows.
-    is_delayed = f"trigger_id LIKE '%-%' AND cause = 'chain' AND attempt = 1 AND due_us > {until}"
+    is_delayed = f"{conditions.IS_FOLLOWER} AND attempt = 1 AND due_us > {until}"
     # A difference, because SQLite's index of a job's queued runs doesn't have their attempts.
     queued = _runs_of_job(job, f"state = 'queued' AND slot_us <= {until} AND NOT ({is_delayed})")
     retries = _runs_of_job(job, f"{IS_QUEUED_RETRY} AND slot_us <= {until}")

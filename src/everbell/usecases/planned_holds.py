@@ -80,6 +80,10 @@ async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
         raise missing("hold", plan_id)
     holds.require_release(actor, plan)
     project_id = await holds.project_of(services, plan)
+    if plan.created_us <= services.clock.now_us():
+        # No node has started it. It has held slots back all the same, so it needs a release.
+        store = audited_store(services, actor, "hold.start", plan, project_id=project_id)
+        await store.start_planned_hold(plan_id)
     store = audited_store(services, actor, "hold.cancel", plan, project_id=project_id)
     cancelled = await store.cancel_planned_hold(plan_id)
     services.hints.changed(Change())

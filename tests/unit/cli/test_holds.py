@@ -5,6 +5,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from everbell.telemetry.clock import SystemClock
+
 pytestmark = pytest.mark.slow
 PLAN = ("hold", "job", "report", "--until", "2h", "--from", "90m", "--reason", "new disk")
 
@@ -82,3 +84,13 @@ def test_a_release_shows_its_warnings(ready, monkeypatch):
     monkeypatch.setattr("everbell.usecases.holds.release_warnings", warnings)
     assert ready("hold", "all") == ready("hold", "release", "--missed", "skip") == 0
     assert "note: the job misses a run" in ready.err
+
+
+def test_a_plan_that_has_begun_without_a_node_is_released_and_not_cancelled(ready, monkeypatch):
+    assert ready(*PLAN) == 0
+    in_window_us = SystemClock().now_us() + 7200 * 1_000_000
+    monkeypatch.setattr(SystemClock, "now_us", lambda _: in_window_us)
+
+    assert ready("hold", "release", "1", "--missed", "skip") == 0
+
+    assert "hold 1 released; missed runs: skip" in ready.err

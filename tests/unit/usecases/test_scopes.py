@@ -40,7 +40,8 @@ NEEDS = {
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
-        undelete.undelete undelete.erase finished.delete patches.change batches.plan_holds planned_holds.add planned_holds.cancel""",
+        undelete.undelete undelete.erase finished.delete patches.change
+        batches.plan_holds planned_holds.add planned_holds.cancel""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
         audit.list_all credentials.create credentials.get credentials.list_all
@@ -57,7 +58,8 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
-    kept_definitions.read request.with_projects stored_jobs.read_stored holds.find_target_id holds.is_visible"""
+    kept_definitions.read request.with_projects stored_jobs.read_stored
+    holds.find_target_id holds.is_visible"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 

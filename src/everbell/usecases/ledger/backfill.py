@@ -204,7 +204,9 @@ async def _without_catch_ups(
     undecided = {open_slot.slot.slot_us for open_slot in open_slots if not open_slot.is_decided}
     if cursor_us is None or max(undecided, default=0) < cursor_us:
         return open_slots
-    hold = held_by(job, await services.store.list_holds())
+    plans = await services.store.list_planned_holds()
+    begun_plans = [planned for planned in plans if planned.created_us <= services.clock.now_us()]
+    hold = held_by(job, [*await services.store.list_holds(), *begun_plans])
     if hold is not None:  # only its release decides which slots run
         services.warn(
             "the job is on hold, and slots that the release catches up would run twice;"

@@ -23,7 +23,7 @@ from everbell.domain.ledger.passed_slots import (
     stretches,
 )
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
-from everbell.domain.runs.keys import backfill_id, is_later
+from everbell.domain.runs.keys import backfill_id, has_chosen_time
 from everbell.domain.runs.work import listing_of
 from everbell.domain.schedule.base import DAY_S
 from everbell.ports.observer import Change
@@ -58,7 +58,7 @@ async def end_runs(services: Services, copy: Job, queued: Sequence[Run]) -> None
         is_first_attempt = run.attempt == 1
         if is_first_attempt and run.trigger in PLANNED and not copy.definition.is_one_time:
             continue  # disabling the copy skips it, and ``catch_up`` considers its slot again
-        if is_first_attempt and is_later(run.key) and not copy.enabled:
+        if is_first_attempt and has_chosen_time(run.key) and not copy.enabled:
             # The store lets no node claim this run of a disabled job, so it can't fail.
             await store.request_cancel(run.key, now_us, MACHINE_GONE)
             continue
@@ -97,7 +97,7 @@ async def retire(services: Services, template: Job, copy: Job, *, is_removed: bo
 
 async def _has_later_run(store: Store, copy: Job) -> bool:
     where = RunFilter(job_id=copy.id, states=("queued",), future=None)
-    return any(is_later(run.key) for run in await store.list_runs(where, RUNS_READ))
+    return any(has_chosen_time(run.key) for run in await store.list_runs(where, RUNS_READ))
 
 
 async def _give_up_slot(services: Services, copy: Job) -> bool:
