@@ -71,6 +71,7 @@ class World:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
     The path `slow` always accepts two requests in a second, and answers the others with 429.
+    The path `limited` obeys ``limit``, one of ``support.rate_limits``.
 
     ``arrived`` and ``done`` have the ids of runs, by path; the function's path is `thread`.
     ``requests`` has the time of each request, by port. ``about_node`` has the path and the data
@@ -88,6 +89,8 @@ class World:
         self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
         self.about_node = []
         self._accepted_s = []
+        self.limit = None
+        self.sends_retry_after = False
         self.most_hanging = self._hanging = 0
         self._entropy = SimEntropy("x")
         self._new_node()
@@ -137,6 +140,12 @@ class World:
             if sum(now_s - at_s < 0.999 for at_s in self._accepted_s) >= 2:
                 return web.Response(status=429, headers={"Retry-After": "1"})
             self._accepted_s.append(now_s)
+        if path == "limited":
+            retry_after_s = self.limit.refusal(self.clock.monotonic())
+            if retry_after_s is not None:
+                headers = {"Retry-After": str(retry_after_s)} if self.sends_retry_after else {}
+                return web.Response(status=429, headers=headers)
+            await self.clock.sleep(getattr(self.limit, "call_s", 0))
         if path == "hangs":
             self._hanging += 1
             self.most_hanging = max(self.most_hanging, self._hanging)

@@ -44,6 +44,7 @@ from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.lanes import LocalRun
+from everbell.engine.retry_turns import RetryTurns
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
@@ -87,6 +88,9 @@ class AttemptRunner:
         self._preparation = Preparation(store, keys, defaults)
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
+        self._retry_turns = (
+            RetryTurns(clock, catalog, defaults) if settings.callbacks.adapt else None
+        )
         self._events = events
         self._labels = labels
         self._observer = dependencies.observer
@@ -310,7 +314,11 @@ class AttemptRunner:
         stopped = ""
         if attempt.cancel.is_set():
             stopped = attempt.stop_reason or "cancelled"
-        return settle_attempt(attempt.run, outcome, job, self._defaults, now_us, stopped=stopped)
+        run = attempt.run
+        settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
+        if outcome.code is None or job is None or self._retry_turns is None:
+            return settlement
+        return self._retry_turns.paced(run, job, outcome, settlement)
 
     def result(
         self,

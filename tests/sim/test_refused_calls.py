@@ -1,0 +1,168 @@
+"""A receiver that responds with 429 still gets every call, without additional attempts."""
+
+import math
+
+import pytest
+
+from everbell.domain.job import NotifyAction, Retry
+from everbell.domain.runs.turns import LINES_MAX, PATIENCE_S, Turns
+from everbell.usecases.context import LOCAL
+from everbell.usecases.projects import projects
+from support.engine_bench import make_run
+from support.rate_limits import AtATime, Bucket, Window
+from support.receivers import HEALTHY, SICK, call, play
+
+CALLS = 40
+
+
+async def remind(world, retries, count=CALLS, *, name="remind", project=None):
+    action = call(SICK, f"limited?{name}")
+    job = await world.job(name, action, project, retry=Retry(max=retries), overlap="allow")
+    await world.request(job, count)
+    return job
+
+
+async def delivered(world, within_s):
+    await world.until(lambda: len(world.done["limited"]) == CALLS, within_s)
+    return len(set(world.done["limited"]))
+
+
+@pytest.mark.parametrize("sends_retry_after", [True, False])
+@pytest.mark.parametrize("new_limit", [lambda: Bucket(2), lambda: AtATime(3, call_s=1)])
+def test_two_retries_are_enough_for_a_steady_rate(new_limit, sends_retry_after):
+    async def story(world):
+        world.limit = new_limit()
+        world.sends_retry_after = sends_retry_after
+
+        await remind(world, retries=2)
+
+        assert await delivered(world, within_s=30) == CALLS
+        assert len(world.arrived["limited"]) <= 90
+
+    play(story)
+
+
+def test_without_pacing_most_calls_fail():
+    async def story(world):
+        world.limit = Bucket(2)
+
+        await remind(world, retries=2)
+
+        assert await delivered(world, within_s=30) < 10
+
+    play(story, {"callbacks.adapt": False})
+
+
+@pytest.mark.parametrize("sends_retry_after", [True, False])
+@pytest.mark.parametrize(("count", "length_s"), [(10, 5), (20, 60)])
+def test_five_retries_are_enough_for_windows(count, length_s, sends_retry_after):
+    async def story(world):
+        world.limit = Window(count, length_s)
+        world.sends_retry_after = sends_retry_after
+
+        await remind(world, retries=5)
+
+        assert await delivered(world, within_s=200) == CALLS
+
+    play(story)
+
+
+def test_many_urls_share_a_limit():
+    async def story(world):
+        world.limit = Bucket(2)
+
+        for number in range(CALLS):
+            await remind(world, retries=5, count=1, name=f"customer{number}")
+
+        assert await delivered(world, within_s=200) == CALLS
+
+    play(story)
+
+
+def test_two_projects_share_a_limit():
+    async def story(world):
+        world.limit = Bucket(2)
+        shop = await projects.create(world.services, LOCAL, "shop")
+
+        for project in (None, shop.id):
+            await remind(world, retries=5, count=CALLS // 2, project=project)
+
+        assert await delivered(world, within_s=200) == CALLS
+
+    play(story)
+
+
+def test_turns_survive_a_crash():
+    async def story(world):
+        world.limit = Bucket(2)
+        await remind(world, retries=5)
+        await world.clock.sleep(5)
+
+        await world.kill()
+
+        assert await delivered(world, within_s=200) == CALLS
+
+    play(story)
+
+
+def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_alert():
+    async def story(world):
+        world.limit = Window(0, 1)
+        await world.job("ops", NotifyAction(to=(call(HEALTHY, "alert").url,)))
+
+        job = await remind(world, retries=2)
+        await world.clock.sleep(60)
+
+        assert [run.state for run in await world.ledger(job)] == ["failed"] * CALLS
+        assert len(world.arrived["limited"]) == 3 * CALLS
+        assert world.arrived["alert"]
+
+    play(story)
+
+
+def test_a_first_attempt_does_not_wait_behind_the_line():
+    async def story(world):
+        world.limit = Bucket(2)
+        job = await remind(world, retries=2)
+        await world.clock.sleep(3)
+
+        [run] = await world.request(job)
+        await world.clock.sleep(0.9)
+
+        assert run.id in world.arrived["limited"]
+
+    play(story)
+
+
+def test_a_turn_does_not_cost_the_next_slot():
+    async def story(world):
+        world.limit = Window(0, 1)
+        action = call(SICK, "limited?remind")
+        job = await world.job("tick", action, schedule="@every 8s", retry=Retry(max=3))
+        await remind(world, retries=2)
+
+        await world.clock.sleep(60)
+
+        assert "skipped" not in {run.state for run in await world.ledger(job)}
+
+    play(story)
+
+
+def test_turns_end_after_long_refusal_and_resume_after_an_accepted_call():
+    turns = Turns()
+    run = make_run(attempt=3)
+
+    assert turns.take(run, "url", 0, math.inf, 0) > 0
+    assert turns.take(run, "url", 0, math.inf, PATIENCE_S) == 0
+    turns.on_accepted(run, "url", PATIENCE_S)
+    assert turns.take(run, "url", 0, math.inf, PATIENCE_S) > 0
+
+
+def test_a_node_remembers_a_limited_number_of_urls():
+    turns = Turns()
+    run = make_run()
+
+    for number in range(LINES_MAX + 1):
+        turns.on_accepted(run, f"url{number}", 0)
+
+    assert len(turns._lines) == LINES_MAX
