@@ -375,6 +375,8 @@ class Callbacks(Record, frozen=True):
     """Maximum requests per second to one destination; 0 = no limit."""
     burst: Positive = 10
     """Maximum requests to a destination in one burst."""
+    adapt: bool = True
+    """Whether retries after the status 429 take turns, at the rate that their URL accepts."""
 
 
 class Api(Record, frozen=True):
