@@ -144,7 +144,9 @@ def expectation(field: Field) -> str:
             return "a list of " + ", ".join(str(choice) for choice in get_args(entry_type))
         return "a list of strings"
     if get_origin(field.base) is dict:
-        return "a table of strings"
+        if get_args(field.base)[1] is str:
+            return "a table of strings"
+        return "a table of numbers above 0, with keys in quotes"
     if field.base is bool:
         return "true or false"
     if any(meta.min_length for meta in field.metas):

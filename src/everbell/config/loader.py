@@ -19,6 +19,7 @@ from everbell.config.earlier import LenientCollector, is_in_use, keep_database
 from everbell.config.fields import Collector, Field, all_fields, section_docs
 from everbell.config.files import DEFAULT_NAMES, Document, find_file, read_document
 from everbell.config.passwords import without_password
+from everbell.config.rates import normalize_rates
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import Record
@@ -183,6 +184,7 @@ def _load(
     keep_database(into, home if file is None else file.parent, replicas_at)
     compose_cluster(into)
     compose_database(into)
+    normalize_rates(into)
     into.raise_problems()
     settings = _build(into)
     check_together(into, settings)

@@ -375,6 +375,9 @@ class Callbacks(Record, frozen=True):
     """Maximum requests per second to one destination; 0 = no limit."""
     burst: Positive = 10
     """Maximum requests to a destination in one burst."""
+    rates: dict[str, Amount] = msgspec.field(default_factory=dict)
+    """Requests per second from the whole cluster to single destinations, such as
+    `{ "https://api.example.com" = 2 }`. Replaces `rate` and `burst` for them."""
     adapt: bool = True
     """Whether retries after the status 429 take turns, at the rate that their URL accepts."""
 
