@@ -95,7 +95,7 @@ class World:
         self._entropy = SimEntropy("x")
         self._new_node()
 
-    def _new_node(self):
+    def _new_node(self, name="node"):
         settings = self.settings
         self.database = Database(self.store)
         functions = Functions()
@@ -110,7 +110,7 @@ class World:
             new_sink=lambda _: BoundedSink(10_000),
             **shared,
         )
-        self.node = NodeEngine(settings, parts, Identity("node", "host", 1, "1", 1))
+        self.node = NodeEngine(settings, parts, Identity(name, "host", 1, "1", 1))
         checks = {kind: executor.check for kind, executor in executors.items()}
         self.services = Services(
             store=self.store, settings=settings, checks=checks, hints=self.node, **shared
@@ -166,6 +166,18 @@ class World:
             await executor.close()
         self._new_node()
         await self.node.start()
+
+    @contextlib.asynccontextmanager
+    async def second_node(self):
+        """Start another node, which gets the requests from now on. Then stop the first one."""
+        first = self.node
+        self._new_node("second")
+        await self.node.start()
+        try:
+            yield
+            assert not first.failure
+        finally:
+            await first.stop()
 
     def recover(self):
         self.load.is_high = False

@@ -14,12 +14,17 @@ from everbell.config.schema import Settings
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.admission import Admission, Limits
 from everbell.domain.runs.destinations import Destination
+from everbell.domain.runs.shared_rates import Senders, SharedRate
 
 log = logging.getLogger(__name__)
 
 
 def new_admission(
-    settings: Settings, *, is_contested: Callable[[], bool], stuck_threads: Callable[[], int]
+    settings: Settings,
+    senders: Senders,
+    *,
+    is_contested: Callable[[], bool],
+    stuck_threads: Callable[[], int],
 ) -> Admission:
     """Return the limits of a node.
 
@@ -42,7 +47,14 @@ def new_admission(
         breaker_open_s=callbacks.breaker_open,
     )
     log_change = partial(_log_breaker, open_s=callbacks.breaker_open)
-    return Admission(capacity, limits, stuck_threads=stuck_threads, on_breaker_changed=log_change)
+    shared_rates = {name: SharedRate(rate, senders) for name, rate in callbacks.rates.items()}
+    return Admission(
+        capacity,
+        limits,
+        shared_rates=shared_rates,
+        stuck_threads=stuck_threads,
+        on_breaker_changed=log_change,
+    )
 
 
 def _log_breaker(destination: Destination, open_s: float) -> None:

@@ -575,6 +575,7 @@ class NodeEngine:
         self.rest.on_nodes_seen(nodes)
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
+        self.parts.senders.on_nodes_seen(nodes, self.node_id)
         self.parts.decided.on_nodes_seen(nodes, self.clock.now_us())
         own_node = next((node for node in nodes if node.id == self.node_id), None)
         if own_node is None:

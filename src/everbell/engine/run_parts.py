@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from everbell.config.schema import Settings
 from everbell.core.batching import batching
+from everbell.domain.runs.shared_rates import Senders
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
@@ -78,8 +79,10 @@ class RunParts:
         # Claimed runs.
         self.deciding = asyncio.Lock()
         """Held while the run loop decides slots or claims runs, until the database has answered."""
+        self.senders = Senders(clock.now_us)
         self.admission = new_admission(
             settings,
+            self.senders,
             is_contested=lambda: self.catalog.has_several_projects,
             stuck_threads=lambda: len(self.lingering.threads()),
         )

@@ -11,6 +11,7 @@ from everbell.domain.job import HttpAction
 from everbell.domain.runs import admission, destinations
 from everbell.domain.runs.admission import Step
 from everbell.domain.runs.lanes import callback_lane, target_of
+from everbell.domain.runs.shared_rates import Senders
 from everbell.engine.admission import new_admission
 from everbell.executors.http.executor import HttpExecutor
 from everbell.telemetry.clock import SystemClock
@@ -35,7 +36,7 @@ class Sender:
         self.clock = clock
         self.executor = HttpExecutor(callbacks, clock, "everbell/test")
         settings = Settings(callbacks=callbacks)
-        self.admission = new_admission(settings, is_contested=bool, stuck_threads=int)
+        self.admission = new_admission(settings, Senders(int), is_contested=bool, stuck_threads=int)
 
     def refusal(self, url):
         refusal = self.admission.refusal((step_of(HttpAction(url=url)),), self.clock.monotonic())

@@ -15,7 +15,7 @@ Times are seconds of a monotonic clock.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 
 from everbell.domain.job import Action, HttpAction, Job, Record
 from everbell.domain.jobs.kinds import kind_of
@@ -29,6 +29,7 @@ from everbell.domain.runs.destinations import (
     destination_name,
 )
 from everbell.domain.runs.lanes import Lane, callback_lane, lane_of, target_of
+from everbell.domain.runs.shared_rates import SharedRate
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.secrets.references import names_in
 
@@ -119,6 +120,7 @@ class Limits(Record, frozen=True):
 class Admission:
     """Knows every limit on starting a run on one node.
 
+    ``shared_rates`` replace the rate of ``limits`` for the destinations with these names.
     ``stuck_threads`` counts the threads that have outlived their run.
     ``on_breaker_changed`` is called when a destination is paused, tested or resumed.
     ``destinations``: those with a rate limit or a breaker, by name, the least recently used first.
@@ -129,13 +131,16 @@ class Admission:
         capacity: Capacity,
         limits: Limits,
         *,
+        shared_rates: Mapping[str, SharedRate] | None = None,
         stuck_threads: Callable[[], int] = lambda: 0,
         on_breaker_changed: Callable[[Destination], None] = lambda _: None,
     ) -> None:
         self.capacity = capacity
         self.destinations: OrderedDict[str, Destination] = OrderedDict()
         self._limits = limits
-        self._has_tickets = limits.rate > 0 or limits.breaker_failures > 0
+        self._shared_rates = shared_rates or {}
+        self._limits_all_destinations = limits.rate > 0 or limits.breaker_failures > 0
+        self._has_tickets = self._limits_all_destinations or bool(shared_rates)
         self._stuck_threads = stuck_threads
         self._on_breaker_changed = on_breaker_changed
         self._busy_threads = 0
@@ -155,7 +160,7 @@ class Admission:
         """
         self.capacity.recent.expire(now_s)
         for step in steps:
-            if self._has_tickets and step.origin:
+            if self._has_tickets and self._needs_ticket(step):
                 refusal = self._destination_refusal(step, now_s)
                 if refusal is not None:
                     return refusal
@@ -178,7 +183,7 @@ class Admission:
         if step.needs_thread:
             self._busy_threads += 1
         ticket = None
-        if self._has_tickets and step.origin:
+        if self._has_tickets and self._needs_ticket(step):
             ticket = self._ticket(step, now_s)
             ticket.add_holder(key)
         return Permit(key=key, step=step, is_reserved=is_reserved, ticket=ticket)
@@ -221,7 +226,7 @@ class Admission:
             free = self._free_threads()
             # A few more than are free, so that a thread never waits for the database.
             return free + self._limits.threads // 4 + 1 if free > 0 else 0
-        if not (self._has_tickets and step.origin):
+        if not (self._has_tickets and self._needs_ticket(step)):
             return None
         destination = self._destination(step, now_s)
         if destination.breaker is not None and destination.needs_test:
@@ -235,6 +240,11 @@ class Admission:
         # Python can't kill a thread. New ones replace those that are stuck, up to twice the limit.
         threads_max = self._limits.threads
         return min(threads_max, 2 * threads_max - self._stuck_threads()) - self._busy_threads
+
+    def _needs_ticket(self, step: Step) -> bool:
+        if not step.origin:
+            return False
+        return self._limits_all_destinations or destination_name(step.origin) in self._shared_rates
 
     def _destination_refusal(self, step: Step, now_s: float) -> Refusal | None:
         destination = self._destination(step, now_s)
@@ -271,5 +281,7 @@ class Admission:
         breaker = None
         if limits.breaker_failures:
             breaker = CircuitBreaker(limits.breaker_failures, limits.breaker_open_s)
+        if name in self._shared_rates:
+            return Destination(name, breaker, self._shared_rates[name])
         rate = RateLimit(limits.rate, limits.burst, now_s) if limits.rate else None
         return Destination(name, breaker, rate)

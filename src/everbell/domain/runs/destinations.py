@@ -12,6 +12,7 @@ from typing import Literal
 from everbell.domain.errors import ValidationError
 from everbell.domain.jobs.action_rules import read_url
 from everbell.domain.run import RunKey
+from everbell.domain.runs.shared_rates import SharedRate
 
 BreakerState = Literal["closed", "open", "half_open"]
 
@@ -136,6 +137,10 @@ class RateLimit:
         self._refill(now_s)
         return max(int(self._tokens - self.reserved + seconds * self._rate), 0)
 
+    def reserve(self) -> None:
+        """Reserve a token, after ``wait_s`` has returned 0."""
+        self.reserved += 1
+
     def spend(self, now_s: float) -> None:
         """Spend a token for a request that is sent now."""
         self._refill(now_s)
@@ -155,7 +160,9 @@ class Destination:
 
     __slots__ = ("breaker", "name", "open_batches", "rate")
 
-    def __init__(self, name: str, breaker: CircuitBreaker | None, rate: RateLimit | None) -> None:
+    def __init__(
+        self, name: str, breaker: CircuitBreaker | None, rate: RateLimit | SharedRate | None
+    ) -> None:
         self.name = name
         self.breaker = breaker
         self.rate = rate
@@ -215,7 +222,7 @@ class Ticket:
         self.absent: set[RunKey] = set()
         """The holders that haven't reached the executor yet: they wait for the database."""
         if destination.rate is not None:
-            destination.rate.reserved += 1
+            destination.rate.reserve()
         before = destination.state
         self._epoch = 0 if destination.breaker is None else destination.breaker.begin()
         self._report_change(before)
@@ -229,7 +236,7 @@ class Ticket:
         self.absent.add(key)
 
     def remove_holder(self, key: RunKey) -> None:
-        """Note that a run no longer needs this ticket. One that was never used costs nothing."""
+        """Note that a run no longer needs this ticket. An unused one costs no token."""
         self.holders.discard(key)
         self.absent.discard(key)
         if self.holders:
@@ -245,9 +252,11 @@ class Ticket:
 
     def on_sent(self, now_s: float) -> None:
         """Note that the request leaves now."""
+        rate = self._destination.rate
+        has_tick = self._has_reserved and isinstance(rate, SharedRate)
         self._end_reservation()
-        if self._destination.rate is not None:
-            self._destination.rate.spend(now_s)
+        if rate is not None and not has_tick:
+            rate.spend(now_s)
 
     def on_result(self, now_s: float, *, has_failed: bool) -> None:
         """Note how the request ended. It has failed without a response, or with a status of 5xx."""

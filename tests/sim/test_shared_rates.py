@@ -1,0 +1,92 @@
+"""`callbacks.rates` holds for the whole cluster, and needs no retries."""
+
+from itertools import pairwise
+from unittest.mock import Mock
+
+import pytest
+
+from everbell.domain.job import US, Retry
+from everbell.domain.runs.shared_rates import Senders, SharedRate
+from support.rate_limits import Bucket
+from support.receivers import BASE_US, HEALTHY, SICK, call, play
+
+CALLS = 40
+
+
+def rate_of(rate):
+    return {"callbacks.rates": {f"http://127.0.0.1:{SICK}": rate}}
+
+
+async def deliver_all(world, rate):
+    world.limit = Bucket(2)
+    job = await world.job("remind", call(SICK, "limited"), retry=Retry(max=0), overlap="allow")
+    await world.request(job, CALLS)
+    await world.until(lambda: len(world.done["limited"]) == CALLS, CALLS / rate + 6)
+
+    assert len(world.done["limited"]) == len(world.arrived["limited"]) == CALLS
+    assert min(later - earlier for earlier, later in pairwise(world.requests[SICK])) > 0.89 / rate
+    return await world.ledger(job)
+
+
+@pytest.mark.parametrize("rate", [2, 0.3])
+def test_one_node_keeps_the_rate_instead_of_the_general_one(rate):
+    play(lambda world: deliver_all(world, rate), rate_of(rate) | {"callbacks.rate": 0.01})
+
+
+def test_two_nodes_take_turns():
+    async def story(world):
+        async with world.second_node():
+            await world.clock.sleep(5)
+
+            runs = await deliver_all(world, 2)
+
+            assert len({run.node for run in runs}) == 2
+
+    play(story, rate_of(2))
+
+
+def test_other_destinations_do_not_wait():
+    async def story(world):
+        for port in (SICK, HEALTHY):
+            job = await world.job(f"call{port}", call(port, "ok"), overlap="allow")
+            await world.request(job, CALLS)
+
+        await world.clock.sleep(0.5)
+
+        assert len(world.requests[HEALTHY]) == CALLS
+
+    play(story, rate_of(2))
+
+
+def node(name, **fields):
+    usual = {"state": "up", "drained": "", "roles": ("worker",), "is_agent": False}
+    return Mock(id=name, lease_until_us=2 * BASE_US, **(usual | fields))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "expected"),
+    [
+        ([], 0),
+        ([node("own")], 5000),
+        ([node("own"), node("peer")], 2500),
+        ([node("own"), node("agent", is_agent=True), node("api", roles=("api",))], 5000),
+        ([node("own"), node("drained", drained="yes"), node("dead", state="dead")], 5000),
+    ],
+)
+def test_a_node_reaches_its_part_of_a_high_rate_even_after_the_clock_is_set_back(nodes, expected):
+    now_us = BASE_US + 3600 * US
+    senders = Senders(lambda: now_us)
+    senders.on_nodes_seen(nodes, "own")
+    rate = SharedRate(5000, senders)
+    rate.wait_s(0)
+    now_us = BASE_US
+    sent = 0
+
+    while now_us < BASE_US + US:
+        if rate.wait_s(0):
+            now_us += 2000  # a timer that fires a millisecond late
+        else:
+            rate.spend(0)
+            sent += 1
+
+    assert sent == pytest.approx(expected, rel=0.03)
