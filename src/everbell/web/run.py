@@ -12,7 +12,7 @@ from starlette.responses import Response, StreamingResponse
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.script_hints import silence_hint
-from everbell.domain.ledger.why import wait_in_reason
+from everbell.domain.ledger.why import refusal_advice, wait_in_reason
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
 from everbell.domain.run_input import RunInput
@@ -105,6 +105,7 @@ async def show_run(visit: Visit) -> Response:
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),
         silence=silence,
+        refusal_advice=refusal_advice(run, job.definition),
         comparison=await explain_run.comparison(services, actor, run),
         is_final=run.state in FINAL,
         is_followed=run.state not in FINAL and before is None and not visit.text("attempt"),

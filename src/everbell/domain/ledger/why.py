@@ -7,7 +7,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_online, is_session_id
-from everbell.domain.job import US, Definition, Job, PythonAction
+from everbell.domain.job import US, Definition, HttpAction, Job, PythonAction
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
@@ -16,10 +16,12 @@ from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import retries
+from everbell.domain.runs.turns import TOO_MANY_REQUESTS
 from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
 from everbell.domain.times import duration_text, time_text
 
 AS_ASKED = "as its receiver has asked with `Retry-After`"
+FEWER_CALLS = "the receiver asked for fewer calls"
 NO_SCHEDULER = "no node has the role `scheduler`"
 NO_WORKER = "no node with the role `worker` takes runs"
 NO_NODE = "no node is up"
@@ -115,6 +117,17 @@ def next_attempt_text(run: Run) -> str:
 def is_put_off(run: Run) -> bool:
     """Return whether ``Retry-After`` has set the time of a run's next attempt."""
     return run.waited_for == Wait.RETRY_AFTER.code and run.started_us is None
+
+
+def refusal_advice(run: Run, definition: Definition) -> str:
+    """Return what helps a callback that has failed with the status 429; "" for any other run."""
+    is_refused = run.state == "failed" and run.code == TOO_MANY_REQUESTS
+    if not is_refused or not isinstance(definition.action, HttpAction):
+        return ""
+    set_rate = "set the receiver's rate in `callbacks.rates`"
+    if definition.delivery == "at_most_once":  # such a job ignores its retries
+        return f"{FEWER_CALLS}: {set_rate}"
+    return f"{FEWER_CALLS}: raise the job's `--retries`, or {set_rate}"
 
 
 class Summary(NamedTuple):

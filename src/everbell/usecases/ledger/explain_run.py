@@ -33,6 +33,7 @@ from everbell.domain.ledger.why import (
     is_retired,
     no_node_text,
     no_scheduler_text,
+    refusal_advice,
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
@@ -456,6 +457,8 @@ class _Explainer:
         if retry is not None:
             how = "replaced by" if is_replacement(retry.key) else "retried as"
             facts.append(f"it was {how} run {retry.id} ({retry.state})")
+        if advice := refusal_advice(run, self._job.definition):
+            facts.append(advice)
         if run.reason == Wait.PROJECT_RUNS.reason:
             limit = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {limit} runs of one project at the same time")

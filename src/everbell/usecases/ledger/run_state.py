@@ -10,6 +10,7 @@ from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.ledger.why import (
+    FEWER_CALLS,
     blocked_text,
     is_put_off,
     next_attempt_text,
@@ -19,9 +20,10 @@ from everbell.domain.ledger.why import (
 )
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.records import Hold
-from everbell.domain.run import ACTIVE, Run, RunKey
+from everbell.domain.run import ACTIVE, Attempt, Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
+from everbell.domain.runs.turns import TOO_MANY_REQUESTS
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
@@ -147,8 +149,14 @@ async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKe
 
 async def last_error(store: Store, run: Run) -> str:
     """Return the error of the last earlier attempt that has a result; "" = there is none."""
+    attempt = await _last_result(store, run)
+    return attempt.error if attempt else ""
+
+
+async def _last_result(store: Store, run: Run) -> Attempt | None:
+    """Return the last earlier attempt that has a result."""
     earlier = reversed(await store.attempts(run.key))
-    return next((attempt.error for attempt in earlier if attempt.state != "lost"), "")
+    return next((attempt for attempt in earlier if attempt.state != "lost"), None)
 
 
 def _retry_text(run: Run, job: Job, holds: Sequence[Hold]) -> str:
@@ -160,9 +168,13 @@ def _retry_text(run: Run, job: Job, holds: Sequence[Hold]) -> str:
 async def _start_text(store: Store, run: Run, job: Job) -> str:
     """Return when a run starts that isn't due yet."""
     if run.attempt > 1:
-        error = await last_error(store, run)
+        previous = await _last_result(store, run)
         starts = _retry_text(run, job, await store.list_holds())
-        return f"{starts}; last error: {error}" if error else starts
+        if previous is None:
+            return starts
+        if previous.code == TOO_MANY_REQUESTS:
+            starts += f"; {FEWER_CALLS}"
+        return f"{starts}; last error: {previous.error}" if previous.error else starts
     starts = f"starts at {time_text(run.due_us)}"
     blocked = blocked_text(job, await store.list_holds()) if has_chosen_time(run.key) else ""
     return f"{starts}, but {blocked}" if blocked else starts
