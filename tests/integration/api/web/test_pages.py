@@ -321,3 +321,14 @@ async def test_times_and_colors_are_the_readers(world, admin):
     page = await admin.press("Apply", zone="Asia/Tokyo", theme="dark")
     assert "Next: Tue 3 Feb 11:00" in page.text
     assert 'data-theme="dark"' in page.html
+
+
+async def test_a_run_that_failed_with_429_names_the_remedies(world, admin):
+    await world.job(action={"kind": "http", "url": "https://shop.example/"})
+    refused = await ran(world, state="failed", code=429, error="HTTP 429")
+
+    page = await admin.open(f"runs/{refused.id}")
+
+    assert "The receiver asked for fewer calls" in page.text
+    assert "--retries" in page.text
+    assert "callbacks.rates" in page.text
