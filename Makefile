@@ -140,7 +140,7 @@ bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: te
 bench-web: test-setup ## memory and connections of nodes in gunicorn's workers (ARGS=--quick: one minute)
 	$(BIN)/python bench/web_bench.py $(ARGS)
 
-bench-outage: test-setup ## callbacks beside services that are down or hang, and on a slow node (ARGS=--postgres, or --one-time)
+bench-outage: test-setup ## callbacks beside services that are down, hang or respond with 429, and on a slow node (ARGS=--postgres, or --one-time)
 	$(BIN)/python bench/outage.py $(ARGS)
 
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: six minutes)

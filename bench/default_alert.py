@@ -41,9 +41,10 @@ def alert_command() -> tuple[str, ...]:
     return ("alert", "create", "ops", "--to", _webhook_url())
 
 
-def alert_job() -> dict[str, object]:
+def alert_job(url: str | None = None) -> dict[str, object]:
     """Return the alert as a job for the API, which is faster for many projects."""
-    return {"name": "ops", "action": {"kind": "notify", "to": [_webhook_url()], "on": _EVENTS}}
+    url = url or _webhook_url()
+    return {"name": "ops", "action": {"kind": "notify", "to": [url], "on": _EVENTS}}
 
 
 async def store_alert(store: Store, project_id: int) -> None:

@@ -66,7 +66,8 @@ class Installation:
                 time.sleep(0.05)
             yield process
         finally:
-            process.terminate()
+            if process.poll() is None:
+                process.terminate()
             process.wait()
 
     def _is_ready(self) -> bool:

@@ -9,6 +9,7 @@ hanging  100 healthy customers beside 30 destinations that hang, all in one proj
 tenants  the same, with a project for each customer and destination
 starved  900 HTTPS calls on an eighth of a core
 slow     900 calls to one service that takes 20 seconds
+refused  40 calls to each of several receivers that respond with 429, also from two nodes
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from functools import partial
 
 import outage_backlog
 import outage_neighbours
+import outage_refusals
 from default_alert import alert_command
 from distance import distant
 from installation import Installation, installation
 
 from support.postgres_server import PostgresServer
 
-PARTS = ("normal", "small", "large", "hanging", "tenants", "starved", "slow")
+PARTS = ("normal", "small", "large", "hanging", "tenants", "starved", "slow", "refused")
 
 
 @contextlib.contextmanager
@@ -65,6 +67,9 @@ def main() -> None:
         "slow": outage_neighbours.slow,
     }
     for part in options.only:
+        if part == "refused":
+            asyncio.run(outage_refusals.report(postgres=options.postgres))
+            continue
         with new_site(postgres=options.postgres) as site:
             print(part, json.dumps(asyncio.run(measurements[part](site))), flush=True)
 
