@@ -166,3 +166,12 @@ def test_a_node_remembers_a_limited_number_of_urls():
         turns.on_accepted(run, f"url{number}", 0)
 
     assert len(turns._lines) == LINES_MAX
+
+
+def test_a_refusal_of_yesterday_does_not_end_the_turns_of_today():
+    turns = Turns()
+    turns.take(make_run(), "url", 0, math.inf, 0)
+
+    first_s, second_s = (turns.take(make_run(), "url", 0, math.inf, 86_400) for _ in range(2))
+
+    assert second_s > first_s

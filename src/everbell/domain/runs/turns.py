@@ -41,6 +41,7 @@ class _Line:
     """A later call begins a new measurement, because idle time says nothing about the rate."""
     next_turn_s: float = -math.inf
     refusing_since_s: float | None = None
+    last_refusal_s: float = -math.inf
 
 
 class Turns:
@@ -58,7 +59,10 @@ class Turns:
     def take(self, run: Run, url: str, retry_after_s: float, room_s: float, now_s: float) -> float:
         """Return how much longer than usual a refused run waits; 0 if that exceeds ``room_s``."""
         line = self._line(run, url, now_s)
-        if line.refusing_since_s is None:
+        # The refusals of yesterday say nothing about a new run.
+        is_new_burst = not run.used_retries and now_s > line.last_refusal_s + PATIENCE_S
+        line.last_refusal_s = now_s
+        if line.refusing_since_s is None or is_new_burst:
             line.refusing_since_s = now_s
         patience_s = line.refusing_since_s + PATIENCE_S - now_s
         if patience_s <= 0:
