@@ -270,9 +270,10 @@ class Model(RuleBasedStateMachine):
     @rule(which=few, slot=offsets, name=few, delay=st.integers(0, 2))
     def enqueue(self, which: int, slot: int, name: int, delay: int) -> None:
         job = self.pick(which)
+        prefix = "m" if name % 2 else "1-"  # as in the keys of manual runs and of followers
         run = NewRun(
             key=RunKey(
-                self.now + slot, job.id if job else 77, f"{'at-2' if delay == 1 else 'm'}{name}"
+                self.now + slot, job.id if job else 77, f"{'at-2' if delay == 1 else prefix}{name}"
             ),
             project_id=job.project_id if job else 1,
             version=1,

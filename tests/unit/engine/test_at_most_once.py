@@ -132,6 +132,7 @@ def test_a_run_does_not_start_if_its_job_is_stopped_after_its_start_was_stored(s
             elif stop == "disable":
                 await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
             else:
+                await passes(0.001)  # a slot at the very start of a hold would belong to it
                 await holds.add(small.services, LOCAL, "job", job.id)
             if reply == "lost":
                 raise StoreUnknownOutcome("the connection broke")

@@ -217,7 +217,7 @@ def _without_next(job: dict[str, Any]) -> dict[str, Any]:
     """Return a job for display: without a next run if it is parked, or held at that time."""
     if job.get("parked") or job.get("quarantined"):
         return {**job, "next_run": None}
-    if job["next_run"] and is_held_at(job.get("held_by", []), job["next_run"]):
+    if job.get("next_run") and is_held_at(job.get("held_by", []), job["next_run"]):
         return {**job, "next_run": None}
     return {**job}
 

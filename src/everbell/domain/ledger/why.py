@@ -7,7 +7,8 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_online, is_session_id
-from everbell.domain.job import US, Definition, HttpAction, Job, PythonAction
+from everbell.domain.job import US, Definition, Job, PythonAction
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
@@ -122,7 +123,7 @@ def is_put_off(run: Run) -> bool:
 def refusal_advice(run: Run, definition: Definition) -> str:
     """Return what helps a callback that has failed with the status 429; "" for any other run."""
     is_refused = run.state == "failed" and run.code == TOO_MANY_REQUESTS
-    if not is_refused or not isinstance(definition.action, HttpAction):
+    if not is_refused or not kind_of(definition.action).has_status:
         return ""
     set_rate = "set the receiver's rate in `callbacks.rates`"
     if definition.delivery == "at_most_once":  # such a job ignores its retries
