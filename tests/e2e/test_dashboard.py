@@ -90,6 +90,9 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path)
     demo.cli("job", "edit", "elsewhere", "--description", "changed")
     waiting = demo.cli("job", "run", "long-" + "x" * 150, "-o", "name").strip()
     demo.cli("hold", "project", "demo", "--reason", "maintenance")
+    plan = demo.cli(
+        "hold", "job", "elsewhere", "--from", "3h", "--until", "1h", "-o", "name"
+    ).strip()
     page, seen, findings = visit(), set(NOT_VISITED), {}
     jobs = [f"jobs/{it}" for it in ("1", "elsewhere", "elsewhere/history", "hooked", "nightly")]
     first = ("", *jobs, f"runs/{waiting}", f"runs/{gave_up}", "none", "sign-in")
@@ -112,6 +115,7 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path)
             queue += page.eval_on_selector_all("a:not(svg a)", "all => all.map(it => it.href)")
     finally:
         demo.cli("hold", "release", demo.cli("hold", "list", "-o", "name").strip(), "--missed=skip")
+        demo.cli("hold", "release", plan)
         demo.cli("run", "cancel", waiting)
     assert not findings, str(findings)
     private = {it.path for it in ROUTES if "GET" in it.methods and not it.is_public}

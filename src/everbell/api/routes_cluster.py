@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, no_content
 from everbell.domain.audit import AuditFilter
-from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError, invalid_fields_text
 from everbell.domain.fields import MAX_SCHEDULE
 from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.serving.problems import NotReady
@@ -168,7 +168,8 @@ async def release_hold(call: Call) -> Response:
         return answer(shown, **call.notes)
     if body.missed is UNSET:
         hint = "once, each or skip; only a planned hold needs no choice"
-        raise ValidationError.of(FieldProblem("/missed", "is missing", hint=hint))
+        problem = FieldProblem("/missed", "is missing", hint=hint, code="required")
+        raise ValidationError(f"{invalid_fields_text(1)}: /missed is missing", problems=(problem,))
     released = await holds.release(call.services, call.actor, key, body.missed)
     [shown] = await views.holds(call.services, [released])
     return answer(shown, **call.notes)
