@@ -31,6 +31,8 @@ from typing import Any
 
 import msgspec
 
+from everbell.client.decoders import decoder_of
+
 
 class FieldError(msgspec.Struct, frozen=True, kw_only=True):
     """An invalid field: ``pointer`` is a JSON pointer with the names that were sent."""
@@ -188,7 +190,7 @@ _BY_STATUS: dict[int, type[ApiError]] = {
 def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> ApiError:
     """Return the error of a response. One that isn't from this API keeps its status."""
     try:
-        problem = msgspec.json.decode(raw, type=Problem)
+        problem = decoder_of(Problem).decode(raw)
     except msgspec.DecodeError:
         problem = Problem()
     if not problem.code:

@@ -8,13 +8,14 @@ import secrets
 from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import msgspec
 from msgspec import UNSET
 
 from everbell.client.base import Action, OtherAction, Page, Record
+from everbell.client.decoders import decoder_of
 from everbell.client.errors import (
     AnswerUnreadable,
     ApiError,
@@ -220,7 +221,8 @@ class _Notes(msgspec.Struct):
 
 @functools.cache
 def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
-    return msgspec.json.Decoder(_Envelope[kind], dec_hook=_decode_action)
+    decoder_of(KNOWN_ACTIONS)  # `_decode_action` converts to these types
+    return decoder_of(_Envelope[kind], _decode_action)
 
 
 def _decode_action(kind: type, value: Any) -> Any:
@@ -262,7 +264,8 @@ def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
     if sent.headers["accept"] != "application/json":  # the output of a run may look like JSON
         return ()
     try:
-        return msgspec.json.decode(reply.body, type=_Notes).notes
+        response: _Notes = decoder_of(_Notes).decode(reply.body)
+        return response.notes
     except msgspec.DecodeError:  # `data` reports that it is unreadable
         return ()
 
@@ -375,7 +378,8 @@ class Events:
 def decode_event(event: Event, kind: type[T]) -> T:
     """Return an event's record. Raises AnswerUnreadable."""
     try:
-        return msgspec.json.decode(event.data, type=kind)
+        decoder: msgspec.json.Decoder[T] = decoder_of(cast("type", kind))
+        return decoder.decode(event.data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise AnswerUnreadable(f"an event can't be read: {error}") from error
 
