@@ -1806,6 +1806,8 @@ CREATE INDEX jobs_failing ON jobs USING btree (id) WHERE (failures > 0);
 
 CREATE INDEX nodes_by_state ON nodes USING btree (state, started_us);
 
+CREATE INDEX nodes_crashed ON nodes USING btree (state) WHERE has_crashed;
+
 CREATE INDEX output_of_job ON ONLY output USING btree (job_id);
 
 CREATE INDEX output_rest_job_id_idx ON output_rest USING btree (job_id);
