@@ -11,7 +11,7 @@ A job's *health record* names runs that the health checks must read, although th
 the job's latest runs. ``find`` also adds runs to that record.
 
 The rules here are written for one run. Runs that end together share each of their queries, through
-``core.batching``. A success is first *screened*, which shows for most that there is no news.
+``core.batching``. A success is first *screened*, which usually shows that it needs no alert.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ from everbell.cli.health.doctor_containers import containers
 from everbell.cli.health.doctor_crontabs import misread_commands
 from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
-from everbell.cli.output import print_document
+from everbell.cli.output import print_document, wants_document
 from everbell.config import git, published_key
 from everbell.config.passwords import without_password
 from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
@@ -75,7 +75,7 @@ def doctor(*, moved: bool) -> int:
     """
     cli_state = state()
     if moved:
-        return _only_moves(cli_state)
+        return _only_moves()
     if cli_state.server:
         cli_state.load_here("doctor")
     findings = list(_examine(cli_state))
@@ -84,17 +84,17 @@ def doctor(*, moved: bool) -> int:
         findings = [
             finding for finding in findings if (finding.what, finding.level) != ("jobs", OK)
         ]
-    _show(cli_state, findings)
+    _show(findings)
     return EXIT_FAILED if any(finding.level == BAD for finding in findings) else EXIT_OK
 
 
-def _only_moves(cli_state: State) -> int:
+def _only_moves() -> int:
     if os.geteuid() != 0:
         raise UsageError("only root can check the moved crontabs and timers", hint="use sudo")
     findings = moves(is_alone=True)
     problems = [finding for finding in findings if finding.level != OK]
-    if cli_state.form in {"json", "yaml"} or not problems:
-        _show(cli_state, findings)
+    if wants_document() or not problems:
+        _show(findings)
     # `status` and alerts quote one line as the cause, so each line has its advice.
     for problem in problems:
         advice = f"; {problem.hint}" if problem.hint else ""
@@ -102,8 +102,8 @@ def _only_moves(cli_state: State) -> int:
     return EXIT_FAILED if problems else EXIT_OK
 
 
-def _show(cli_state: State, findings: list[Finding]) -> None:
-    if cli_state.form in {"json", "yaml"}:
+def _show(findings: list[Finding]) -> None:
+    if wants_document():
         print_document({"data": [finding._asdict() for finding in findings]})
         return
     has_colors = not os.environ.get("NO_COLOR") and sys.stdout.isatty()

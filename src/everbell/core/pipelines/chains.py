@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from everbell.core.attempts.output import end_of_text
-from everbell.core.lookup import find_job
+from everbell.core.lookup import find_job, jobs_by_name
 from everbell.core.rights import Chains
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, Then
@@ -73,10 +73,9 @@ async def followers(
 
 async def _follower(store: Store, job: Job, link: Then) -> Job | None:
     """Return the job that a link leads to. Runs that end together share the search by name."""
-    for candidate in await store.named_jobs([(job.project_id, link.job)]):
-        if candidate.name == link.job:
-            return candidate
-    follower = await find_job(store, job.project_id, link.job)
+    key = (job.project_id, link.job)
+    named = await jobs_by_name(store, [key])
+    follower = named.get(key) or await find_job(store, job.project_id, link.job)
     return follower or await _renamed_follower(store, job, link)
 
 

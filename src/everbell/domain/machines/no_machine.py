@@ -79,7 +79,8 @@ def _has_lost_node(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
     latest = {node.name: node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}
     able = [node for node in nodes if node_runs(latest[node.name], job.definition, job.project_id)]
     crashed_ids = {node.id for node in able if node.state != "left" and not is_online(node, now_us)}
-    # A drained node that returns from its service is no replacement, so only its first row counts.
+    # A drained node that returns from its service doesn't replace another node, so only its first
+    # row counts.
     first = {node.name: node for node in sorted(able, key=lambda node: -node.started_us)}
     counted = [node for node in able if not node.drained or node is first[node.name]]
     return bool(unreplaced(counted, crashed_ids))

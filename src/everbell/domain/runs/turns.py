@@ -11,6 +11,8 @@ import math
 from collections import OrderedDict
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from everbell.domain.attempts.settle import retry_delay_s
 from everbell.domain.job import Retry
 from everbell.domain.run import Run
@@ -27,7 +29,7 @@ UNKNOWN_GAP_S = 0.5
 """The time between two turns until the URL has accepted a call."""
 _HORIZON = Retry(delay_s=30.0, multiplier=2.0, cap_s=3600.0)
 """The latest turn of each retry, because the measured rate may be far too low."""
-_WITHIN_HORIZON = Retry(delay_s=30.0, multiplier=2.0, cap_s=3600.0, jitter=1.0)
+_WITHIN_HORIZON = replace(_HORIZON, jitter=1.0)
 
 
 @dataclass(slots=True)
