@@ -19,7 +19,6 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.admission import Admission, Permit, Steps
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.engine.lanes import LocalRun, Phase, WorkerQueue
-from everbell.engine.lazy_event import LazyEvent
 from everbell.ports.clock import Clock
 from everbell.ports.executor import CaptureSink
 from everbell.ports.observer import Trace
@@ -80,8 +79,8 @@ class Attempt:
         self.is_marked = False
         self.has_unstored_wait = False
         # How it is stopped: ``cancel`` gives its action time to clean up, and ``kill`` doesn't.
-        self.cancel = LazyEvent()
-        self.kill = LazyEvent()
+        self.cancel = asyncio.Event()
+        self.kill = asyncio.Event()
         self.stop_reason = ""
         self.deadline_s = math.inf
         self.is_overrun = False
