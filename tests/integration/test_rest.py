@@ -18,14 +18,9 @@ from everbell.engine import rest
 from everbell.ports.store import JobFilter, Page
 from everbell.stores.sqlite import SqliteStore, checkup, migration_source
 from everbell.telemetry.clock import SystemClock
+from support.eventually import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports writes")
-
-
-async def until(condition):
-    async with asyncio.timeout(40):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 @pytest.fixture
@@ -54,7 +49,7 @@ async def resting(tmp_path, monkeypatch):
             await store.enqueue(NewRun(key=key, due_us=due_us, **given), now_us)
             return due_us
 
-        await until(lambda: engine.rest.is_resting and engine.run_loop.is_paused)
+        await eventually(lambda: engine.rest.is_resting and engine.run_loop.is_paused, within_s=40)
         yield SimpleNamespace(engine=engine, other=other, starts=starts, request=request)
         await other.close()
 
@@ -62,12 +57,12 @@ async def resting(tmp_path, monkeypatch):
 async def beats(engine, count):
     for _ in range(count):
         last = engine.heartbeat.last_sent
-        await until(lambda last=last: engine.heartbeat.last_sent is not last)
+        await eventually(lambda last=last: engine.heartbeat.last_sent is not last, within_s=40)
 
 
 async def test_heartbeats_continue_without_a_poll(resting, monkeypatch):
     engine, polls = resting.engine, []
-    await until(lambda: engine.watcher.is_paused)
+    await eventually(lambda: engine.watcher.is_paused, within_s=40)
     monkeypatch.setattr(engine.dependencies.store, "change_counter", lambda: polls.append(1))
     await beats(engine, 5)
     assert (polls, engine.rest.is_resting) == ([], True)
@@ -78,18 +73,18 @@ async def test_heartbeats_continue_without_a_poll(resting, monkeypatch):
 async def test_a_write_ends_the_rest(resting, writer):
     own = resting.engine.dependencies.store
     await resting.request(resting.other if writer == "another process" else own)
-    await until(lambda: resting.starts)
-    await until(lambda: resting.engine.rest.is_resting)
+    await eventually(lambda: resting.starts, within_s=40)
+    await eventually(lambda: resting.engine.rest.is_resting, within_s=40)
 
 
 async def test_the_rest_ends_for_a_run_and_for_the_end_of_a_hold(resting):
     due_us = await resting.request(resting.other, after_us=int(2.5 * US))
-    await until(lambda: resting.starts)
+    await eventually(lambda: resting.starts, within_s=40)
     until_us = resting.engine.clock.now_us() + int(2.5 * US)
     about = {"reason": "", "who": "ops", "created_us": due_us, "until_us": until_us}
     await resting.other.add_hold(Hold(id=0, scope="all", target_id=0, then="once", **about))
     await resting.request(resting.other)
-    await until(lambda: len(resting.starts) == 2)
+    await eventually(lambda: len(resting.starts) == 2, within_s=40)
     assert resting.starts[0] >= due_us
     assert resting.starts[1] >= until_us
 
@@ -97,17 +92,17 @@ async def test_the_rest_ends_for_a_run_and_for_the_end_of_a_hold(resting):
 async def test_no_node_rests_beside_another(resting):
     engine = resting.engine
     await resting.other.heartbeat(replace(engine.heartbeat.last_sent, id="n2", name="second"))
-    await until(lambda: not engine.rest.is_resting)
+    await eventually(lambda: not engine.rest.is_resting, within_s=40)
     await beats(engine, 5)
     assert not engine.rest.is_resting
     await resting.other.leave("n2", engine.clock.now_us())
-    await until(lambda: engine.rest.is_resting)
+    await eventually(lambda: engine.rest.is_resting, within_s=40)
 
 
 @pytest.mark.parametrize("by_ntp", [False, True])
 async def test_a_step_of_the_clock_ends_the_rest(resting, monkeypatch, by_ntp):
     engine = resting.engine
-    await until(lambda: engine.clock_correction.is_paused)
+    await eventually(lambda: engine.clock_correction.is_paused, within_s=40)
     real = SystemClock.now_us
     monkeypatch.setattr(SystemClock, "is_synchronized", lambda _: by_ntp)
     monkeypatch.setattr(SystemClock, "now_us", lambda self: real(self) - 3600 * US)
@@ -124,10 +119,10 @@ async def with_default_lease(tmp_path, monkeypatch):
 
     @app.job
     async def lease():
-        await until(lambda: lease_s(app.node.engine) < 10)
+        await eventually(lambda: lease_s(app.node.engine) < 10, within_s=40)
 
     async with app.running():
-        await until(lambda: lease_s(app.node.engine) > 30)
+        await eventually(lambda: lease_s(app.node.engine) > 30, within_s=40)
         yield app
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.receivers import SICK, call, play
+from support.receivers import SICK, call, run_with_receivers
 
 BREAKER = {"callbacks.breaker_failures": 3}
 
@@ -33,7 +33,7 @@ def test_a_restart_keeps_the_attempts_of_runs_behind_a_breaker(path, waited_s, b
         await world.clock.sleep(30)
         assert len(world.done[path]) == 40 - 3 - waited_s // 30
 
-    play(story, BREAKER)
+    run_with_receivers(story, BREAKER)
 
 
 @pytest.mark.parametrize(
@@ -51,4 +51,4 @@ def test_only_a_backlog_waits_for_the_first_answer_of_a_slow_destination(setting
         await world.clock.sleep(2)
         assert len(world.done["hangs"]) == 20
 
-    play(story, settings)
+    run_with_receivers(story, settings)

@@ -18,7 +18,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from everbell.web.rows import run_row
 from support.contracts.making import claimed, node
-from support.receivers import HEALTHY, SICK, THREAD, call, play
+from support.receivers import HEALTHY, SICK, THREAD, call, run_with_receivers
 
 SLOT = "@at 2027-01-15T08:00:06Z"
 HANGS, OK = call(SICK, "hangs"), call(SICK, "ok")
@@ -93,7 +93,7 @@ def test_the_setting_is_named_while_a_run_waits_and_after_a_late_start(wait, is_
         [run] = await world.ledger(job)
         assert wait.waited_text in run_row(run, job, length=None).says
 
-    play(story, case.settings)
+    run_with_receivers(story, case.settings)
 
 
 @pytest.mark.parametrize("limit", [Wait.WORKERS, Wait.RESERVE], ids=lambda wait: wait.code)
@@ -107,7 +107,7 @@ def test_a_full_limit_is_not_blamed_if_no_run_waits_for_it(limit):
         answer = await explained(world, job)
         assert (answer.state, answer.blocked, answer.wait) == ("running", "", None)
 
-    play(story, case.settings)
+    run_with_receivers(story, case.settings)
 
 
 async def behind_other_alerts(world):
@@ -215,7 +215,7 @@ def test_each_other_cause_is_named_while_a_run_waits(wait):
         answer = await explained(world, job)
         assert (answer.state, answer.wait.code) == ("queued", wait.code)
 
-    play(story, OTHER_CAUSES[wait].settings)
+    run_with_receivers(story, OTHER_CAUSES[wait].settings)
 
 
 def test_a_run_that_leaves_a_silent_agent_says_so():
@@ -225,7 +225,7 @@ def test_a_run_that_leaves_a_silent_agent_says_so():
         moved = replace(run, attempt=2, crashes=1, reason=Wait.AGENT_SILENT.reason)
         assert Wait.AGENT_SILENT.waiting_text in summarize(moved, job.definition).text
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_cause():
@@ -244,7 +244,7 @@ def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_cause():
         [run] = await world.ledger(job)
         assert (run.state, run.waited_for) == ("succeeded", Wait.CPU.code)
 
-    play(story, LIMITS[Wait.RATE].settings | LIMITS[Wait.CPU].settings)
+    run_with_receivers(story, LIMITS[Wait.RATE].settings | LIMITS[Wait.CPU].settings)
 
 
 def test_every_cause_has_a_test():
@@ -272,4 +272,4 @@ def test_only_a_long_run_stores_its_cause_before_its_result(is_long):
         assert {run.state for run in late} == {"running" if is_long else "succeeded"}
         assert len(written) == (len(late) if is_long else 0)
 
-    play(story, {"callbacks.rate": 2, "callbacks.burst": 1})
+    run_with_receivers(story, {"callbacks.rate": 2, "callbacks.burst": 1})

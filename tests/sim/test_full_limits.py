@@ -11,7 +11,8 @@ from everbell.domain.job import US, HttpAction, NotifyAction, Retry
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.effort import EFFORT
-from support.receivers import HEALTHY, OTHERS, SICK, THREAD, call, play
+from support.eventually import eventually
+from support.receivers import HEALTHY, OTHERS, SICK, THREAD, call, run_with_receivers
 
 LIMITS = {
     "engine.max_queue": 1,
@@ -77,7 +78,9 @@ def test_a_full_limit_stops_nothing_else_and_loses_no_work(limit, mix):
         await sleep(10)
         world.database.is_down = False
         world.recover()
-        await world.until(lambda: all(len(world.done[name]) >= 7 for name in mix), 120)
+        await eventually(
+            lambda: all(len(world.done[name]) >= 7 for name in mix), within_s=120, poll_s=0.5
+        )
         await sleep(8)
         for name, (job, ids) in requested.items():
             assert sorted(world.done[name]) == ids, name
@@ -87,7 +90,7 @@ def test_a_full_limit_stops_nothing_else_and_loses_no_work(limit, mix):
             thirds = world.requests[SICK][::3]
             assert all(b - a > 2 / LIMITS[limit] - 0.05 for a, b in pairwise(thirds))
 
-    play(story, {limit: LIMITS[limit], **WITH_EACH})
+    run_with_receivers(story, {limit: LIMITS[limit], **WITH_EACH})
 
 
 SAME_LINE = [("127.1.1.10", "fails"), ("127.1.2.135", "ok")]
@@ -117,10 +120,10 @@ def test_runs_that_only_wait_survive_any_number_of_kills_and_pauses(kind, fault)
         await world.clock.sleep(5)
         for _ in range(world.settings.engine.max_crashes + 2):
             # Just after a request, the node has claims that wait, and none is in flight.
-            await world.until_next_request(SICK)
+            await world.wait_for_request(SICK)
             await world.clock.sleep(0.2)
             await fault(world)
-        await world.until(lambda: len(world.done[kind]) >= len(jobs), 90)
+        await eventually(lambda: len(world.done[kind]) >= len(jobs), within_s=90, poll_s=0.5)
         await world.clock.sleep(2)
         ledger = [run for job in jobs for run in await world.ledger(job)]
         assert sorted(world.arrived[kind]) == sorted(run.id for run in ledger)
@@ -129,7 +132,7 @@ def test_runs_that_only_wait_survive_any_number_of_kills_and_pauses(kind, fault)
         assert max(run.crashes for run in ledger) <= (0 if is_certain else 1)
         assert all(b - a > 0.45 for a, b in pairwise(world.requests[SICK]))
 
-    play(story, {"callbacks.rate": 2, "callbacks.burst": 1, "callbacks.batch_max": 2})
+    run_with_receivers(story, {"callbacks.rate": 2, "callbacks.burst": 1, "callbacks.batch_max": 2})
 
 
 @pytest.mark.parametrize("has_many_projects", [False, True])
@@ -155,7 +158,7 @@ def test_destinations_that_hang_take_no_connection_from_those_that_answer(has_ma
             assert max(run.finished_us - run.key.slot_us for run in runs) < US // 10
         assert 90 <= world.most_hanging <= 100
 
-    play(story, {"callbacks.max_connections": 100})
+    run_with_receivers(story, {"callbacks.max_connections": 100})
 
 
 def test_a_paused_destination_stops_no_other_although_release_1_3_gave_them_one_line():
@@ -168,7 +171,7 @@ def test_a_paused_destination_stops_no_other_although_release_1_3_gave_them_one_
         await world.clock.sleep(1)
         assert len(world.done["ok"]) == 12
 
-    play(story, {"callbacks.breaker_failures": 1, "callbacks.max_connections": 10})
+    run_with_receivers(story, {"callbacks.breaker_failures": 1, "callbacks.max_connections": 10})
 
 
 def test_a_node_whose_handshakes_delay_its_polls_sends_slowly():
@@ -181,7 +184,7 @@ def test_a_node_whose_handshakes_delay_its_polls_sends_slowly():
         asyncio.get_running_loop().handshake_s = 0.1
         for number in range(100):
             await world.job(f"job{number}", call(SICK, "ok"), schedule=SOON)
-        await world.until(lambda: len(world.done["ok"]) >= 100, 25)
+        await eventually(lambda: len(world.done["ok"]) >= 100, within_s=25, poll_s=0.5)
         assert len(set(world.done["ok"])) == len(world.done["ok"]) == 100
 
-    play(story)
+    run_with_receivers(story)

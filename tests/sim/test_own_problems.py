@@ -21,7 +21,7 @@ from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, R
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects, signing
-from support.receivers import HEALTHY, call, play
+from support.receivers import HEALTHY, call, run_with_receivers
 
 
 async def alert(world, name, path, project=None, **fields):
@@ -58,7 +58,7 @@ def test_a_node_that_only_serves_the_api_signs_with_the_current_secret():
         secret, _ = signing.signing_secrets(world.services.secret_key, project.uuid, salts, 0)
         assert signing.webhook_secret_text(secret) == rotated.webhook_secret
 
-    play(story, {"node.roles": ["api"]})
+    run_with_receivers(story, {"node.roles": ["api"]})
 
 
 def test_each_address_hears_of_a_long_outage_and_of_its_end_once():
@@ -95,7 +95,7 @@ def test_each_address_hears_of_a_long_outage_and_of_its_end_once():
         assert "the database is down" not in last["tenant"]
         assert "db1" not in last["tenant"]
 
-    play(story)
+    run_with_receivers(story)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_one_kind_of_write_that_fails_or_hangs_is_enough(write, hangs):
             await world.clock.sleep(60)
         assert heard(world, "alert") == [DOWN, BACK]
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_running_node_reports_a_second_primary_and_its_end():
@@ -143,7 +143,7 @@ def test_a_running_node_reports_a_second_primary_and_its_end():
         for watch in watches:
             watch.cancel()
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_deleted_secret_silences_no_other_address_of_its_alert():
@@ -157,7 +157,7 @@ def test_a_deleted_secret_silences_no_other_address_of_its_alert():
             world.database.is_down = False
         assert heard(world, "alert") == [DOWN]
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_disk_near_the_limit_is_reported_once(monkeypatch, tmp_path):
@@ -175,7 +175,7 @@ def test_a_disk_near_the_limit_is_reported_once(monkeypatch, tmp_path):
         assert f"900 MB are free on the disk of {tmp_path}" in low["text"]
         assert enough["node"] == {"name": "db1", "problem": "low_disk", "is_over": True}
 
-    play(story)
+    run_with_receivers(story)
 
 
 @pytest.mark.parametrize("sign", ["no space", "a failed write"])
@@ -211,7 +211,7 @@ def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(sign, monkeypa
         await world.clock.sleep(1)
         assert not file.exists()
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(monkeypatch):
@@ -245,7 +245,7 @@ def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(monkeyp
         for watch in watches:
             watch.cancel()
 
-    play(story)
+    run_with_receivers(story)
 
 
 LOST = "Everbell node db2 is missing from the cluster"
@@ -281,7 +281,7 @@ def test_the_default_project_hears_of_a_lost_machine_after_five_minutes_and_of_i
         assert "no more members may fail" in str(world.about_node)
         assert heard(world, "tenant") == []
 
-    play(story)
+    run_with_receivers(story)
 
 
 @pytest.mark.parametrize(("older_format", "titles"), [(FORMAT, []), (6, [LOST])])
@@ -296,4 +296,4 @@ def test_only_the_oldest_node_that_knows_lost_machines_reports_them(older_format
             await world.clock.sleep(360)
         assert heard(world, "alert") == titles
 
-    play(story)
+    run_with_receivers(story)

@@ -9,8 +9,9 @@ from everbell.domain.runs.turns import LINES_MAX, PATIENCE_S, Turns
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.engine_bench import make_run
+from support.eventually import eventually
 from support.rate_limits import AtATime, Bucket, Window
-from support.receivers import HEALTHY, SICK, call, play
+from support.receivers import HEALTHY, SICK, call, run_with_receivers
 
 CALLS = 40
 
@@ -23,7 +24,7 @@ async def remind(world, retries, count=CALLS, *, name="remind", project=None):
 
 
 async def delivered(world, within_s):
-    await world.until(lambda: len(world.done["limited"]) == CALLS, within_s)
+    await eventually(lambda: len(world.done["limited"]) == CALLS, within_s=within_s, poll_s=0.5)
     return len(set(world.done["limited"]))
 
 
@@ -39,7 +40,7 @@ def test_two_retries_are_enough_for_a_steady_rate(new_limit, sends_retry_after):
         assert await delivered(world, within_s=30) == CALLS
         assert len(world.arrived["limited"]) <= 90
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_without_pacing_most_calls_fail():
@@ -48,9 +49,11 @@ def test_without_pacing_most_calls_fail():
 
         await remind(world, retries=2)
 
-        assert await delivered(world, within_s=30) < 10
+        await world.clock.sleep(30)
 
-    play(story, {"callbacks.adapt": False})
+        assert len(set(world.done["limited"])) < 10
+
+    run_with_receivers(story, {"callbacks.adapt": False})
 
 
 @pytest.mark.parametrize("sends_retry_after", [True, False])
@@ -64,7 +67,7 @@ def test_five_retries_are_enough_for_windows(count, length_s, sends_retry_after)
 
         assert await delivered(world, within_s=200) == CALLS
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_many_urls_share_a_limit():
@@ -76,7 +79,7 @@ def test_many_urls_share_a_limit():
 
         assert await delivered(world, within_s=200) == CALLS
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_two_projects_share_a_limit():
@@ -89,7 +92,7 @@ def test_two_projects_share_a_limit():
 
         assert await delivered(world, within_s=200) == CALLS
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_turns_survive_a_crash():
@@ -102,7 +105,7 @@ def test_turns_survive_a_crash():
 
         assert await delivered(world, within_s=200) == CALLS
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_alert():
@@ -117,7 +120,7 @@ def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_ale
         assert len(world.arrived["limited"]) == 3 * CALLS
         assert world.arrived["alert"]
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_first_attempt_does_not_wait_behind_the_line():
@@ -131,7 +134,7 @@ def test_a_first_attempt_does_not_wait_behind_the_line():
 
         assert run.id in world.arrived["limited"]
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_turn_does_not_cost_the_next_slot():
@@ -145,7 +148,7 @@ def test_a_turn_does_not_cost_the_next_slot():
 
         assert "skipped" not in {run.state for run in await world.ledger(job)}
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_turns_end_after_long_refusal_and_resume_after_an_accepted_call():

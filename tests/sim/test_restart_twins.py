@@ -20,7 +20,7 @@ from everbell.usecases.ledger import explain_run
 from everbell.usecases.projects import limits
 from support.effort import EFFORT
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 POLICIES = ("skip", "queue", "replace", "allow")
 SEEDS = range(2 * EFFORT)
@@ -73,16 +73,16 @@ class Story:
         seen = []
         for step in range(1, STEPS):
             if self.random.random() < 0.1:
-                await self.until(step * STEP_S + 2)
+                await self.advance_to(step * STEP_S + 2)
                 await self.small.start(self.random.choice(self.jobs))
-            await self.until(step * STEP_S + 8)
+            await self.advance_to(step * STEP_S + 8)
             if self.restarts and await self.is_quiet():
                 await self.restart()
-            await self.until(step * STEP_S + 9)
+            await self.advance_to(step * STEP_S + 9)
             seen.append(await self.observe())
         return seen
 
-    async def until(self, seconds):
+    async def advance_to(self, seconds):
         await passes(seconds - (self.small.clock.now_us() - BASE_US) / US)
 
     async def unfinished(self):
@@ -150,7 +150,7 @@ def played(seed, *, with_restarts):
         assert not with_restarts or twin.restarts_beside_retries > STEPS // 3
         return seen
 
-    return story(tell)
+    return run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -19,8 +19,9 @@ from everbell.usecases.ledger import explain_run, verify
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.runs import stopping
 from support.engine_bench import passes
-from support.receivers import SICK, call, play
-from support.small_cluster import DONE, FAILED, story
+from support.eventually import eventually
+from support.receivers import SICK, call, run_with_receivers
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 LATER = Retry(max=1, delay_s=900, jitter=0)
 
@@ -46,7 +47,7 @@ def test_shutdowns_use_neither_a_retry_nor_a_crash():
         assert (earlier, run.state) == ([*["cancelled"] * stops, "failed"], "failed")
         assert run.crashes == 0
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_fails_as_its_node_stops_it_keeps_its_retries():
@@ -63,7 +64,7 @@ def test_a_run_that_fails_as_its_node_stops_it_keeps_its_retries():
         [run] = await small.ended(job)
         assert (run.state, run.attempt) == ("succeeded", 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("with_restart", [False, True])
@@ -82,7 +83,7 @@ def test_a_paused_retry_frees_its_shared_limit_wherever_it_waits(with_restart):
         await holds.add(small.services, LOCAL, "job", paused.id, pause_retries=True)
         await small.ended(other, seconds=5)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_hold_that_began_during_the_attempt_frees_the_limit_and_is_named():
@@ -99,7 +100,7 @@ def test_a_hold_that_began_during_the_attempt_frees_the_limit_and_is_named():
         assert re.match("attempt 2 starts at .*, but the job is on hold", listed.why)
         assert listed.why in (await explain_run.why(small.services, paused)).verdict.text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("rule", ["shared limit", "max_running"])
@@ -120,7 +121,7 @@ def test_more_retries_than_places_never_run_at_the_same_time(rule):
         assert [run.state for run in runs] == ["succeeded"] * 2
         assert small.most_at_work == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("with_restart", [False, True])
@@ -135,7 +136,7 @@ def test_stopping_a_job_ends_its_retry_wherever_it_waits(with_restart):
         assert await stopping.stop_runs(small.services, LOCAL, job) == [run.key]
         assert [run.state for run in await small.rows(job)] == ["cancelled"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("with_kill", [False, True])
@@ -172,7 +173,7 @@ def test_all_lists_agree_on_what_waits_and_why_also_behind_a_breaker(with_kill):
             assert findings.get(run.id) == (cause if job is soon else None)
         assert {run.attempt > 1 for run in runs if run.key.job_id == soon.id} == {True, False}
 
-    play(tell, {"callbacks.breaker_failures": 3, "callbacks.breaker_open": 600})
+    run_with_receivers(tell, {"callbacks.breaker_failures": 3, "callbacks.breaker_open": 600})
 
 
 def test_the_retries_of_the_guide_deliver_forty_reminders_at_two_each_second():
@@ -185,8 +186,8 @@ def test_the_retries_of_the_guide_deliver_forty_reminders_at_two_each_second():
         retry = Retry(max=int(retries), delay_s=int(delay_s))
         job = await world.job("remind", call(SICK, "slow"), overlap="allow", retry=retry)
         await world.request(job, 40)
-        await world.until(lambda: len(world.done["slow"]) == 40, 120)
+        await eventually(lambda: len(world.done["slow"]) == 40, within_s=120, poll_s=0.5)
         assert len(set(world.done["slow"])) == 40
         assert len(world.arrived["slow"]) <= 90  # the guide names this number
 
-    play(tell)
+    run_with_receivers(tell)

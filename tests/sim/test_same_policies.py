@@ -20,7 +20,7 @@ from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.failed_work import Cursor, Selection
 from support.contracts.making import node
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 SOON = "@at 2027-01-15T08:00:05Z"
 
@@ -55,7 +55,7 @@ def test_a_bulk_retry_sends_a_job_that_never_ran_only_on_request():
         await passes(3)
         assert (len(small.calls), await undone(small)) == (1, 0)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_beside_a_node_of_1_3_such_a_job_is_left_for_a_later_scan():
@@ -70,7 +70,7 @@ def test_beside_a_node_of_1_3_such_a_job_is_left_for_a_later_scan():
         await small.store.leave("older", now_us)
         assert (await handle(failed_work.scan, small.services)).amount == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("has_started", [False, True])
@@ -95,7 +95,7 @@ def test_a_dismissal_cancels_a_waiting_retry_and_outlasts_a_running_one(has_star
         assert (len(small.calls), await undone(small)) == (1 + has_started, 0)
         assert [retry.id in note for note in notes] == ([True] if has_started else [])
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_edit_names_the_run_that_would_do_the_work_twice():
@@ -111,7 +111,7 @@ def test_an_edit_names_the_run_that_would_do_the_work_twice():
         assert any(f"run cancel {run.id}" in note for note in notes)
         assert await undone(small) == 0
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(("policy", "late_runs"), [("latest", 1), ("all", 5)])
@@ -126,7 +126,7 @@ def test_a_slow_node_keeps_one_late_run_unless_the_job_wants_all(policy, late_ru
             await passes(3)
         assert [run.state for run in await small.rows(job)].count("queued") == late_runs
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("pauses", [False, True])
@@ -145,7 +145,7 @@ def test_a_hold_only_pauses_a_retry_if_it_says_so(kept, pauses, monkeypatch):
         await passes(20)
         assert len(small.calls) == (1 if pauses else 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_wait_for_retry_after_is_named_and_needs_attention():
@@ -173,7 +173,7 @@ def test_a_wait_for_retry_after_is_named_and_needs_attention():
         assert "old URL" in notes[0]
         assert f"run cancel {run.id}" in notes[0]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("run_on", ["", "role=db"])
@@ -184,4 +184,4 @@ def test_without_a_worker_a_slot_stays_undecided_and_says_why(run_on):
         assert await small.rows(job) == []
         assert "role `worker`" in (await why(small.services, job)).verdict.text
 
-    story(tell, roles=(("scheduler",),))
+    run_on_small_cluster(tell, roles=(("scheduler",),))

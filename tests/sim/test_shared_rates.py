@@ -7,8 +7,9 @@ import pytest
 
 from everbell.domain.job import US, Retry
 from everbell.domain.runs.shared_rates import Senders, SharedRate
+from support.eventually import eventually
 from support.rate_limits import Bucket
-from support.receivers import BASE_US, HEALTHY, SICK, call, play
+from support.receivers import BASE_US, HEALTHY, SICK, call, run_with_receivers
 
 CALLS = 40
 
@@ -21,7 +22,9 @@ async def deliver_all(world, rate):
     world.limit = Bucket(2)
     job = await world.job("remind", call(SICK, "limited"), retry=Retry(max=0), overlap="allow")
     await world.request(job, CALLS)
-    await world.until(lambda: len(world.done["limited"]) == CALLS, CALLS / rate + 6)
+    await eventually(
+        lambda: len(world.done["limited"]) == CALLS, within_s=CALLS / rate + 6, poll_s=0.5
+    )
 
     assert len(world.done["limited"]) == len(world.arrived["limited"]) == CALLS
     assert min(later - earlier for earlier, later in pairwise(world.requests[SICK])) > 0.89 / rate
@@ -30,7 +33,9 @@ async def deliver_all(world, rate):
 
 @pytest.mark.parametrize("rate", [2, 0.3])
 def test_one_node_keeps_the_rate_instead_of_the_general_one(rate):
-    play(lambda world: deliver_all(world, rate), rate_of(rate) | {"callbacks.rate": 0.01})
+    run_with_receivers(
+        lambda world: deliver_all(world, rate), rate_of(rate) | {"callbacks.rate": 0.01}
+    )
 
 
 def test_two_nodes_take_turns():
@@ -42,7 +47,7 @@ def test_two_nodes_take_turns():
 
             assert len({run.node for run in runs}) == 2
 
-    play(story, rate_of(2))
+    run_with_receivers(story, rate_of(2))
 
 
 def test_other_destinations_do_not_wait():
@@ -55,7 +60,7 @@ def test_other_destinations_do_not_wait():
 
         assert len(world.requests[HEALTHY]) == CALLS
 
-    play(story, rate_of(2))
+    run_with_receivers(story, rate_of(2))
 
 
 def node(name, **fields):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.ports.store import RunFilter
 from support.effort import EFFORT
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 NODES, JOBS, DAYS = 3, 30, 7
 RESTARTS = ("after a while", "at once", "killed")
@@ -57,6 +57,6 @@ async def nightly_counts(small, restart):
 @pytest.mark.slow
 @pytest.mark.parametrize("restart", RESTARTS if EFFORT > 1 else RESTARTS[:1])
 def test_no_node_has_much_more_than_its_share_in_any_night(restart):
-    nights = story(lambda small: nightly_counts(small, restart), nodes=0)
+    nights = run_on_small_cluster(lambda small: nightly_counts(small, restart), nodes=0)
     assert [night.total() for night in nights] == [JOBS] * DAYS
     assert max(max(night.values()) for night in nights[1:]) <= 1.25 * JOBS / NODES

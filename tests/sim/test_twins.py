@@ -19,7 +19,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.failed_work import Cursor, Selection
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 DIFFERENCES = {
     # what happens | a one-time job | a run with `at`
@@ -258,7 +258,7 @@ def played(kind, roles, seed, *, with_recurring=False):
     async def tell(small):
         return await kind(small, seed).play(with_recurring=with_recurring)
 
-    return story(tell, roles=roles)
+    return run_on_small_cluster(tell, roles=roles)
 
 
 def assert_same(first, second):

@@ -16,7 +16,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
 from support.contracts.making import new_run
 from support.effort import EFFORT
-from support.receivers import HEALTHY, SICK, THREAD, call, play
+from support.receivers import HEALTHY, SICK, THREAD, call, run_with_receivers
 
 
 def test_many_retries_wait_in_the_database_and_keep_their_places(monkeypatch):
@@ -39,7 +39,7 @@ def test_many_retries_wait_in_the_database_and_keep_their_places(monkeypatch):
         await world.clock.sleep(12)
         assert len(set(world.done["fails"])) == len(world.done["fails"]) == 6
 
-    play(story)
+    run_with_receivers(story)
 
 
 @pytest.mark.parametrize("retries", [0, 3])
@@ -66,7 +66,7 @@ def test_a_thread_past_its_timeout_keeps_its_place(retries, end):
         # A retry has kept the limit, and its thread hangs again unless the function has recovered.
         assert bool(world.done["other"]) == (end == "returns" or not retries)
 
-    play(story, {"execution.kill_grace": 1})
+    run_with_receivers(story, {"execution.kill_grace": 1})
 
 
 @pytest.mark.parametrize("end", ["returns", "cancelled"])
@@ -88,7 +88,7 @@ def test_the_run_of_a_deleted_job_keeps_its_limit_and_can_be_cancelled(end, capl
         await world.clock.sleep(2)
         assert (len(world.done["other"]), len(world.done["hangs"])) == (1, end == "returns")
 
-    play(story)
+    run_with_receivers(story)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(stall_s, settings,
         assert "missed" in {run.state for run in await world.ledger(often)}
         assert not world.arrived["alert"]
 
-    play(story, settings)
+    run_with_receivers(story, settings)
 
 
 def test_runs_keep_their_order_and_the_rate_and_projects_take_turns():
@@ -125,7 +125,7 @@ def test_runs_keep_their_order_and_the_rate_and_projects_take_turns():
         await world.clock.sleep(1.2)
         assert world.done == requested
 
-    play(story, {"callbacks.rate": 20, "callbacks.burst": 1})
+    run_with_receivers(story, {"callbacks.rate": 20, "callbacks.burst": 1})
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fa
             [problem] = (await status(world.services, LOCAL)).attention
             assert (problem.code, limit in problem.cause) == ("waiting", True)
 
-    play(story, {limit: 1})
+    run_with_receivers(story, {limit: 1})
 
 
 @pytest.mark.parametrize("schedule", ["@at 2027-01-15T08:00:10Z", "10 0 8 * * *"])
@@ -166,7 +166,7 @@ def test_a_frequent_job_keeps_its_slots_when_many_jobs_are_due_with_it(schedule)
         await world.clock.sleep(30.9)
         assert (len(world.done["remind"]), len(world.done["healthy"])) == (60, 30)
 
-    play(story, {"engine.batch_size": 2})
+    run_with_receivers(story, {"engine.batch_size": 2})
 
 
 @pytest.mark.parametrize("due_ms", range(10, 100, 20))
@@ -186,7 +186,7 @@ def test_a_run_that_becomes_due_while_the_node_reads_starts_without_a_pause(due_
         [run] = await world.ledger(job)
         assert 0 <= run.started_us - due_us < 100_000
 
-    play(story)
+    run_with_receivers(story)
 
 
 def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up():
@@ -195,7 +195,7 @@ def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up():
         await world.clock.sleep(45)
         assert len(world.arrived["thread"]) == 1
 
-    play(story, {"execution.kill_grace": 30})
+    run_with_receivers(story, {"execution.kill_grace": 30})
 
 
 @pytest.mark.parametrize("is_returned", [False, True])
@@ -215,7 +215,7 @@ def test_a_run_that_waits_after_its_check_keeps_all_output(is_returned):
         assert output == b"HTTP 200 OK\n" * (3 if is_returned else 2)
         assert run.output_bytes == len(output)
 
-    play(story, {"callbacks.rate": 0.25, "callbacks.burst": 1})
+    run_with_receivers(story, {"callbacks.rate": 0.25, "callbacks.burst": 1})
 
 
 def test_a_node_that_is_no_longer_overloaded_does_not_wait_for_its_next_poll():
@@ -227,4 +227,4 @@ def test_a_node_that_is_no_longer_overloaded_does_not_wait_for_its_next_poll():
         await world.clock.sleep(3)
         assert world.done["work"]
 
-    play(story, {"engine.poll": 60, "node.max_cpu": 50})
+    run_with_receivers(story, {"engine.poll": 60, "node.max_cpu": 50})

@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run
 from support.engine_bench import passes
-from support.small_cluster import FAILED, story
+from support.small_cluster import FAILED, run_on_small_cluster
 
 
 async def call_once(small, status, retries):
@@ -39,7 +39,7 @@ def test_a_waiting_retry_names_the_refusal_and_its_time(status):
             assert f"attempt 2 starts at {time_text(run.due_us)}" in text
             assert ("asked for fewer calls" in text) == (status == 429)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -52,4 +52,4 @@ def test_a_refused_run_that_has_failed_names_the_remedies(status):
         assert ("--retries" in facts) == (status == 429)
         assert ("callbacks.rates" in facts) == (status == 429)
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -1,14 +1,19 @@
-"""Waits on an event loop, in real time."""
+"""Waits for a condition on an event loop. Tests without a loop use ``support.nodes.until``."""
 
 import asyncio
 import inspect
 
 
-async def eventually(condition, seconds=60):
-    """Return the first truthy answer of a function, which may be async."""
-    async with asyncio.timeout(seconds):
+async def eventually(condition, within_s=20, *, poll_s=0.01):
+    """Return the first truthy result of a function, which may be async.
+
+    Raises TimeoutError after ``within_s`` of the loop's time, which may be real or virtual.
+    """
+    async with asyncio.timeout(within_s):
         while True:
-            answer = condition()
-            if answer := await answer if inspect.isawaitable(answer) else answer:
-                return answer
-            await asyncio.sleep(0.05)
+            result = condition()
+            if inspect.isawaitable(result):
+                result = await result
+            if result:
+                return result
+            await asyncio.sleep(poll_s)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import threading
 from collections import defaultdict
+from typing import NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -25,16 +26,20 @@ from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
+from support.eventually import eventually
+from support.scenarios import as_test
 from support.virtual_network import NetworkLoop
 
 BASE_US = 1_800_000_000_000_000
 SICK, HEALTHY = 8001, 8002
+"""The ports of two destinations. Both serve all paths; tests send their trouble to the first."""
 OTHERS = range(9000, 9200)
 """The ports of further destinations."""
 THREAD = PythonAction(function="receivers:work", app="test")
 
 
 def call(port, path, **fields):
+    """Return a callback to a receiver. ``World`` describes the special paths."""
     return HttpAction(url=f"http://127.0.0.1:{port}/{path}", **fields)
 
 
@@ -67,6 +72,13 @@ class Database:
         return unless_down if asyncio.iscoroutinefunction(method) else method
 
 
+class NodeMessage(NamedTuple):
+    """An alert about the node itself, and the path that received it."""
+
+    path: str
+    data: dict
+
+
 class World:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
@@ -85,7 +97,11 @@ class World:
             sections[section][name] = value
         self.settings = msgspec.convert(sections, Settings)
         self.clock, self.load, self.store = SimClock(BASE_US), Load(), SqliteStore.in_memory()
-        self.arrived, self.done, self.requests = (defaultdict(list) for _ in range(3))
+        self.arrived, self.done, self.requests = (
+            defaultdict(list),
+            defaultdict(list),
+            defaultdict(list),
+        )
         self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
         self.about_node = []
         self._accepted_s = []
@@ -132,7 +148,7 @@ class World:
         if path != "alert":
             self.requests[request.url.port].append(self.clock.monotonic())
         if isinstance(body, dict) and "node" in (data := body["job"]["data"] or {}):
-            self.about_node.append((path, data))
+            self.about_node.append(NodeMessage(path, data))
         if path == "fails" and not self._recovered.is_set():
             return web.Response(status=503)
         if path == "slow":
@@ -155,6 +171,13 @@ class World:
                 self._hanging -= 1
         self.done[path] += ids
         return web.Response()
+
+    async def restart(self, down_s=0):
+        """Shut the node down cleanly, and start a new one after ``down_s``."""
+        await self.node.stop()
+        await self.clock.sleep(down_s)
+        self._new_node()
+        await self.node.start()
 
     async def kill(self):
         """Kill the node, which stores nothing more, and start a new one."""
@@ -180,44 +203,41 @@ class World:
             await first.stop()
 
     def recover(self):
+        """End the high load, and let everything that fails or hangs succeed."""
         self.load.is_high = False
         self._recovered.set()
         self._threads_may_end.set()
 
     async def job(self, name, action, project=None, **fields):
+        """Create a job, and return it."""
         draft = Draft(definition=Definition(name=name, action=action, **fields), project=project)
         return (await jobs.create(self.services, LOCAL, [draft]))[0]
 
     async def request(self, job, count=1):
+        """Request manual runs, and return them."""
         return [await runs.trigger(self.services, job) for _ in range(count)]
 
     async def ledger(self, job):
+        """Return the stored runs of a job, newest first."""
         return await self.store.list_runs(RunFilter(job_id=job.id), 10_000)
 
-    async def until_next_request(self, port):
+    async def wait_for_request(self, port):
+        """Wait for the next request to a port."""
         count = len(self.requests[port])
-        async with asyncio.timeout(60):
-            while len(self.requests[port]) == count:
-                await self.clock.sleep(0.05)
-
-    async def until(self, condition, seconds):
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                while not condition():
-                    await self.clock.sleep(0.5)
+        await eventually(lambda: len(self.requests[port]) > count, within_s=60, poll_s=0.05)
 
 
-def play(story, settings=None):
-    """Run ``story(world)`` on a node with these settings, such as {"engine.max_queue": 1}."""
+def run_with_receivers(scenario, settings=None):
+    """Run ``scenario(world)`` on a node with these settings, such as {"engine.max_queue": 1}."""
 
-    async def whole():
+    async def run():
         loop, world = asyncio.get_running_loop(), World(settings or {})
         server = web.Server(world.receive, handler_cancellation=True, access_log=None)
         loop.servers = dict.fromkeys((SICK, HEALTHY, *OTHERS), server)
         loop.threads_are_busy = world.threads_are_busy
         await world.node.start()
         try:
-            await story(world)
+            await scenario(world)
             assert not world.node.failure
         finally:
             world.recover()
@@ -226,4 +246,17 @@ def play(story, settings=None):
             await world.store.close()
 
     with asyncio.Runner(loop_factory=NetworkLoop) as runner:
-        runner.run(whole())
+        runner.run(run())
+
+
+def with_receivers(settings=None):
+    """Decorate an async test that takes a ``World``, whose node has these settings.
+
+    If the test has a parameter named ``settings``, the node gets those too.
+    """
+
+    def runner(scenario, arguments):
+        common = settings or {}
+        run_with_receivers(scenario, common | arguments.get("settings", {}))
+
+    return lambda scenario: as_test(scenario, runner)

@@ -18,6 +18,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.engine_bench import BASE_US, passes
 from support.memory_store import MemoryStore
+from support.scenarios import as_test
 from support.sim.cluster import SECRET, Cluster, Life
 
 WORK, CHECK = CommandAction(argv=("work",)), CommandAction(argv=("check",))
@@ -28,7 +29,10 @@ class Small:
     """A cluster. Targets follow ``script`` for (job, "check" or "work"), or succeed at once.
 
     A script is a list of (seconds, outcome); the last one is repeated. Nodes with ``roles`` are
-    connected by a broker.
+    connected by a broker. An HTTP action counts as "check".
+
+    ``given`` has the request of each attempt, ``calls`` its job, kind and number, and ``begun`` its
+    job and time. ``at_work`` counts the actions that are running now.
     """
 
     def __init__(
@@ -127,27 +131,36 @@ class Small:
         return b"".join(chunk.data for chunk in chunks).decode()
 
 
-def story(
-    tell: Callable[[Small], Awaitable[Any]],
+def run_on_small_cluster(
+    scenario: Callable[[Small], Awaitable[Any]],
     nodes: int = 1,
     roles: tuple[tuple[Role, ...], ...] = (),
     **limits: int,
 ) -> Any:
-    """Run a test with a small cluster in virtual time.
+    """Run a scenario on a small cluster in virtual time, and return its result.
 
     ``limits`` of each node: ``workers``, ``callbacks`` and ``project_runs`` at the same time.
     """
     loop = VirtualLoop(1)
 
-    async def whole() -> Any:
+    async def run() -> Any:
         small = Small(loop, nodes, roles, **limits)
         await passes(0.5)
         try:
-            return await tell(small)
+            return await scenario(small)
         finally:
             await small.cluster.reap()
 
     try:
-        return loop.run_until_complete(whole())
+        return loop.run_until_complete(run())
     finally:
         loop.close()
+
+
+def on_small_cluster(**options: Any) -> Callable:
+    """Decorate an async test that takes a ``Small``. ``run_on_small_cluster`` has the options."""
+
+    def runner(scenario, _arguments):
+        run_on_small_cluster(scenario, **options)
+
+    return lambda scenario: as_test(scenario, runner)

@@ -13,7 +13,7 @@ from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
 from everbell.ports.executor import LeaseInDoubt
 from everbell.telemetry.clock import SystemClock
-from support.contracts.queue_offers import until
+from support.eventually import eventually
 from support.executor_contract import Claim, ListSink, assignment, leased
 from support.queue_rigs import RedisRig
 
@@ -67,7 +67,7 @@ async def test_nothing_is_sent_until_the_claim_is_confirmed(way):
     executor, action, sent_count = way
     claim = Claim()
     attempt = begin(executor, action, claim)
-    await until(lambda: claim.asked > 3)
+    await eventually(lambda: claim.asked > 3)
     assert sent_count() == 0
     claim.sure = True
     assert (await attempt).state == "succeeded"
@@ -78,7 +78,7 @@ async def test_a_run_cancelled_before_its_claim_is_confirmed_sends_nothing(way):
     executor, action, sent_count = way
     claim = Claim()
     attempt = begin(executor, action, claim)
-    await until(lambda: claim.asked > 1)
+    await eventually(lambda: claim.asked > 1)
     attempt.cancel()
     with pytest.raises(asyncio.CancelledError):
         await attempt
@@ -92,7 +92,7 @@ async def test_an_unsure_claim_holds_up_no_other_message(message):
     unsure, sure = Claim(), Claim()
     sure.sure = True
     waiting = begin(executor, action, unsure)
-    await until(lambda: unsure.asked > 1)
+    await eventually(lambda: unsure.asked > 1)
     assert (await begin(executor, action, sure)).state == "succeeded"
     assert sent_count() == 1
     unsure.sure = True
@@ -109,7 +109,7 @@ async def test_a_claim_that_is_lost_while_a_connection_is_made_is_not_sent(serve
 
     executor = HttpExecutor(Callbacks(), SystemClock(), "everbell/test")
     attempt = begin(executor, HttpAction(url=server.url), holds)
-    await until(lambda: claim.asked > 3)
+    await eventually(lambda: claim.asked > 3)
     assert server.seen == []
     claim.sure = True
     assert (await attempt).state == "succeeded"
@@ -144,7 +144,7 @@ async def test_a_message_is_not_sent_when_its_claim_is_lost_during_a_queue_outag
     attempt = begin(executor, QueueAction(driver="x"), claim)
     await asyncio.sleep(0)
     claim.sure = False
-    await until(lambda: claim.asked > 2)
+    await eventually(lambda: claim.asked > 2)
     assert redis_server.command("XLEN", "builds_x") == ":0"
     claim.sure = True
     assert (await attempt).state == "succeeded"

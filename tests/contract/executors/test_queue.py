@@ -13,7 +13,7 @@ from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import QueueAction
 from everbell.executors.queue import QueueExecutor
 from everbell.telemetry.clock import SystemClock
-from support.contracts.queue_offers import until
+from support.eventually import eventually
 from support.executor_contract import ExecutorContract, ListSink, assignment
 from support.queue_rigs import RedisRig
 
@@ -185,7 +185,7 @@ async def test_a_server_that_goes_away_is_a_failure_that_can_be_retried(broker):
     async def again() -> bool:
         return (await run(executor, QueueAction(driver="docker"))).state == "succeeded"
 
-    await until(again)
+    await eventually(again)
     await executor.close()
 
 
@@ -202,7 +202,7 @@ async def test_a_lost_answer_is_sent_again_under_the_same_id(broker):
         outcome = await run(executor, QueueAction(driver="docker"), attempt=3)
         return outcome.state == "succeeded"
 
-    await until(again)
+    await eventually(again)
     assert {one["id"] for one in await stored(broker, "docker")} == {"17-1763712000000000"}
     await executor.close()
 

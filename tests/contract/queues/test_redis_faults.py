@@ -17,7 +17,8 @@ from everbell.ports.registry import ProcessInfo
 from everbell.queues.redis import open_redis
 from everbell.telemetry.clock import SystemClock
 from support.contracts.queue_hints import Counter, message
-from support.contracts.queue_offers import flat, gather, run_keys, until
+from support.contracts.queue_offers import flat, gather, run_keys
+from support.eventually import eventually
 from support.free_ports import free_port
 from support.queue_rigs import RedisRig
 from support.redis_server import RedisServer
@@ -115,7 +116,7 @@ async def test_a_frozen_server_does_not_block_the_node(own):
     assert await queue.take(1, 0.2) == []
     assert time.monotonic() - before > 0.1, "takers turn in a loop"
     own.server.thaw()
-    await until(lambda: queue.healthy)
+    await eventually(lambda: queue.healthy)
     await queue.offer(run_keys(1, 70))
     # What was written before the server froze may be carried out once it continues.
     while run_keys(1, 70)[0] not in await gather(queue, 1):
@@ -139,7 +140,7 @@ async def test_a_lost_answer_is_not_said_to_be_a_failure(own):
     async def stored():
         return not any(await queues.put([message(2)]))
 
-    await until(stored)
+    await eventually(stored)
     assert queues.problem == ""
     assert {name for name, _ in await own.stored("builds_a")} == {"1-1", "2-1"}
 
@@ -167,11 +168,11 @@ async def test_a_listener_hears_again_after_a_restart(own):
         await one.notify()
         return ear.count > 0
 
-    await until(heard)
+    await eventually(heard)
     before = ear.count
     await asyncio.sleep(0.1)
     await one.notify()
-    await until(lambda: ear.count > before)
+    await eventually(lambda: ear.count > before)
 
 
 async def test_a_listener_notices_a_silent_server(own):
@@ -180,25 +181,25 @@ async def test_a_listener_notices_a_silent_server(own):
     ear = Counter()
     parts.wakeups.listen(ear)
     await asyncio.sleep(0.5)
-    await until(lambda: parts.healthy)
+    await eventually(lambda: parts.healthy)
     own.server.freeze()
-    await until(lambda: not parts.healthy)
+    await eventually(lambda: not parts.healthy)
     own.server.thaw()
-    await until(lambda: parts.healthy and ear.count > 0)
+    await eventually(lambda: parts.healthy and ear.count > 0)
 
 
 async def test_a_key_of_the_wrong_type_is_reported_and_does_not_stop_the_node(own):
     own.server.command("SET", "everbell:jobs", "mine")
     queue = await own.process()
     await queue.offer(run_keys(1))
-    await until(lambda: not queue.healthy)
+    await eventually(lambda: not queue.healthy)
     assert "redis.job_store" in queue.problem
     before = time.monotonic()
     assert await queue.take(1, 0.2) == []
     assert time.monotonic() - before > 0.1
     own.server.command("DEL", "everbell:jobs")
     await queue.offer(run_keys(1))
-    await until(lambda: queue.healthy)
+    await eventually(lambda: queue.healthy)
 
 
 async def test_who_only_takes_notices_that_the_stream_can_be_read_again(own):
@@ -218,7 +219,7 @@ async def test_invalid_queue_entries_are_removed(own):
     own.server.command("XADD", "everbell:jobs", "*", "other", "1-1")
     await queue.offer(run_keys(1))
     assert await gather(queue, 1) == run_keys(1)
-    await until(lambda: own.server.command("XLEN", "everbell:jobs") == ":0")
+    await eventually(lambda: own.server.command("XLEN", "everbell:jobs") == ":0")
     assert own.server.command("XPENDING", "everbell:jobs", "everbell:processed").startswith(
         "*4\r\n:0"
     )
@@ -228,7 +229,7 @@ async def test_nothing_stays_behind_in_the_stream_or_the_group(own):
     scheduler, worker = await own.process(), await own.process()
     await scheduler.offer(run_keys(1000))
     await gather(worker, 1000)
-    await until(lambda: own.server.command("XLEN", "everbell:jobs") == ":0")
+    await eventually(lambda: own.server.command("XLEN", "everbell:jobs") == ":0")
     await worker.close()
     await scheduler.close()
     group = own.server.command("XINFO", "CONSUMERS", "everbell:jobs", "everbell:processed")
@@ -240,7 +241,7 @@ async def test_the_number_of_unclaimed_offers_is_bounded(own):
     for _ in range(3):
         await queue.offer(run_keys(100_000))
         await queue._sending.finish(30)
-    await until(lambda: int(own.server.command("XLEN", "everbell:jobs")[1:]) > 0)
+    await eventually(lambda: int(own.server.command("XLEN", "everbell:jobs")[1:]) > 0)
     for _ in range(12_000 // 50):
         queue._keys.extend(run_keys(1))
     assert int(own.server.command("XLEN", "everbell:jobs")[1:]) <= 10_200
@@ -252,7 +253,7 @@ async def test_a_server_that_is_not_there_is_no_error(caplog):
         Redis(addr=f"127.0.0.1:{free_port()}", password="hidden-word"), SystemClock(), "x"
     )
     await parts.ready.offer(run_keys(1))
-    await until(lambda: not parts.healthy)
+    await eventually(lambda: not parts.healthy)
     assert "redis.addr" in parts.problem
     assert "hidden-word" not in parts.problem + caplog.text
     assert len(caplog.records) == 1
@@ -331,7 +332,7 @@ async def test_a_user_with_the_documented_rights_can_do_all(own):
         await one.ready.offer(run_keys(150))
         assert len(await gather(two.ready, 150, limit=20)) == 150
         await one.registry.refresh(ProcessInfo(name="ann"), 30)
-        await until(lambda: own.server.command("SCARD", "everbell:processes") == ":1")
+        await eventually(lambda: own.server.command("SCARD", "everbell:processes") == ":1")
         await one.registry.leave("ann")
         assert await one.registry.members() == []
 
@@ -339,7 +340,7 @@ async def test_a_user_with_the_documented_rights_can_do_all(own):
             await one.wakeups.notify()
             return ear.count > 0
 
-        await until(heard)
+        await eventually(heard)
         two.ready._tidy_at = two.ready._reclaim_at = 0
         await two.ready.take(1, 0.01)
         assert (one.problem, two.problem) == ("", "")
@@ -364,7 +365,7 @@ async def test_databases_are_apart(redis):
 async def test_the_registry_is_the_set_and_the_hashes_that_are_documented(own):
     registry = await own.registry()
     await registry.refresh(ProcessInfo(name="ann", pid=7, port=8008, rss=5, cpu=1.5, running=2), 30)
-    await until(lambda: own.server.command("SCARD", "everbell:processes") == ":1")
+    await eventually(lambda: own.server.command("SCARD", "everbell:processes") == ":1")
     said = own.server.command(
         "HMGET", "everbell:processes:ann", "pid", "port", "rss", "cpu", "running"
     )
@@ -373,7 +374,7 @@ async def test_the_registry_is_the_set_and_the_hashes_that_are_documented(own):
     own.server.command("SADD", "everbell:processes", "stale")
     registry._sweep_at = 0
     await registry.refresh(ProcessInfo(name="ann"), 30)
-    await until(lambda: own.server.command("SISMEMBER", "everbell:processes", "stale") == ":0")
+    await eventually(lambda: own.server.command("SISMEMBER", "everbell:processes", "stale") == ":0")
 
 
 async def test_messages_follow_an_address_that_moves_to_a_new_primary(own):

@@ -21,6 +21,7 @@ from everbell.stores.postgres.liveness import CONFIRM_S
 from everbell.stores.postgres.presence import GRACE_S, key_of
 from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
+from support.eventually import eventually
 from support.postgres_server import PostgresServer
 
 pytestmark = pytest.mark.requires("postgres")
@@ -59,20 +60,10 @@ async def opened(url: str) -> AsyncIterator[Opener]:
         yield open_
 
 
-async def until(true: Callable[[], bool], for_s: float = 10.0) -> float:
-    """Wait until something is so; return how long (s) that took."""
-    now = asyncio.get_running_loop().time
-    begun = now()
-    while not true():
-        assert now() - begun < for_s, "it never came"
-        await asyncio.sleep(0.005)
-    return now() - begun
-
-
 async def be(store: PostgresStore, name: str, lease: int = NOW + 3600 * SEC) -> None:
     """Be a node that is watched."""
     assert (await store.heartbeat(node(name, lease=lease))).accepted
-    await until(lambda: store.presence.key(name) is not None)
+    await eventually(lambda: store.presence.key(name) is not None, within_s=10)
     assert (await store.heartbeat(node(name, lease=lease))).accepted
 
 
@@ -152,7 +143,9 @@ async def test_a_session_that_opens_late_does_not_lock_the_row_of_its_node(
     assert (await store.heartbeat(node("n1"))).accepted
     store.wakeups().listen(lambda: None)
     may_connect.set()
-    await until(lambda: store.presence._listening)  # the last step of opening the session
+    await eventually(
+        lambda: store.presence._listening, within_s=10
+    )  # the last step of opening the session
     assert await con.fetchval("SELECT presence FROM nodes") is None
     await store.heartbeat(node("n1"))
     assert await con.fetchval("SELECT presence FROM nodes") == key_of("n1")
@@ -207,7 +200,7 @@ async def test_a_lease_that_is_over_is_seen_without_a_session(opened: Opener) ->
 async def test_a_node_that_leaves_is_let_go_and_not_dead(opened: Opener, url: str) -> None:
     watching, leaving = await opened("n1"), await opened("n2")
     await leaving.leave("n2", NOW)
-    await until(lambda: leaving.presence.key("n2") is None)
+    await eventually(lambda: leaving.presence.key("n2") is None, within_s=10)
     assert leaving.unseen_s == 0.0
     assert await deaths(watching, GRACE_S + 0.6) == []
     await leaving.close()
@@ -241,7 +234,10 @@ async def test_no_node_is_declared_dead_when_the_server_restarts(
         for mode, away_s in (("immediate", 1.5), ("fast", 0.0)):
             await asyncio.to_thread(server.stop, mode)
             await asyncio.sleep(away_s)
-            await until(lambda: all(it.presence.key(name) is None for name, it in nodes.items()))
+            await eventually(
+                lambda: all(it.presence.key(name) is None for name, it in nodes.items()),
+                within_s=10,
+            )
             if away_s:
                 assert all(it.unseen_s > 0.1 for it in nodes.values())
             await asyncio.to_thread(server.start)
@@ -269,7 +265,9 @@ async def test_no_node_is_declared_dead_when_its_session_is_terminated(
         )
         assert await deaths(watching, 0.5) == []
     await admin.close()
-    await until(lambda: other.presence.key("n2") is not None and other.unseen_s == 0.0)
+    await eventually(
+        lambda: other.presence.key("n2") is not None and other.unseen_s == 0.0, within_s=10
+    )
     assert (await other.heartbeat(node("n2", lease=NOW + 3600 * SEC))).accepted
 
 
@@ -299,7 +297,7 @@ async def test_no_node_is_declared_dead_when_it_cannot_reconnect(
     assert (await other.heartbeat(node("n2", lease=NOW + 3600 * SEC))).accepted
     assert await deaths(watching, 0.6) == []
     server.sql("ALTER ROLE few LOGIN")
-    await until(lambda: other.presence.key("n2") is not None)
+    await eventually(lambda: other.presence.key("n2") is not None, within_s=10)
 
 
 async def test_a_new_node_waits_before_it_declares_other_nodes_dead(
@@ -364,16 +362,16 @@ async def test_other_nodes_receive_a_notification_but_its_sender_does_not(opened
     bells = [store.wakeups() for store in stores]
     for number, bell in enumerate(bells):
         bell.listen(partial(count, number))
-    await until(lambda: all(store.presence._listening for store in stores))
+    await eventually(lambda: all(store.presence._listening for store in stores), within_s=10)
     await bells[0].notify()
-    await until(lambda: heard[1:] == [1, 1])
+    await eventually(lambda: heard[1:] == [1, 1], within_s=10)
     await bells[1].notify()
     # Each session is notified separately, in any order.
-    await until(lambda: sum(heard) == 4)
+    await eventually(lambda: sum(heard) == 4, within_s=10)
     assert heard == [1, 1, 2]
     await bells[2].close()
     await bells[0].notify()
-    await until(lambda: heard[1] == 2)
+    await eventually(lambda: heard[1] == 2, within_s=10)
     assert heard == [1, 2, 2]
 
 
@@ -381,9 +379,9 @@ async def test_nodes_receive_notifications_from_clients_that_are_not_nodes(opene
     listening, tool = await opened(), await opened()
     heard: list[int] = []
     listening.wakeups().listen(lambda: heard.append(1))
-    await until(lambda: listening.presence._listening)
+    await eventually(lambda: listening.presence._listening, within_s=10)
     await tool.wakeups().notify()
-    await until(lambda: heard == [1])
+    await eventually(lambda: heard == [1], within_s=10)
 
 
 async def test_bells_outlast_a_restart_and_never_fail(
@@ -393,14 +391,14 @@ async def test_bells_outlast_a_restart_and_never_fail(
     heard: list[int] = []
     bell = two.wakeups()
     bell.listen(lambda: heard.append(1))
-    await until(lambda: two.presence._listening)
+    await eventually(lambda: two.presence._listening, within_s=10)
     await asyncio.to_thread(server.stop)
     await one.wakeups().notify()
     assert heard == []
     await asyncio.to_thread(server.start)
     # Notifications during the restart were lost: one replaces them.
-    await until(lambda: heard == [1])
-    await until(lambda: one.presence.key("n1") is not None)
+    await eventually(lambda: heard == [1], within_s=10)
+    await eventually(lambda: one.presence.key("n1") is not None, within_s=10)
     for _ in range(50):
         await one.wakeups().notify()
         await asyncio.sleep(0.02)

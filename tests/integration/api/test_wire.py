@@ -10,6 +10,7 @@ from everbell.config.schema import Api, Settings
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from support.asgi import AsgiClient
+from support.eventually import eventually
 from support.memory_store import MemoryStore
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
@@ -75,12 +76,6 @@ async def jobs(site):
     return (await site.local.get("/jobs")).json()["page"]["total"]
 
 
-async def until(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.02)
-
-
 async def test_a_body_that_stops_half_way_is_408_and_the_connection_ends(site):
     head = "POST /jobs HTTP/1.1\ncontent-type: application/json\ncontent-length: 90\n"
     found = await site.say(head, b'{"name": "half", ')
@@ -131,10 +126,10 @@ async def test_a_follower_who_leaves_frees_the_seat(site):
     opened = [await site.connect(head) for _ in range(20)]
     for reader, _ in opened:
         assert (await reader.readline()).startswith(b"HTTP/1.1 200")
-    await until(lambda: limits.followers == 20)
+    await eventually(lambda: limits.followers == 20)
     for _, writer in opened:
         writer.close()
-    await until(lambda: limits.followers == 0)
+    await eventually(lambda: limits.followers == 0)
 
 
 async def test_many_connections_at_once_are_all_answered(site):

@@ -104,11 +104,14 @@ async def test_schedules_are_retired_restored_and_updated_with_their_job(program
         await schedules.set(2, MONDAYS, style="short")
         await schedules.pause(2)
     async with (app := program()).running():
-        assert not any(job.enabled for job in await eventually(lambda: are_retired(True)))
+        assert not any(
+            job.enabled
+            for job in await eventually(lambda: are_retired(True), within_s=60, poll_s=0.05)
+        )
     app = program()
     app.add(digest, kwargs={"style": "long"}, retry=2)
     async with app.running():
-        first, second = await eventually(lambda: are_retired(False))
+        first, second = await eventually(lambda: are_retired(False), within_s=60, poll_s=0.05)
     assert (first.enabled, second.enabled) == (True, False)
     assert (first.definition.timezone, first.definition.retry.max) == ("Asia/Tokyo", 2)
     assert first.definition.action.kwargs == {"user": 1, "style": "long"}

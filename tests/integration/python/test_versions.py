@@ -29,7 +29,7 @@ async def becomes(app, name, is_right):
     async def check():
         return is_right(await stored(app, name))
 
-    await eventually(check)
+    await eventually(check, within_s=60, poll_s=0.05)
 
 
 async def test_a_run_waits_for_a_node_that_has_its_function(program):
@@ -50,7 +50,7 @@ async def test_a_run_waits_for_a_node_that_has_its_function(program):
     web = new_version(**{"node.roles": ["api"]})
     async with old.running(), other.running(), web.running():
         handles = [await job.run_now() for job in web.jobs.values()]
-        handles.append(RunHandle(web, (await eventually(queued))[-1].key))
+        handles.append(RunHandle(web, (await eventually(queued, within_s=60, poll_s=0.05))[-1].key))
         assert await (await old.jobs["tick"].run_now()).result(60) == ["old", node_of(old)]
 
         async def needs_attention():
@@ -59,7 +59,7 @@ async def test_a_run_waits_for_a_node_that_has_its_function(program):
             overdue = problems(facts, now_us + 900 * US)
             return any("the code for" in problem.cause for problem in overdue)
 
-        await eventually(needs_attention)
+        await eventually(needs_attention, within_s=60, poll_s=0.05)
         async with new_version().running() as new:
             for handle in handles:
                 assert await handle.result(60) == ["new", node_of(new)]

@@ -10,7 +10,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.ports.queue import Message, MessageQueues
 from everbell.ports.registry import ProcessInfo, Registry
 from everbell.ports.wakeups import WakeUps
-from support.contracts.queue_offers import until
+from support.eventually import eventually
 
 
 class HintsRig(Protocol):
@@ -99,7 +99,7 @@ class MessageQueuesContract:
         async def stored() -> bool:
             return not any(await queues.put([message(2)]))
 
-        await until(stored)
+        await eventually(stored)
         assert queues.problem == ""
 
     async def test_closed_queues_open_again(self, rig: HintsRig) -> None:
@@ -137,7 +137,7 @@ class WakeUpsContract:
             await asyncio.sleep(0.01)
             return bool(first.count and second.count)
 
-        await until(both)
+        await eventually(both)
         await asyncio.sleep(0.1)
         first.count = second.count = 0
         return one, two, first, second
@@ -145,7 +145,7 @@ class WakeUpsContract:
     async def test_others_hear_and_oneself_does_not(self, rig: HintsRig) -> None:
         one, _, first, second = await self._pair(rig)
         await one.notify()
-        await until(lambda: second.count > 0)
+        await eventually(lambda: second.count > 0)
         await asyncio.sleep(0.05)
         assert first.count == 0
 
@@ -153,7 +153,7 @@ class WakeUpsContract:
         one, _, _, second = await self._pair(rig)
         for _ in range(500):
             await one.notify()
-        await until(lambda: second.count > 0)
+        await eventually(lambda: second.count > 0)
         assert second.count <= 500
 
     async def test_nothing_is_heard_after_closing(self, rig: HintsRig) -> None:
@@ -176,7 +176,7 @@ class WakeUpsContract:
             await one.notify()
             return second.count > 0
 
-        await until(heard)
+        await eventually(heard)
 
 
 class RegistryContract:
@@ -189,7 +189,7 @@ class RegistryContract:
         )
         await one.refresh(ben, 5.0)
         await two.refresh(ProcessInfo(name="ann", host="h:1"), 5.0)
-        await until(lambda: _names(one, ["ann", "ben"]))
+        await eventually(lambda: _names(one, ["ann", "ben"]))
         assert (await two.members())[1] == ben
         newer = ProcessInfo(name="ben", pid=7, running=4)
         await one.refresh(newer, 5.0)
@@ -197,12 +197,12 @@ class RegistryContract:
         async def seen() -> bool:
             return (await two.members())[1].running == 4
 
-        await until(seen)
+        await eventually(seen)
 
     async def test_who_leaves_is_gone_at_once(self, rig: HintsRig) -> None:
         one, two = await rig.registry(), await rig.registry()
         await one.refresh(ProcessInfo(name="ben"), 5.0)
-        await until(lambda: _names(two, ["ben"]))
+        await eventually(lambda: _names(two, ["ben"]))
         await one.leave("ben")
         assert list(await two.members()) == []
         await one.leave("ben")
@@ -211,13 +211,13 @@ class RegistryContract:
     async def test_who_dies_is_gone_after_the_lease(self, rig: HintsRig) -> None:
         one, two = await rig.registry(), await rig.registry()
         await one.refresh(ProcessInfo(name="ben"), 3.0)
-        await until(lambda: _names(two, ["ben"]))
-        await until(lambda: _names(two, []))
+        await eventually(lambda: _names(two, ["ben"]))
+        await eventually(lambda: _names(two, []))
 
     async def test_the_node_continues_without_the_server(self, rig: HintsRig) -> None:
         one = await rig.registry()
         await one.refresh(ProcessInfo(name="ben"), 5.0)
-        await until(lambda: _names(one, ["ben"]))
+        await eventually(lambda: _names(one, ["ben"]))
         await rig.lose()
         await asyncio.wait_for(one.refresh(ProcessInfo(name="ben"), 5.0), 2)
         await asyncio.wait_for(one.leave("ben"), 5)
@@ -230,7 +230,7 @@ class RegistryContract:
             except StoreUnavailable:
                 return False
 
-        await until(back)
+        await eventually(back)
 
     async def test_closing_twice(self, rig: HintsRig) -> None:
         one = await rig.registry()

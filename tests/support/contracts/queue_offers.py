@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
 from everbell.domain.run import RunKey
 from everbell.ports.queue import Offer, ReadyQueue
+from support.eventually import eventually
 
 SLOT_US = 1_763_712_000_000_000
 ABANDONED_S = 0.2
@@ -51,16 +52,6 @@ async def gather(queue: ReadyQueue, count: int, limit: int = 1000) -> list[RunKe
             keys += flat(offers)
             await queue.done(offers)
     return keys
-
-
-async def until(condition: Callable[[], bool | Awaitable[bool]], within_s: float = 20.0) -> None:
-    """Wait for a condition. Raises TimeoutError if it doesn't become true."""
-    async with asyncio.timeout(within_s):
-        while True:
-            answer = condition()
-            if answer if isinstance(answer, bool) else await answer:
-                return
-            await asyncio.sleep(0.01)
 
 
 class ReadyQueueContract:
@@ -160,10 +151,10 @@ class ReadyQueueContract:
             await queue.offer(run_keys(1))
             assert await queue.take(1, 0.05) == []
             await queue.done([])
-        await until(lambda: not queue.healthy)
+        await eventually(lambda: not queue.healthy)
         assert queue.problem
         await rig.restore()
-        await until(lambda: queue.healthy)
+        await eventually(lambda: queue.healthy)
         assert queue.problem == ""
         await queue.offer(run_keys(2, 50))
         seen: list[RunKey] = []

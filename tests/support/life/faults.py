@@ -97,7 +97,7 @@ async def lose_agent(step, _):
         if not agent.is_over:
             agent.connect()
         it.world.start_agent(agent.name)
-        await it.life.until(it.now + 6)
+        await it.life.advance_to(it.now + 6)
         await it.life.observer.read_drains()
 
     step.afterwards(step.duration(), bring_back)

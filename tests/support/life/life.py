@@ -63,8 +63,8 @@ async def _play(plan):
         for planned in plan.steps * 3 if plan.pace.name == "everything" else ():
             if planned.operation and planned.operation.name not in life.world.used:
                 await life.take(planned._replace(number=len(life.story) + len(plan.steps)))
-        await life.until(life.world.now() + plan.pace.tail_s)
-        await life.until(life.look_after(REPORTED) + 1)
+        await life.advance_to(life.world.now() + plan.pace.tail_s)
+        await life.advance_to(life.look_after(REPORTED) + 1)
         life.record.end = life.world.now()
     finally:
         node_start.log.removeHandler(errors)
@@ -121,7 +121,7 @@ class Life:
 
     async def take(self, planned):
         chance = random.Random(f"{self.plan.seed}/{planned.number}")
-        await self.until(self._moment(chance, planned))
+        await self.advance_to(self._moment(chance, planned))
         if planned.operation is None:
             return
         await self.calm()
@@ -174,7 +174,7 @@ class Life:
 
     # --- time ------------------------------------------------------------------------------------
 
-    async def until(self, end):
+    async def advance_to(self, end):
         while self.agenda and self.agenda[0][0] <= end:
             at, _, work = heapq.heappop(self.agenda)
             await self._pass(at)

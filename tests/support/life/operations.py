@@ -585,7 +585,7 @@ async def remove_user(step, _):
     if client and await step.send(route, client.id):
         client.is_removed = step.has_edited = step.has_left_traces = True
         ways = [it for it in _ADMISSIONS if ("people" in it) == (not client.key)]
-        await step.life.until(step.now + step.pick(0, 3700))  # nodes clean up hourly
+        await step.life.advance_to(step.now + step.pick(0, 3700))  # nodes clean up hourly
         step.afterwards(
             step.pick(*ABSENCES),
             lambda it: admit(it, client.usual_role, client.project, it.route(*ways)),

@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.alert_receivers import MAIL, A, B, Receivers, edit_alert
 from support.engine_bench import passes
-from support.small_cluster import FAILED, story
+from support.small_cluster import FAILED, run_on_small_cluster
 
 OTHER_MAIL = "ann@other.example"
 SECRET = "${secret.HOOK}"
@@ -99,7 +99,7 @@ def test_an_unusable_address_fails_alone(address, fault, error):
             assert error in run.error
             assert TOKEN not in run.error + await small.output(run)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_without_a_mail_server_a_url_gets_the_message_and_the_error_names_each_recipient():
@@ -113,7 +113,7 @@ def test_without_a_mail_server_a_url_gets_the_message_and_the_error_names_each_r
         assert f"{MAIL}: no mail server" in first.error
         assert f"{OTHER_MAIL}: no mail server" in first.error
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("way", ["repeat", "retry by hand"])
@@ -141,7 +141,7 @@ def test_a_recipient_that_works_again_gets_what_it_has_missed_and_no_other_does(
         for address in (MAIL, OTHER_MAIL, A):
             assert receivers.titles(address) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_problem():
@@ -154,7 +154,7 @@ def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_problem():
         await repeat_lasting_problems(small)
         assert receivers.titles(MAIL) == receivers.titles(OTHER_MAIL) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_address_that_is_given_twice_gets_one_message():
@@ -165,7 +165,7 @@ def test_an_address_that_is_given_twice_gets_one_message():
         await receivers.run(await small.job("a"), FAILED, 5)
         assert receivers.titles(A) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report():
@@ -178,7 +178,7 @@ def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report():
         await receivers.run(await small.job("a"), FAILED, 5)
         assert receivers.titles(A) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other():
@@ -189,7 +189,7 @@ def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other():
         await receivers.run(await small.job("a"), FAILED, 700)
         assert receivers.titles(A) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def with_configured_addresses(small, *to):
@@ -214,7 +214,7 @@ def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_other(
         assert len(receivers.received) == 1
         assert unusable in caplog.text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypatch):
@@ -233,4 +233,4 @@ def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypa
         checks.cancel()
         assert receivers.titles(MAIL) == ["a failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 # The clock of a story begins at 08:00 UTC.
 
@@ -45,7 +45,7 @@ def test_a_failure_is_reported_if_quiet_hours_are_extended_after_their_summary(e
         await passes(60)
         assert receivers.titles(A) == ["a failed", "2 jobs failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_a_failure_after_an_edit_follows_the_new_quiet_hours_and_none_is_lost(qu
         await passes(200)
         assert sorted(receivers.titles(A)) == ["a failed", "b failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_cancelled_summary_takes_no_later_event():
@@ -75,7 +75,7 @@ def test_a_cancelled_summary_takes_no_later_event():
         await receivers.run(await small.job("b"), FAILED, 70)
         assert receivers.titles(A) == ["b failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_works_again_does_not_overtake_a_failure_that_removed_quiet_hours_have_held_back():
@@ -89,7 +89,7 @@ def test_works_again_does_not_overtake_a_failure_that_removed_quiet_hours_have_h
         await receivers.run(job, DONE, 620)
         assert receivers.titles(A) == ["a failed", "a works again"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_retry_by_hand_sends_the_events_of_its_message():
@@ -116,7 +116,7 @@ def test_a_retry_by_hand_sends_the_events_of_its_message():
         counts = sorted(len(events) for events in shown.values())
         assert counts == [1, 1, 2, 2, 2, 2]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_a_follower_sends_its_own_text_and_reports_only_a_failure(outcome, text,
         assert all((text or "") in sent for sent in receivers.texts(B))
         assert receivers.events == [("backup", "failure")] * 2 * (outcome is FAILED)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_follower_says_works_again_only_after_a_failure():
@@ -158,7 +158,7 @@ def test_a_follower_says_works_again_only_after_a_failure():
         await passes(5)
         assert receivers.titles(B) == ["backup failed", "backup works again", "backup succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_failing_since_ignores_the_failures_after_its_event():
@@ -173,7 +173,7 @@ def test_failing_since_ignores_the_failures_after_its_event():
         assert re.search(r"Time +\S+ 08:00:10", text)
         assert re.search(r"Failing since +\S+ 08:00:00", text)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_recovery_that_is_sent_late_names_its_own_failures():
@@ -187,7 +187,7 @@ def test_a_recovery_that_is_sent_late_names_its_own_failures():
         [text] = receivers.texts(A)
         assert re.search(r"Failed since +\S+ 08:00:00", text)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_output_of_a_run_that_recovers_is_reported_once():
@@ -203,7 +203,7 @@ def test_the_output_of_a_run_that_recovers_is_reported_once():
         for address in (A, MAIL):
             assert "".join(receivers.texts(address)).count("42 files") == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, caplog):
@@ -223,7 +223,7 @@ def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, c
         assert receivers.titles(B) == ["a failed"]
 
     monkeypatch.setattr(alerts, "report_runs", broken)
-    story(tell)
+    run_on_small_cluster(tell)
     assert "can't check the runs for alerts" in caplog.text
 
 
@@ -240,7 +240,7 @@ def test_a_follower_counts_failures_in_the_order_in_which_the_runs_ended():
         await passes(2)
         assert receivers.titles(A) == ["a failed", "a works again", "a succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_title_has_a_cause_that_is_also_the_error_of_the_run():
@@ -253,7 +253,7 @@ def test_the_title_has_a_cause_that_is_also_the_error_of_the_run():
         await passes(1)
         assert receivers.titles(A) == [f"a failed: {error}"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_job_is_parked_after_one_failure():
@@ -263,7 +263,7 @@ def test_a_job_is_parked_after_one_failure():
         await receivers.run(await small.job("a", on_failure=OnFailure(park_after=1)), FAILED)
         assert receivers.titles(A) == ["a was parked after 1 failure"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_summary_has_the_output_after_the_recovery_and_not_the_first_event():
@@ -280,7 +280,7 @@ def test_a_summary_has_the_output_after_the_recovery_and_not_the_first_event():
         shown = await deliveries.reported(small.services, LOCAL, [summary])
         assert {event.on for event in shown[summary.key]} == {"recovered", "output"}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_title_of_an_own_text_is_its_first_line_that_is_not_empty():
@@ -292,7 +292,7 @@ def test_the_title_of_an_own_text_is_its_first_line_that_is_not_empty():
         await passes(1)
         assert receivers.titles(A) == ["Pay rent"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_has_waited_for_another_job_can_still_become_late():
@@ -310,7 +310,7 @@ def test_a_run_that_has_waited_for_another_job_can_still_become_late():
             await passes(2)
             assert receivers.titles(A) == titles
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_quiet_hours_of_a_whole_day_are_refused_unless_they_are_stored():
@@ -329,4 +329,4 @@ def test_quiet_hours_of_a_whole_day_are_refused_unless_they_are_stored():
         [summary] = await small.rows(alert)
         assert summary.state == "queued"
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -23,7 +23,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from support.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 
 @pytest.mark.system
@@ -39,7 +39,7 @@ def test_a_first_failure_is_not_held_back_by_jobs_that_keep_failing_and_recoveri
             await to.run(await small.job(name), FAILED, 15)
             assert f"{name} failed" in to.titles(A)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("per_hour", [2, 7, 30])
@@ -55,7 +55,7 @@ def test_first_failures_stay_within_the_limit_and_are_all_reported_once(per_hour
         counts = [title.split()[0] for title in to.titles(A)]
         assert sum(int(one) if one.isdigit() else 1 for one in counts) == 59
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("addresses", [(MAIL,), (A,), (MAIL, A)])
@@ -82,7 +82,7 @@ def test_works_again_never_overtakes_failed(addresses, end):
         for address in addresses:
             assert to.titles(address) == ["a failed", "a works again"] * 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_address_that_is_down_delays_no_other():
@@ -95,7 +95,7 @@ def test_an_address_that_is_down_delays_no_other():
             await to.run(job, outcome, 30)
         assert to.titles(B) == ["a failed", "a works again"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])
@@ -109,7 +109,7 @@ def test_the_first_message_of_a_period_waits_for_the_summary_of_the_last_one(add
         await to.run(second, DONE, 30)
         assert to.titles(A) == ["a failed", "b failed", "b works again"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_messages_and_summaries_name_the_machine_the_description_and_the_command():
@@ -127,7 +127,7 @@ def test_messages_and_summaries_name_the_machine_the_description_and_the_command
             for part in (node.host, f"See the runbook of {name}.", " work\n", "disk full"):
                 assert part in text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_other_projects_learn_a_host_name_only_from_jobs_that_could_print_it():
@@ -145,7 +145,7 @@ def test_other_projects_learn_a_host_name_only_from_jobs_that_could_print_it():
         [hook, dump] = [text.partition("Machine")[2].split("\n")[0] for _, _, text in to.received]
         assert (hook.strip(), dump.strip()) == (f"node {node.id}", node.host)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(("lines", "first"), [(3000, True), (30_000, False)])
@@ -162,7 +162,7 @@ def test_an_alert_for_output_mails_all_of_it_up_to_a_limit(lines, first):
         assert mail.count("line ") >= min(lines, 23_000)
         assert request.count("line ") == 20
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(monkeypatch):
@@ -184,7 +184,7 @@ def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(
 
     calls, sent = [], []
     monkeypatch.setattr(chat, "send", send)
-    story(tell)
+    run_on_small_cluster(tell)
     assert [one.level for one in sent] == ["failure"] * 45 + ["success"] * 45
     assert len({one.key for one in sent}) == 45
     assert {one.key for one in sent[:45]} == {one.key for one in sent[45:]}
@@ -213,7 +213,7 @@ def test_a_workflow_of_teams_gets_a_card_beside_the_usual_fields():
         assert "<at>" not in texts[0]
         assert any("disk full" in text and "<at>" not in text for text in texts)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("is_installed", [True, False])
@@ -233,7 +233,7 @@ def test_a_pasted_url_is_sent_with_the_library_if_the_node_has_it(monkeypatch, i
     url, sent = "https://discord.com/api/webhooks/1/token", []
     monkeypatch.setattr(chat, "send", send)
     monkeypatch.setattr(chat, "is_installed", lambda: is_installed)
-    story(tell)
+    run_on_small_cluster(tell)
     for message in sent:
         assert (message.url, message.level) == ("discord://1/token", "failure")
         assert len(message.text) < 2000
@@ -266,7 +266,7 @@ def test_a_run_that_is_suddenly_short_is_reported_once(before, then, count):
         for *_, text in receivers.received:
             assert "Took 1m30s Usual duration 5m" in " ".join(text.split())
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("earlier_us", [0, 1000])
@@ -285,7 +285,7 @@ def test_an_event_that_is_stored_late_does_not_pass_for_the_one_that_was_sent(ea
         await passes(3600)
         assert ["failed" in title for title in receivers.titles(MAIL)] == [False, True]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def check_on_two_nodes(small):
@@ -331,7 +331,7 @@ def test_a_lasting_problem_reaches_each_address_once_although_one_refused_it(cur
         [alert] = await read_alerts(small.store, None)
         assert await small.store.pending_reports(alert.id, 10) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("fails_first", [True, False])
@@ -351,7 +351,7 @@ def test_an_alert_that_is_enabled_reports_the_failure_that_it_has_missed(fails_f
             await check_on_two_nodes(small)
         assert to.titles(A) == ["monthly failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_recovery_says_how_much_work_is_still_undone():
@@ -366,7 +366,7 @@ def test_a_recovery_says_how_much_work_is_still_undone():
         assert title == "remind works again, but 1 failed run is still not done"
         assert "everbell failed retry --job remind" in text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("pause", ["drain", "disable"])
@@ -389,7 +389,7 @@ def test_a_run_that_a_person_made_wait_is_not_reported(pause):
         assert [run.state for run in await small.rows(slow)] == ["succeeded"]
         assert to.received == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_test_message_is_sent_at_once_and_says_what_that_proves():
@@ -405,7 +405,7 @@ def test_a_test_message_is_sent_at_once_and_says_what_that_proves():
         assert to.titles(MAIL) == ["test message of ops"]
         assert "if it doesn't arrive" in (await small.store.get_run(test.key)).reason
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypatch):
@@ -426,4 +426,4 @@ def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypat
             cursors.append(await check_failing(small.services, cursors[-1]))
         assert (checked, cursors[-1]) == ({job.id for job in failing}, 0)
 
-    story(tell)
+    run_on_small_cluster(tell)

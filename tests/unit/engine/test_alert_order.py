@@ -9,7 +9,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs
 from support.alert_receivers import MAIL, A, B, Receivers, edit_alert
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 # The clock of a story begins at 08:00 UTC.
 OTHER_MAIL = "ann@example.com"
@@ -25,7 +25,7 @@ def test_a_full_mailbox_delays_no_other_recipient():
             await receivers.run(await small.job(name), FAILED, 30)
         assert receivers.titles(MAIL) == ["a failed", "b failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 # With a gap of 600 seconds, the retries of all messages start at the same moment.
@@ -45,7 +45,7 @@ def test_the_mail_of_a_long_outage_arrives_soon_after_it_once_and_in_order(gap_s
         for address in (MAIL, OTHER_MAIL):
             assert receivers.titles(address) == FAILED_AND_WORKS * failures
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_alert_that_1_4_has_stored_with_one_place_does_not_block_itself(monkeypatch):
@@ -60,7 +60,7 @@ def test_an_alert_that_1_4_has_stored_with_one_place_does_not_block_itself(monke
         await receivers.run(job, DONE, 90)
         assert receivers.titles(MAIL) == ["b failed", *FAILED_AND_WORKS]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])
@@ -84,7 +84,7 @@ def test_a_summary_of_removed_quiet_hours_is_sent_ahead_of_the_next_message(
             for address in addresses:
                 assert receivers.titles(address) == FAILED_AND_WORKS
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_address_that_is_down_keeps_the_summary_of_removed_quiet_hours_from_no_other():
@@ -102,7 +102,7 @@ def test_an_address_that_is_down_keeps_the_summary_of_removed_quiet_hours_from_n
         await passes(60)
         assert receivers.titles(A) == receivers.titles(B) == FAILED_AND_WORKS
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])
@@ -122,4 +122,4 @@ def test_works_again_does_not_overtake_a_retry_by_hand(addresses):
         for address in addresses:
             assert receivers.titles(address) == FAILED_AND_WORKS
 
-    story(tell)
+    run_on_small_cluster(tell)

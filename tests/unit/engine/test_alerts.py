@@ -29,7 +29,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.projects import projects, quotas
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 
 PERIOD_S = 60
 
@@ -65,7 +65,7 @@ def test_a_failing_job_is_reported_once_and_its_recovery_too():
         assert [run.state for run in runs] == ["succeeded", "failed", "failed"] + 2 * ["succeeded"]
         assert await parents(small, alert) == [runs[1].id, runs[3].id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_many_failures_cause_one_message_and_one_summary():
@@ -84,7 +84,7 @@ def test_many_failures_cause_one_message_and_one_summary():
         assert len(await events(small, first)) == 100
         assert rest.due_us - first.key.slot_us == (PERIOD_S + 2) * 1_000_000
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("slow", ["request", "reply"])
@@ -108,7 +108,7 @@ def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(slow):
         await messages(small.store, small.clock, alert, event, "")
         assert [it for one in scopes for it in await close_period(small.store, one, 1)] == [event]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_an_alert_reports_the_jobs_that_its_rules_select(rules, reported):
         await passes(5)
         assert bool(await small.rows(alert)) == reported
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_empty_name_is_refused():
@@ -154,7 +154,7 @@ def test_a_parked_job_is_reported_as_parked():
         [first, _] = await small.rows(alert)
         assert await events(small, first) == [("a", "failure"), ("a", "parked")]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_failed_message_causes_no_message():
@@ -167,7 +167,7 @@ def test_a_failed_message_causes_no_message():
         for alert in alerts:
             assert len(await small.rows(alert)) == 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_missed_runs_are_reported_with_their_number():
@@ -185,7 +185,7 @@ def test_missed_runs_are_reported_with_their_number():
         event = decode_event(value)
         assert (event.job, event.failures) == ("a", sum(run.count for run in missed))
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_takes_much_longer_than_usual_is_reported_once():
@@ -201,7 +201,7 @@ def test_a_run_that_takes_much_longer_than_usual_is_reported_once():
             await report_runs(small.services)
         assert await parents(small, alert) == [run.id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_takes_long_and_then_fails_is_reported_twice():
@@ -218,7 +218,7 @@ def test_a_run_that_takes_long_and_then_fails_is_reported_twice():
         found = await events(small, (await small.rows(alert))[0])
         assert sorted(found) == [("a", "failure"), ("a", "long")]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_job_that_stays_late_is_reported_once():
@@ -233,7 +233,7 @@ def test_a_job_that_stays_late_is_reported_once():
         assert (first.state, waited.state) == ("succeeded", "succeeded")
         assert await parents(small, alert) == [waited.id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("is_watched", [True, False])
@@ -252,7 +252,7 @@ def test_a_run_after_an_outage_is_late_and_reported_once(is_watched):
         assert run.state == "succeeded"
         assert await parents(small, alert) == [run.id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_runs_that_are_skipped_because_of_others_are_reported_on_request():
@@ -266,7 +266,7 @@ def test_runs_that_are_skipped_because_of_others_are_reported_on_request():
         assert [run.state for run in await small.rows(job)].count("skipped") == 6
         assert await parents(small, alert) == [(await small.rows(job))[1].id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_messages_of_an_alert_that_was_just_deleted_are_left_out():
@@ -278,7 +278,7 @@ def test_messages_of_an_alert_that_was_just_deleted_are_left_out():
         await enqueue(small.store, small.clock, queued)
         assert await small.rows(alert) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_overdue_slot_means_that_jobs_do_not_start_on_time():
@@ -291,7 +291,7 @@ def test_an_overdue_slot_means_that_jobs_do_not_start_on_time():
         await passes(60)
         assert not await starts_on_time(small.services)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -322,7 +322,7 @@ def test_the_mailto_of_a_crontab_gets_the_output_of_every_failed_run():
         await passes(190)
         assert await parents(small, alert) == [run.id for run in await small.rows(job)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -343,7 +343,7 @@ def test_nothing_is_sent_in_quiet_hours(at, sent):
         due = [datetime.fromtimestamp(run.due_us / 1e6, now.tzinfo) for run in queued]
         assert [f"{one:%H:%M}" for one in due] == sent
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_alert_of_the_settings_follows_them():
@@ -356,7 +356,7 @@ def test_the_alert_of_the_settings_follows_them():
             found, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
             assert [job.definition.action.to for job in found if job.enabled] == [to] * bool(to)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -370,7 +370,7 @@ def test_messages_wait_for_earlier_ones_only_if_there_is_one_address(others, tri
         await passes(PERIOD_S + 10)
         assert len({work.run.id for work in small.given if work.job_name == "ops"}) == tried
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_new_alert_reports_a_job_that_was_already_failing_once():
@@ -382,7 +382,7 @@ def test_a_new_alert_reports_a_job_that_was_already_failing_once():
         await passes(30)
         assert await parents(small, alert) == [(await small.rows(job))[2].id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_runs_that_fail_together_do_not_hide_a_failing_job():
@@ -396,7 +396,7 @@ def test_runs_that_fail_together_do_not_hide_a_failing_job():
             await passes(10)
         assert len(await parents(small, alert)) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_name_of_a_job_on_each_machine_selects_its_copies():
@@ -406,7 +406,7 @@ def test_the_name_of_a_job_on_each_machine_selects_its_copies():
         assert reports(alert, replace(job, copy_of=7))
         assert not reports(alert, job)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_many_alerts_of_one_project_do_not_hide_those_of_another():
@@ -419,7 +419,7 @@ def test_many_alerts_of_one_project_do_not_hide_those_of_another():
         alert = await make_alert(small, project="other")
         assert alert.id in {it.id for it in await read_alerts(small.store, None)}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_waits_for_its_retry_shows_the_last_error():
@@ -432,7 +432,7 @@ def test_a_run_that_waits_for_its_retry_shows_the_last_error():
         assert "wrong password" in await why_run(small.services, run, alert)
         assert await unsent(small.store) == [("ops", "wrong password")]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("outages", [0, 1])
@@ -458,7 +458,7 @@ def test_all_runs_that_end_while_the_alerts_are_read_are_reported(outages):
         found = [it for run in await small.rows(alert) for it in await events(small, run)]
         assert set(found) == {(job.name, "recovered") for job in made}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monkeypatch):
@@ -476,7 +476,7 @@ def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monke
         await make_alert(small, "third", project=other.id)
 
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
@@ -494,7 +494,7 @@ def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
         assert len(await read_alerts(small.store, None)) == 2
 
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("outcome", [DONE, FAILED])
@@ -515,7 +515,7 @@ def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_sl
         assert first.state == outcome.state
         assert second.started_us is not None
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs():
@@ -532,7 +532,7 @@ def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs()
         await passes(3)
         assert [message.parent for message in await small.rows(alert)][:1] == [run.id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
@@ -552,4 +552,4 @@ def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(delivery):
             assert (run.state, run.error) == ("failed", "its node shut down before the run ended")
             assert await parents(small, alert) == [run.id]
 
-    story(tell)
+    run_on_small_cluster(tell)

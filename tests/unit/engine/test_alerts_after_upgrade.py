@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.health.stalls import stall_of
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 HOUR_S = 3600
 
@@ -53,7 +53,7 @@ def test_a_reported_failure_is_not_reported_again_but_its_recovery_is():
         await passes(20)
         assert await reported_events(small, alert) == ["recovered"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_reported_stall_is_not_reported_again():
@@ -69,4 +69,4 @@ def test_a_reported_stall_is_not_reported_again():
         await report_stalls(small.services)
         assert await reported_events(small, alert) == []
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -14,8 +14,8 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.receivers import SICK, call, play
-from support.small_cluster import CHECK, DONE, story
+from support.receivers import SICK, call, run_with_receivers
+from support.small_cluster import CHECK, DONE, run_on_small_cluster
 
 
 @pytest.mark.parametrize("point", ["ahead of its time", "before:mark_running"])
@@ -38,7 +38,7 @@ def test_a_run_that_had_not_begun_is_taken_over(point):
         assert (row.state, row.attempt, row.key.slot_us) == ("succeeded", 1, slot_us)
         assert len(small.calls) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("point", ["after:mark_running", "running"])
@@ -57,7 +57,7 @@ def test_a_run_that_may_have_begun_is_lost(point):
         assert (row.state, row.reason) == ("lost", "node_died")
         assert len(small.calls) == (point == "running")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_crash_during_the_check_does_not_count_as_a_start():
@@ -72,7 +72,7 @@ def test_a_crash_during_the_check_does_not_count_as_a_start():
         row = (await small.ended(job, seconds=15))[0]
         assert (row.state, row.attempt) == ("succeeded", 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_claim_that_others_took_does_not_begin():
@@ -92,7 +92,7 @@ def test_a_claim_that_others_took_does_not_begin():
         assert (row.state, row.attempt) == ("succeeded", 2)
         assert small.calls == [("a", "work", 2)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_whose_begin_waits_for_the_store_does_not_begin_once_its_job_was_disabled():
@@ -109,7 +109,7 @@ def test_a_run_whose_begin_waits_for_the_store_does_not_begin_once_its_job_was_d
         assert (row.state, row.reason) == ("skipped", "disabled")
         assert small.calls == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("reply", ["late", "lost"])
@@ -150,7 +150,7 @@ def test_a_run_does_not_start_if_its_job_is_stopped_after_its_start_was_stored(s
             await passes(3)
             assert small.calls == [("a", "work", 1)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("stops", [True, False])
@@ -173,7 +173,7 @@ def test_a_running_run_that_its_node_has_forgotten_is_lost_and_not_repeated(stop
         assert row.state == "lost"
         assert len(small.calls) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("is_down", [False, True])
@@ -200,7 +200,7 @@ def test_a_node_that_stops_while_it_stores_a_start_does_not_cancel_the_run(is_do
         assert row.state == "succeeded"
         assert small.calls == [("a", "work", 1)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_metrics_count_a_lost_run(monkeypatch):
@@ -213,5 +213,5 @@ def test_the_metrics_count_a_lost_run(monkeypatch):
     metrics = Metrics()
     with_metrics = partial(NodeDependencies, observer=metrics)
     monkeypatch.setattr("support.receivers.NodeDependencies", with_metrics)
-    play(tell)
+    run_with_receivers(tell)
     assert metrics.runs == {("lost", "manual"): 1}

@@ -9,7 +9,7 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import WORK, Small, story
+from support.small_cluster import WORK, Small, run_on_small_cluster
 
 MANY = 1_500
 
@@ -38,4 +38,4 @@ def test_a_thousand_due_jobs_are_decided_in_one_pass_and_all_in_the_end():
         assert len({run.key.job_id for run in found}) == len(found) == MANY
         assert all(run.state in FINAL for run in found)
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)

@@ -15,7 +15,7 @@ from everbell.engine.entry_size import entry_bytes
 from support.contracts.making import add_job, add_jobs, new_job, project
 from support.engine_bench import BASE_US, SimClock, passes
 from support.memory_store import MemoryStore
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 DATA = "x" * 50_000
 
@@ -70,7 +70,7 @@ def test_all_jobs_run_once_although_none_fits_into_the_cache(monkeypatch):
             assert [run.state for run in await small.rows(job)] == ["succeeded"] * 3
         assert len(small.calls) == 3 * len(jobs)
 
-    story(tell, workers=2)
+    run_on_small_cluster(tell, workers=2)
 
 
 def test_a_node_forgets_finished_jobs_and_those_that_another_process_deleted(monkeypatch):
@@ -87,7 +87,7 @@ def test_a_node_forgets_finished_jobs_and_those_that_another_process_deleted(mon
         await passes(10)
         assert catalog.job_ids() == [recurring.id]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def test_nothing_is_left_of_a_deleted_project(monkeypatch):

@@ -27,7 +27,7 @@ from support.engine_bench import (
     virtually,
 )
 from support.sim.history import Fault
-from support.small_cluster import CHECK, DONE, FAILED, WORK, story
+from support.small_cluster import CHECK, DONE, FAILED, WORK, run_on_small_cluster
 
 # --- check ---------------------------------------------------------------------------------------
 
@@ -72,7 +72,7 @@ def test_a_check_decides_whether_a_planned_run_has_work(check, outcome, state, s
             assert small.calls[:2] == [("a", "check", 1), ("a", "work", 1)]
         return job.next_slot_us
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_skipped_run_neither_counts_as_a_failure_nor_stops_the_schedule():
@@ -85,7 +85,7 @@ def test_a_skipped_run_neither_counts_as_a_failure_nor_stops_the_schedule():
         found = await small.store.get_job(job.id)
         assert (found.failures, found.parked) == (0, "")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_check_that_hangs_is_over_after_a_minute_and_the_job_runs():
@@ -98,7 +98,7 @@ def test_a_check_that_hangs_is_over_after_a_minute_and_the_job_runs():
         assert row.state == "succeeded"
         assert "the check failed, so the job runs: too slow" in await small.output(row)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_check_has_no_more_time_than_the_job():
@@ -108,7 +108,7 @@ def test_a_check_has_no_more_time_than_the_job():
         await passes(300 + 3)
         assert [row.state for row in await small.ended(job, seconds=1)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_that_is_cancelled_during_its_check_never_starts():
@@ -122,7 +122,7 @@ def test_a_run_that_is_cancelled_during_its_check_never_starts():
         assert (row.state, row.reason) == ("cancelled", "cancelled")
         assert small.calls == [("a", "check", 1)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_retry_does_not_check_again():
@@ -133,7 +133,7 @@ def test_a_retry_does_not_check_again():
         await small.ended(job)
         assert small.calls == [("a", "check", 1), ("a", "work", 1), ("a", "work", 2)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_what_is_not_planned_is_not_checked():
@@ -147,7 +147,7 @@ def test_what_is_not_planned_is_not_checked():
         assert [row.state for row in rows] == ["succeeded", "succeeded"]
         assert ("a", "check", 1) not in small.calls
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_no_job_starts_with_a_claim_that_was_replaced_during_its_check():
@@ -224,7 +224,7 @@ def test_who_follows_which_end(state):
             assert (following.trigger, following.state) == ("chain", "succeeded")
             assert following.reason == f"after {row.id} {state}"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_follower_starts_at_once_or_after_its_delay():
@@ -240,7 +240,7 @@ def test_a_follower_starts_at_once_or_after_its_delay():
         assert at["now"] - at["a"] < 0.05
         assert 20 <= at["later"] - at["a"] < 20.2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_only_the_last_attempt_is_followed():
@@ -256,7 +256,7 @@ def test_only_the_last_attempt_is_followed():
         assert [name for name, _, _ in small.calls] == ["a", "a", "a", "b"]
         assert await small.rows(failing) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_nothing_follows_a_run_that_was_cancelled_while_it_waited():
@@ -271,7 +271,7 @@ def test_nothing_follows_a_run_that_was_cancelled_while_it_waited():
         assert [row.state for row in await small.rows(job)] == ["cancelled"]
         assert await small.rows(after) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_follower_that_is_disabled_deleted_or_held():
@@ -292,7 +292,7 @@ def test_a_follower_that_is_disabled_deleted_or_held():
         assert [row.state for row in await small.ended(held)] == ["succeeded"]
         assert [name for name, _, _ in small.calls] == ["a", "held"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_job_of_another_project_never_follows():
@@ -307,7 +307,7 @@ def test_a_job_of_another_project_never_follows():
         await passes(3)
         assert await small.rows(theirs) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("point", ["before:finish", "after:finish"])
@@ -330,7 +330,7 @@ def test_a_node_that_is_killed_around_the_end_loses_and_doubles_no_follower(poin
             assert [row.state for row in await small.rows(one)] == ["succeeded"]
         assert [name for name, _, _ in small.calls if name != "a"] == ["b", "c"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_chain_that_leads_back_behind_everyones_back_ends_after_fifty_links():
@@ -344,7 +344,7 @@ def test_a_chain_that_leads_back_behind_everyones_back_ends_after_fifty_links():
         assert len(rows) == LINKS_MAX + 1
         assert {row.state for row in rows} == {"succeeded"}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 # --- limits --------------------------------------------------------------------------------------
@@ -368,7 +368,7 @@ def test_two_nodes_never_exceed_a_limit_that_jobs_share(most):
         active = [row for job in made for row in await small.rows(job) if row.state in ACTIVE]
         assert shown.active == len(active) <= most
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_raising_a_limit_starts_what_waits_at_once():
@@ -385,7 +385,7 @@ def test_raising_a_limit_starts_what_waits_at_once():
         waited = [row.reason for job in found for row in await small.rows(job)]
         assert waited == ["", ""]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_planned_run_that_waits_for_a_limit_says_so_also_when_it_has_ended():
@@ -401,7 +401,7 @@ def test_a_planned_run_that_waits_for_a_limit_says_so_also_when_it_has_ended():
         assert [(one.state, one.reason) for one in rows[:1]] == [("succeeded", "limit")]
         assert rows[0].key.slot_us >= BASE_US + 5 * US
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 # --- holds ---------------------------------------------------------------------------------------
@@ -436,4 +436,4 @@ def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_back()
         await holds.release(small.services, LOCAL, hold.id, "skip")
         assert [row.state for row in await small.ended(job)] == ["succeeded"]
 
-    story(tell, workers=4)
+    run_on_small_cluster(tell, workers=4)

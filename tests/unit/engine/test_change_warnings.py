@@ -13,7 +13,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.engine_bench import passes
-from support.small_cluster import WORK, story
+from support.small_cluster import WORK, run_on_small_cluster
 
 EARLY_S, EDIT_S, LATE_S, END_S = 10, 20, 30, 40
 
@@ -75,7 +75,7 @@ def test_the_last_warning_says_what_then_happens(times_s, run_count):
         assert (warning == "") == (run_count == 1)
         assert ("everbell job skip-next bill" in warning) == (run_count == 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_advised_command_prevents_the_second_run():
@@ -89,7 +89,7 @@ def test_the_advised_command_prevents_the_second_run():
 
         assert await day.run_count() == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slot_that_did_not_run_is_not_called_doubled():
@@ -103,7 +103,7 @@ def test_a_slot_that_did_not_run_is_not_called_doubled():
 
         assert await day.run_count() == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,7 @@ def test_a_claim_that_is_committed_after_the_connection_broke_is_started(delay_s
         await decide(*sent[0])
         return await small.ended(job)
 
-    [run] = small_cluster.story(story)
+    [run] = small_cluster.run_on_small_cluster(story)
     assert (run.state, run.attempt) == ("succeeded", 1)
 
 
@@ -115,7 +115,7 @@ def test_a_change_that_is_slow_to_commit_starts_no_slot_twice(delay_s):
         await passes(3.7 - delay_s)
         return [(work.run.key.slot_us - job.created_us) // US for work in small.given]
 
-    assert small_cluster.story(story) == [1, 2, 3, 4, 5, 6]
+    assert small_cluster.run_on_small_cluster(story) == [1, 2, 3, 4, 5, 6]
 
 
 async def reading_its_job():
@@ -191,7 +191,7 @@ def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_st
         await passes(20)
         return small.given
 
-    assert small_cluster.story(story) == []
+    assert small_cluster.run_on_small_cluster(story) == []
 
 
 def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arrive():
@@ -208,7 +208,7 @@ def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arr
         await passes(70)
         return small.given
 
-    assert len(small_cluster.story(story)) == 1
+    assert len(small_cluster.run_on_small_cluster(story)) == 1
 
 
 def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_ahead():
@@ -238,7 +238,7 @@ def test_a_manual_run_starts_although_the_last_poll_is_too_old_whenever_its_inpu
         await passes(10)
         return small.calls
 
-    assert len(small_cluster.story(story)) == 1
+    assert len(small_cluster.run_on_small_cluster(story)) == 1
 
 
 def test_claims_that_are_being_handed_back_are_not_adopted():
@@ -328,6 +328,6 @@ def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
         await passes(15)
         return await store.get_run(run.key), len(small.given)
 
-    run, starts = small_cluster.story(story)
+    run, starts = small_cluster.run_on_small_cluster(story)
     assert (run.state, starts) == ("cancelled", 1)
     assert run.reason == f"cancelled before attempt {run.attempt}"

@@ -134,7 +134,7 @@ def test_a_new_node_corrects_what_a_command_did_by_a_wrong_clock_while_no_node_r
         await passes(5)
         return await small.rows(job)
 
-    assert [run.state for run in small_cluster.story(story)][:3] == ["succeeded"] * 3
+    assert [run.state for run in small_cluster.run_on_small_cluster(story)][:3] == ["succeeded"] * 3
 
 
 def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_correction():
@@ -149,7 +149,7 @@ def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_cor
         await passes(25)
         return await small.rows(job)
 
-    assert [run.state for run in small_cluster.story(story)] == ["succeeded"] * 2
+    assert [run.state for run in small_cluster.run_on_small_cluster(story)] == ["succeeded"] * 2
 
 
 def test_a_retry_keeps_its_delay_if_the_correction_takes_several_steps():

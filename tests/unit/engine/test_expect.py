@@ -6,7 +6,7 @@ from everbell.domain.run import Outcome
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs
 from support.engine_bench import passes
-from support.small_cluster import CHECK, DONE, story
+from support.small_cluster import CHECK, DONE, run_on_small_cluster
 
 TEN_SECONDS = Expect(min_duration_s=10)
 
@@ -35,7 +35,7 @@ def test_a_broken_rule_is_a_failure_for_everything_but_retries():
         await runs.retry(small.services, LOCAL, failed.id)
         assert [it.state for it in await small.ended(report)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_good_code_resets_the_failures_that_lead_to_parking():
@@ -51,4 +51,4 @@ def test_a_good_code_resets_the_failures_that_lead_to_parking():
             parked.append(bool((await small.store.get_job(job.id)).parked))
         assert parked == [False, False, False, True]
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -15,7 +15,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.urls import pings
 from support.engine_bench import make_job, passes
 from support.sim.cluster import SECRET
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 SLOT_S = 30
 """When the first slot comes; the simulation takes real time for each virtual hour."""
@@ -65,7 +65,7 @@ def test_a_ping_ends_the_run_of_its_slot(at_s, kind, code, said):
         assert (row.trigger, row.code) == ("schedule", code)
         assert await small.output(row) == "42 files\n"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_without_a_ping_fails_and_is_followed():
@@ -80,7 +80,7 @@ def test_a_run_without_a_ping_fails_and_is_followed():
         assert (await small.store.get_job(job.id)).failures == 1
         assert summarize(row, job.definition).text in (await shown(small, job)).verdict.text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def shown(small, job):
@@ -98,7 +98,7 @@ def test_a_ping_that_comes_too_late_is_a_run_too():
         await passes(5)
         assert [row.state for row in await small.rows(job)] == ["failed", "succeeded", "failed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_start_shows_when_the_job_began_and_limits_how_long_it_takes():
@@ -119,7 +119,7 @@ def test_a_start_shows_when_the_job_began_and_limits_how_long_it_takes():
         said = "timed_out, 10.0 s late: it reported its start, but no end within 15s"
         assert summarize(second, job.definition).text == said
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_each_ping_of_a_job_without_schedule_is_a_run_but_a_repeated_request_is_not():
@@ -134,7 +134,7 @@ def test_each_ping_of_a_job_without_schedule_is_a_run_but_a_repeated_request_is_
         rows = await small.rows(job)
         assert [(row.state, row.reason) for row in rows] == [("succeeded", "started elsewhere")] * 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_another_node_finds_the_ping_that_came_while_none_was_there():
@@ -149,7 +149,7 @@ def test_another_node_finds_the_ping_that_came_while_none_was_there():
         row = (await small.rows(job))[0]
         assert (row.state, row.attempt) == ("succeeded", 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_end_of_a_run_may_still_be_reported_after_an_outage():
@@ -165,7 +165,7 @@ def test_the_end_of_a_run_may_still_be_reported_after_an_outage():
         await passes(3)
         assert [row.state for row in await small.rows(job)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_node_stops_at_once_though_runs_wait_for_pings():
@@ -183,7 +183,7 @@ def test_a_node_stops_at_once_though_runs_wait_for_pings():
         lost = "; a node was down in that time, so the ping may be lost"
         assert row.error == f"no ping arrived within 20s{lost}"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_waiting_runs_take_no_capacity():
@@ -194,7 +194,7 @@ def test_waiting_runs_take_no_capacity():
         assert [(await small.rows(job))[0].state for job in waiting] == ["running"] * 5
         assert [row.state for row in await small.rows(other)] == ["succeeded"]
 
-    story(tell, workers=1, callbacks=1, project_runs=1)
+    run_on_small_cluster(tell, workers=1, callbacks=1, project_runs=1)
 
 
 def test_another_number_gives_the_job_another_url():
@@ -224,7 +224,7 @@ def test_a_job_that_runs_elsewhere_takes_the_time_between_its_pings():
         assert silent.state == "succeeded"
         assert "min_duration was not checked" in await small.output(silent)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_pings_that_arrive_between_the_last_poll_and_the_deadline_count():
@@ -237,4 +237,4 @@ def test_pings_that_arrive_between_the_last_poll_and_the_deadline_count():
         await passes(3)
         assert [row.state for row in await small.rows(job)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)

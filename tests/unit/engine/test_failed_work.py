@@ -22,7 +22,7 @@ from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.failed_work import Cursor, Selection
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 
 ALL = Selection()
 
@@ -70,7 +70,7 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
         await passes(1)
         assert await small.store.settled_work(10) == {}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_included():
@@ -88,7 +88,7 @@ def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_included()
         assert await retry_all(small, include=["stopped"]) == 1
         assert [run.state for run in await small.ended(job, 2)] == ["failed", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass():
@@ -105,7 +105,7 @@ def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass():
         assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 0
         assert await retry_all(small) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
@@ -135,7 +135,7 @@ def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
         assert 0 < calls["store_record"] < 10
         assert 0 < calls["facts"] < 10
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_only_work_that_no_other_run_makes_good_is_listed():
@@ -167,7 +167,7 @@ def test_only_work_that_no_other_run_makes_good_is_listed():
         assert sorted(call.job_name for call in small.given) == ["at", "fed", "lost", "once"]
         assert await undone(small) == FailedCount()
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("at_s", [None, 12])
@@ -200,7 +200,7 @@ def test_the_result_of_a_moved_run_is_that_of_its_slot(at_s, outcome, has_links)
         assert f"run {deciding.id} (succeeded)" in str(explained.facts)
         assert "job run" not in explained.hint
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs_attention():
@@ -228,4 +228,4 @@ def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs_atten
         await small.ended(job)
         assert await problems() == []
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -15,7 +15,7 @@ from everbell.ports.store import Finish, OutputChunk, Verdict
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 
 def end(number: int) -> Finish:
@@ -51,7 +51,7 @@ def test_flush_waits_for_what_was_taken_before_it_and_not_for_what_comes_after()
         assert not one.unstored_jobs()
         await one.stop()
 
-    virtually(story())
+    virtually(run_on_small_cluster())
 
 
 def test_an_end_stored_after_the_clock_was_corrected_is_not_in_the_future():
@@ -86,7 +86,7 @@ def test_an_end_stored_after_the_clock_was_corrected_is_not_in_the_future():
         assert [it.due_us for it in first.then] == [BASE_US + 5 * US]
         assert (second.started_us, second.next_due_us) == (BASE_US, None)
 
-    virtually(story())
+    virtually(run_on_small_cluster())
 
 
 def test_results_survive_an_unavailable_store_and_are_reported_once():
@@ -102,7 +102,7 @@ def test_results_survive_an_unavailable_store_and_are_reported_once():
         assert not one.unstored_jobs()
         await one.stop()
 
-    virtually(story())
+    virtually(run_on_small_cluster())
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_the_log_says_why_a_result_was_refused(deleted, said, caplog):
         assert said in caplog.text
 
     caplog.set_level("INFO")
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
@@ -147,7 +147,7 @@ def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
         assert (one.unstored_jobs() == {1}, len(reported)) == (False, 2)
         await one.stop()
 
-    virtually(story())
+    virtually(run_on_small_cluster())
 
 
 def test_a_burst_of_output_is_stored_over_a_slow_link():
@@ -175,7 +175,7 @@ def test_a_burst_of_output_is_stored_over_a_slow_link():
         await one.stop()
         return store.finished
 
-    assert len(virtually(story())) == 1
+    assert len(virtually(run_on_small_cluster())) == 1
     assert stored == [chunk.offset for chunk in burst]
 
 
@@ -197,4 +197,4 @@ def test_a_result_is_never_stored_before_its_output():
         await one.stop()
         return results_before_output, len(store.finished)
 
-    assert virtually(story()) == ([0, 1], 2)
+    assert virtually(run_on_small_cluster()) == ([0, 1], 2)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US, Retry
 from everbell.usecases.health.doctor import check_nodes, check_work
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 
 def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day():
@@ -34,7 +34,7 @@ def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day():
         await finishing
         assert [it.state for it in await small.ended(job)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node():
@@ -55,4 +55,4 @@ def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node():
         assert (run.state, run.node != engine.heartbeat.node_id) == ("succeeded", True)
         await finishing
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -19,7 +19,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 FIRST_ATTEMPT_S = 1.5
 """Long enough to be marked as running."""
@@ -57,7 +57,7 @@ def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
         assert (run.state, run.attempt) == ("succeeded", 2), slow_point
         assert small.calls == [("a", "work", 1), ("a", "work", 2)], slow_point
 
-    story(tell)
+    run_on_small_cluster(tell)
     return reached
 
 
@@ -93,7 +93,7 @@ def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_that_it_s
         assert (run.state, run.attempt) == ("succeeded", 2)
         assert "before:hand_back" not in points
 
-    story(tell, workers=4)
+    run_on_small_cluster(tell, workers=4)
 
 
 def test_an_earlier_claim_neither_replaces_nor_moves_a_later_one():
@@ -132,7 +132,7 @@ def test_a_repeated_result_does_not_start_the_retry_that_another_node_has_claime
         await small.ended(job)
         assert small.calls == [("a", "work", 1), ("a", "work", 2)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_late_list_of_due_jobs_reports_no_slot_that_another_node_has_run():
@@ -156,4 +156,4 @@ def test_a_late_list_of_due_jobs_reports_no_slot_that_another_node_has_run():
         assert [row.state for row in await small.rows(job)] == ["succeeded"]
         assert await small.rows(alert) == []
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -18,7 +18,7 @@ from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.rights import credentials
 from everbell.usecases.runs import future_runs, runs
 from support.engine_bench import passes
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 USER = Actor(name="ops", scopes=("read", "run", "write"))
 
@@ -65,7 +65,7 @@ def test_each_starts_at_its_time_and_the_slots_of_the_job_continue(overlap):
         slots = [it for it in await small.rows(job) if not it.key.trigger_id]
         assert [(it.state, it.reason) for it in slots[2:]] == [("succeeded", "")] * 4
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slot_does_not_replace_it_but_waits_its_turn():
@@ -77,7 +77,7 @@ def test_a_slot_does_not_replace_it_but_waits_its_turn():
         assert (await now(small, run)).state == "succeeded"
         assert [it.state for it in await small.rows(job)] == ["succeeded"] * 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("how", ["disabled", "on hold"])
@@ -103,7 +103,7 @@ def test_it_waits_for_a_job_that_a_person_has_stopped_without_an_alarm(how):
         await passes(3)
         assert (await now(small, run)).state == "succeeded"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_it_is_no_problem_until_it_is_due_and_starts_late_after_an_outage():
@@ -124,7 +124,7 @@ def test_it_is_no_problem_until_it_is_due_and_starts_late_after_an_outage():
         assert not await problems(small, job)
         assert run.id in {it.parent for it in await small.rows(alert)}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_parameters_fail_if_the_job_now_needs_more_rights_and_no_retry_gets_around_that():
@@ -151,7 +151,7 @@ def test_parameters_fail_if_the_job_now_needs_more_rights_and_no_retry_gets_arou
             with pytest.raises(ForbiddenError):
                 await runs.retry(services, USER, run.id)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_parameters_that_the_job_no_longer_takes_are_not_dropped_in_silence():
@@ -163,7 +163,7 @@ def test_parameters_that_the_job_no_longer_takes_are_not_dropped_in_silence():
         await passes(35)
         assert "`args` can't be used with http jobs" in (await now(small, run)).error
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,7 @@ def test_one_that_cannot_start_is_listed_with_the_real_cause(fields, cause):
         await runs.cancel(small.services, LOCAL, run.id)
         assert not await problems(small, job)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_key_of_one_project_counts_and_lists_only_its_own_future_runs():
@@ -197,7 +197,7 @@ def test_a_key_of_one_project_counts_and_lists_only_its_own_future_runs():
                 assert await future_runs.count(small.services, actor, where) == len(own)
                 assert await future_runs.soonest(small.services, actor, where, 9) == own
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("after_s", [9.999, 10, 10.001, 10.02, 10.3])
@@ -217,4 +217,4 @@ def test_a_cancel_at_the_due_moment_wins_or_loses(after_s):
         )
         assert answer != "cancelled" or ended.started_us is None
 
-    story(tell)
+    run_on_small_cluster(tell)

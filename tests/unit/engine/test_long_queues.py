@@ -6,7 +6,7 @@ import pytest
 
 from everbell.engine.queued_runs import TRAVERSAL_PAUSE_FACTOR
 from support.engine_bench import passes
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 CALLS_IN_TRAVERSAL = 50
 CALL_S = 0.005
@@ -37,7 +37,7 @@ def test_a_search_continues_at_once_until_it_reaches_the_end():
         await passes(2 * TRAVERSAL_S)
         assert small.calls == [("a", "work", 1)]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
@@ -51,4 +51,4 @@ def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
         await passes(30)
         return len(calls) * CALL_S / 30
 
-    assert story(tell) == pytest.approx(1 / (1 + TRAVERSAL_PAUSE_FACTOR), abs=0.1)
+    assert run_on_small_cluster(tell) == pytest.approx(1 / (1 + TRAVERSAL_PAUSE_FACTOR), abs=0.1)

@@ -15,7 +15,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.machines import machines
 from everbell.usecases.runs import runs
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US
@@ -58,7 +58,7 @@ def test_a_backfill_from_before_the_jobs_existed_waits_for_the_slot_of_its_own_d
             await fill(small, source, 3, 2)
         assert await states(small, report) == ["succeeded", "queued", "succeeded", "queued"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def outage(small, policy, seconds=600):
@@ -83,7 +83,7 @@ def test_the_run_that_replaced_a_missed_slot_counts_for_it(seconds):
         await passes(120)
         assert [it.run for it in await needs_of(small.store, report, run.key)] == [caught_up]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_missed_slot_that_nothing_replaced_must_be_repaired():
@@ -92,7 +92,7 @@ def test_a_missed_slot_that_nothing_replaced_must_be_repaired():
         [run] = await small.rows(report)
         assert "`sync` of 2027-01-15T08:03:00Z, which was missed" in run.error
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("policy", ["skip", "latest"])
@@ -108,7 +108,7 @@ def test_an_alert_about_missed_slots_repairs_only_the_one_that_is_needed(policy)
         repair = await repair_after(small.store, sync, missed)
         assert repair.commands == (commands if policy == "skip" else ())
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_failed_replacement_is_repaired_with_the_runs_of_the_slots_that_it_replaced():
@@ -121,7 +121,7 @@ def test_a_failed_replacement_is_repaired_with_the_runs_of_the_slots_that_it_rep
         await passes(3)
         assert await states(small, report) == ["failed", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_needed_run_that_is_giving_up_at_the_same_moment_is_not_called_running():
@@ -135,7 +135,7 @@ def test_a_needed_run_that_is_giving_up_at_the_same_moment_is_not_called_running
         began = [it for it in (await why(small.services, last)).facts if "began" in it]
         assert [it.partition(" of ")[0] for it in began] == ["it began with `a`"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("schedule", [DAILY, "10 0 8 * * *"])
@@ -153,7 +153,7 @@ def test_removing_a_machine_does_not_release_runs_that_wait_for_its_failed_copy(
         await runs.retry(small.services, LOCAL, failed.id)
         assert [run.state for run in await small.ended(report)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_removed_machine_does_not_count_for_later_slots():
@@ -167,7 +167,7 @@ def test_a_removed_machine_does_not_count_for_later_slots():
         await passes(75)
         assert await states(small, report) == ["failed", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_later_slot_of_a_needed_job_counts_for_one_that_an_outage_missed():
@@ -180,4 +180,4 @@ def test_a_later_slot_of_a_needed_job_counts_for_one_that_an_outage_missed():
         await passes(30)
         assert await states(small, report) == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -22,7 +22,7 @@ from everbell.usecases.machines import machines
 from everbell.usecases.runs import runs, skipping
 from support.engine_bench import passes
 from support.sim.cluster import SPLIT
-from support.small_cluster import BASE_US, CHECK, DONE, FAILED, WORK, story
+from support.small_cluster import BASE_US, CHECK, DONE, FAILED, WORK, run_on_small_cluster
 
 FIRST = "2 * * * * *"
 """Each minute; the first slot is 2 seconds after the start."""
@@ -74,7 +74,7 @@ def test_the_last_job_of_a_diamond_runs_once_after_both_branches(cluster):
         )
         assert mark_of(last) == "ran"
 
-    story(tell, **cluster)
+    run_on_small_cluster(tell, **cluster)
 
 
 def test_a_slot_whose_needs_are_met_starts_on_time_and_manual_runs_neither_wait_nor_count():
@@ -94,7 +94,7 @@ def test_a_slot_whose_needs_are_met_starts_on_time_and_manual_runs_neither_wait_
         states = [run.state for run in await small.rows(report)]
         assert states == ["succeeded", "queued", "succeeded", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_gives_up_before_its_next_slot_without_retries_or_parking_but_with_an_alert():
@@ -120,7 +120,7 @@ def test_a_run_gives_up_before_its_next_slot_without_retries_or_parking_but_with
         assert sorted(worked(small)) == ["cleanup", "ops", "stock"]
         assert (await small.rows(ops))[0].parent == run.id
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_long_wait_is_neither_a_stall_nor_late_and_a_retry_ends_it():
@@ -137,7 +137,7 @@ def test_a_long_wait_is_neither_a_stall_nor_late_and_a_retry_ends_it():
         assert (mark_of(run), await small.rows(ops)) == ("ran", [])
         assert "after waiting 11m" in (await why(small.services, d)).verdict.text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("how", ["check", "person"])
@@ -154,7 +154,7 @@ def test_a_skip_on_purpose_skips_everything_downstream_at_once(how):
             assert (run.state, run.reason) == ("skipped", "needs")
         assert worked(small) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_slots_that_a_hold_dropped_must_be_repaired_even_within_a_range():
@@ -179,7 +179,7 @@ def test_slots_that_a_hold_dropped_must_be_repaired_even_within_a_range():
             await passes(2)
             assert [run.state for run in await small.rows(report)] == [state]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_enabling_a_job_does_not_let_an_older_run_count_for_the_slot_that_it_was_off():
@@ -194,7 +194,7 @@ def test_enabling_a_job_does_not_let_an_older_run_count_for_the_slot_that_it_was
         await passes(3)
         assert "08:01:02 UTC, which has no run" in (await why(small.services, report)).verdict.text
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_attempt_checks_the_rule_whatever_made_the_run_due():
@@ -209,7 +209,7 @@ def test_the_attempt_checks_the_rule_whatever_made_the_run_due():
             [],
         )
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_removing_the_field_ends_the_wait():
@@ -219,7 +219,7 @@ def test_removing_the_field_ends_the_wait():
         await change(small, report, needs=None)
         assert [run.state for run in await small.ended(report, seconds=3)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_waiting_retry_does_not_make_later_slots_overlap():
@@ -232,7 +232,7 @@ def test_a_waiting_retry_does_not_make_later_slots_overlap():
         await passes(10)
         assert [run.state for run in await small.rows(report)] == ["failed", "queued", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_slots_that_are_caught_up_after_an_outage_get_their_whole_wait():
@@ -247,7 +247,7 @@ def test_slots_that_are_caught_up_after_an_outage_get_their_whole_wait():
         [run] = await small.ended(report)
         assert (run.state, run.trigger) == ("succeeded", "catch_up")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_downstream_retries_what_gave_up_once_however_often_it_is_requested():
@@ -269,7 +269,7 @@ def test_downstream_retries_what_gave_up_once_however_often_it_is_requested():
         assert sorted(worked(small)) == ["a", "a", "b", "c", "d"]
         assert {work.run.key.slot_us for work in small.given} == {SLOT}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_downstream_starts_at_most_100_runs_and_the_next_request_the_rest():
@@ -290,7 +290,7 @@ def test_downstream_starts_at_most_100_runs_and_the_next_request_the_rest():
         await small.ended(report, 240)
         assert worked(small).count("report") == 120
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_job_on_each_machine_counts_when_all_of_its_copies_do():
@@ -307,7 +307,7 @@ def test_a_job_on_each_machine_counts_when_all_of_its_copies_do():
         await machines._update(small.services, each, replace(new, run_on=""), None, "three")
         assert [run.state for run in await small.ended(report)] == ["succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_node_finds_more_than_a_page_of_runs_that_a_dead_node_has_queued():
@@ -324,4 +324,4 @@ def test_a_node_finds_more_than_a_page_of_runs_that_a_dead_node_has_queued():
         await passes(15)
         assert len(worked(small)) == len(drafts) + 2
 
-    story(tell)
+    run_on_small_cluster(tell)

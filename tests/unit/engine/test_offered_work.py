@@ -21,7 +21,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 BOTH = (("scheduler", "worker"),) * 2
 SPLIT = (("scheduler",), ("worker",))
@@ -41,7 +41,7 @@ def test_slots_of_jobs_that_share_a_limit_start_on_time(roles):
         await passes(12)
         assert max(late_s(small, await small.ended(job, 2))) < 0.3
 
-    story(tell, roles=roles)
+    run_on_small_cluster(tell, roles=roles)
 
 
 @pytest.mark.parametrize("roles", [BOTH, SPLIT])
@@ -54,7 +54,7 @@ def test_a_follower_with_a_delay_starts_when_it_is_over(roles):
         small.begun = [one for one in small.begun if one[0] == "second"]
         assert max(late_s(small, rows)) < 0.3
 
-    story(tell, roles=roles)
+    run_on_small_cluster(tell, roles=roles)
 
 
 @pytest.mark.parametrize("behind_us", [20_000, 90_000])
@@ -67,7 +67,7 @@ def test_offers_count_for_a_worker_whose_clock_is_a_little_behind(behind_us):
         await passes(13)
         assert max(late_s(small, await small.ended(job, 2))) < 0.3
 
-    story(tell, roles=SPLIT)
+    run_on_small_cluster(tell, roles=SPLIT)
 
 
 def test_a_manual_run_is_not_lost_when_the_store_fails():
@@ -87,7 +87,7 @@ def test_a_manual_run_is_not_lost_when_the_store_fails():
         assert not fails
         assert max(late_s(small, rows)) < 0.5
 
-    story(tell, roles=SPLIT)
+    run_on_small_cluster(tell, roles=SPLIT)
 
 
 def test_more_than_a_batch_of_asked_runs_starts_at_once():
@@ -99,7 +99,7 @@ def test_more_than_a_batch_of_asked_runs_starts_at_once():
             await small.start(job)
         assert max(late_s(small, await small.ended(job, 10))) < 0.5
 
-    story(tell, roles=SPLIT)
+    run_on_small_cluster(tell, roles=SPLIT)
 
 
 def test_a_retry_that_is_handed_back_is_made_elsewhere_in_time():
@@ -115,7 +115,7 @@ def test_a_retry_that_is_handed_back_is_made_elsewhere_in_time():
         assert row.attempt == 2
         assert small.begun[1][1] - (row.due_us - BASE_US) / US < 0.5
 
-    story(tell, roles=BOTH)
+    run_on_small_cluster(tell, roles=BOTH)
 
 
 def _name(small, node_id):
@@ -169,7 +169,7 @@ def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost():
         [row] = await small.ended(job)
         assert (row.state, row.attempt) == ("succeeded", 1)
 
-    story(tell, roles=SPLIT)
+    run_on_small_cluster(tell, roles=SPLIT)
 
 
 @pytest.mark.parametrize("broken", [False, True])
@@ -195,7 +195,7 @@ def test_work_that_waits_is_shared_by_the_workers_there_are(broken, by_hand):
         assert small.begun[-1][1] - small.begun[0][1] < 28
 
     roles = (("scheduler",), ("worker",), ("worker",), ("worker",))
-    story(tell, roles=roles, workers=2)
+    run_on_small_cluster(tell, roles=roles, workers=2)
 
 
 def test_what_follows_a_run_of_a_drained_node_starts_elsewhere_at_once():
@@ -211,4 +211,4 @@ def test_what_follows_a_run_of_a_drained_node_starts_elsewhere_at_once():
         small.begun = small.begun[1:]
         assert max(late_s(small, rows)) < 0.3
 
-    story(tell, roles=BOTH)
+    run_on_small_cluster(tell, roles=BOTH)

@@ -11,7 +11,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, story
+from support.small_cluster import BASE_US, DONE, run_on_small_cluster
 
 
 def slow_down(small, *, finish_s, reply_s=0.0):
@@ -43,7 +43,7 @@ def test_a_result_that_is_stored_while_due_jobs_are_read_does_not_skip_a_slot(fi
         assert first.finished_us < second.key.slot_us
         assert second.state == "succeeded"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("room", [{"overlap": "allow"}, {"max_running": 100}])
@@ -59,7 +59,7 @@ def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(room):
         assert [row.state for row in slots[:5]] == ["succeeded"] * 5
         assert max(row.started_us - row.key.slot_us for row in slots[:5]) < US / 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def job_with_a_run_to_replace(small):
@@ -80,7 +80,7 @@ def test_runs_that_were_moved_to_later_neither_replace_nor_are_replaced():
         states = [row.state for row in await small.rows(job) if row.state != "skipped"]
         assert states == ["cancelled", "succeeded", "queued", "queued"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_locked_run_is_replaced_when_the_lock_ends():
@@ -99,7 +99,7 @@ def test_a_locked_run_is_replaced_when_the_lock_ends():
         states = [row.state for row in await small.rows(job)]
         assert states == ["cancelled", "succeeded", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slot_that_a_hold_has_just_stopped_replaces_nothing():
@@ -117,7 +117,7 @@ def test_a_slot_that_a_hold_has_just_stopped_replaces_nothing():
         await passes(12)
         assert [row.state for row in await small.rows(job)] == ["running", "queued"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_small_batch_size_does_not_limit_what_is_replaced(monkeypatch):
@@ -127,7 +127,7 @@ def test_a_small_batch_size_does_not_limit_what_is_replaced(monkeypatch):
         assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
 
     monkeypatch.setattr("support.small_cluster.Engine", partial(Engine, batch_size=1))
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slot_replaces_a_run_although_the_reply_to_its_decision_was_lost():
@@ -144,7 +144,7 @@ def test_a_slot_replaces_a_run_although_the_reply_to_its_decision_was_lost():
         await passes(12)
         assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_on_another_node_is_replaced_although_the_first_request_was_lost():
@@ -161,4 +161,4 @@ def test_a_run_on_another_node_is_replaced_although_the_first_request_was_lost()
         await passes(15)
         assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
 
-    story(tell, roles=(("scheduler",), ("worker",)))
+    run_on_small_cluster(tell, roles=(("scheduler",), ("worker",)))

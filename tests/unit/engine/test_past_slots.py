@@ -16,7 +16,7 @@ from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from support.engine_bench import passes
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 INTERVAL_S = 60
 
@@ -61,7 +61,7 @@ def test_a_slot_is_either_backfilled_or_caught_up(policy, release):
         assert len(filled.slots) + filled.waiting == 3
         assert bool(warnings) == bool(filled.waiting)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_backfill_of_held_slots_warns_about_the_release():
@@ -75,7 +75,7 @@ def test_a_backfill_of_held_slots_warns_about_the_release():
         await passes(20)
         assert len(small.given) == 3
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_backfill_does_not_repeat_the_work_of_an_earlier_schedule():
@@ -93,7 +93,7 @@ def test_a_backfill_does_not_repeat_the_work_of_an_earlier_schedule():
         await passes(2)
         assert len(small.given) == 4
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def missed_range(small):
@@ -111,7 +111,7 @@ def test_a_backfill_knows_each_slot_of_a_missed_range(first):
         filled, _ = await fill(small, job, slot_us(job, first), dry_run=True)
         assert {slot.before for slot in filled.slots} == {"missed (misfire)"}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("backfilled", [1, 5])
@@ -125,7 +125,7 @@ def test_why_names_a_backfill_only_for_its_own_slot_of_a_range(backfilled):
             assert ("backfill1" in answer.hint) == (number == backfilled)
         assert (await why(small.services, job)).verdict.state == "missed"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_why_names_the_run_that_blocks_many_slots():
@@ -136,7 +136,7 @@ def test_why_names_the_run_that_blocks_many_slots():
         answer = await why(small.services, job)
         assert [run.key for run in answer.beside] == [small.given[0].run.key]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_why_names_the_zone_of_a_prefix():
@@ -145,7 +145,7 @@ def test_why_names_the_zone_of_a_prefix():
         await passes(1)
         assert "in UTC" not in " ".join((await why(small.services, job)).facts)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_explained_findings_hide_no_gap(monkeypatch):
@@ -159,7 +159,7 @@ def test_explained_findings_hide_no_gap(monkeypatch):
         result = await verify.verify(small.services, LOCAL, verify.VerifyRequest())
         assert [found.finding.kind for found in result.findings] == ["gap"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_long_check_keeps_its_filter(monkeypatch):
@@ -170,7 +170,7 @@ def test_a_long_check_keeps_its_filter(monkeypatch):
         await small.job("b")
         assert (await totals.check(small.services, LOCAL, request, lambda: passes(0))).jobs == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_estimate_of_slots_ends_with_the_last_one():
@@ -178,4 +178,4 @@ def test_an_estimate_of_slots_ends_with_the_last_one():
         schedule = schedule_of(await small.job("a", schedule="*/5 9 * * *"))
         assert count_slots(schedule, 0, 86_400 * US, 3) == 12
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -8,7 +8,7 @@ from everbell.domain.job import Retry
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 
 @pytest.mark.parametrize(("scope", "target"), [("job", "a"), ("project", "default"), ("all", None)])
@@ -28,7 +28,7 @@ def test_a_retry_waits_for_the_release(scope, target, takes_s, delay_s):
         [run] = await small.ended(job, seconds=2)
         assert (run.state, run.attempt) == ("succeeded", 2)
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_without_the_option_a_hold_warns_about_its_pending_retries():
@@ -43,7 +43,7 @@ def test_without_the_option_a_hold_warns_about_its_pending_retries():
         await passes(10)
         assert ("a", "work", 2) in small.calls
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_retry_frees_its_limit_at_once_if_the_hold_began_during_its_attempt():
@@ -56,7 +56,7 @@ def test_a_retry_frees_its_limit_at_once_if_the_hold_began_during_its_attempt():
         await passes(4)
         assert ("b", "work", 1) in small.calls
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_retry_that_is_cancelled_and_paused_between_two_polls_ends():
@@ -70,4 +70,4 @@ def test_a_retry_that_is_cancelled_and_paused_between_two_polls_ends():
         [run] = await small.ended(job, seconds=15)
         assert run.state == "cancelled"
 
-    story(tell)
+    run_on_small_cluster(tell)

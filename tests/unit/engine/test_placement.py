@@ -369,7 +369,7 @@ def test_an_agent_on_the_machine_of_a_node_does_not_change_its_capacity():
         now_us = small.clock.now_us()
         assert places([node, agent], now_us)[0] == places([node], now_us)[0]
 
-    small_cluster.story(tell)
+    small_cluster.run_on_small_cluster(tell)
 
 
 def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles():
@@ -378,7 +378,7 @@ def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles():
         assert "role scheduler" in warning
         assert "role worker" in warning
 
-    small_cluster.story(tell, roles=(("api",),))
+    small_cluster.run_on_small_cluster(tell, roles=(("api",),))
 
 
 async def test_the_first_share_of_a_node_starts_with_the_stored_loads(cluster):

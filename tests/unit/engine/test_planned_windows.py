@@ -10,9 +10,9 @@ from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from support.contracts.making import add_job, new_run
 from support.engine_bench import BASE_US, passes
-from support.sim import agent_story
+from support.sim.agent_site import with_agent
 from support.sim.cluster import SPLIT
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 START_S = 10
 END_S = 20
@@ -32,7 +32,7 @@ async def plan(stage, then="skip", start_s=START_S, end_s=END_S, **options):
     return added
 
 
-async def until(second):
+async def advance_to(second):
     await passes(second - asyncio.get_running_loop().time())
 
 
@@ -44,7 +44,7 @@ async def add_frequent_job(small):
 
 async def started_slots(small):
     """Return the seconds of the slots that ran, and check that none started in the window."""
-    await until(LAST_S - 0.1)
+    await advance_to(LAST_S - 0.1)
     assert [at_s for _, at_s in small.begun if START_S <= round(at_s, 6) < END_S] == []
     assert await small.store.list_planned_holds() == []
     assert small.cluster.history.stopped == []
@@ -56,13 +56,13 @@ async def started_slots(small):
 def test_only_the_slots_of_the_window_are_skipped(cluster, planned_s):
     async def tell(small):
         await add_frequent_job(small)
-        await until(planned_s)
+        await advance_to(planned_s)
         await plan(small)
         assert await started_slots(small) == AROUND_WINDOW
         entries = await small.store.list_audit(None, 3)
         assert [entry.what for entry in entries] == ["hold.end.skip", "hold.start", "hold.plan"]
 
-    story(tell, **cluster)
+    run_on_small_cluster(tell, **cluster)
 
 
 @pytest.mark.parametrize("back_s", [15, 24], ids=["in_the_window", "after_the_window"])
@@ -73,13 +73,13 @@ def test_the_choice_decides_after_a_restart(back_s, then, caught_up):
     async def tell(small):
         await add_frequent_job(small)
         await plan(small, then)
-        await until(6.7)
+        await advance_to(6.7)
         await small.cluster.stop(small.cluster.lives[0], 1)
-        await until(back_s)
+        await advance_to(back_s)
         small.boot()
         assert await started_slots(small) == sorted([*AROUND_WINDOW, *caught_up])
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("back_s", [10.5, 15, 22])
@@ -89,27 +89,27 @@ def test_a_database_outage_across_the_start(back_s, is_known):
         await add_frequent_job(small)
         if is_known:
             await plan(small)
-        await until(7.7)
+        await advance_to(7.7)
         small.cluster.faults.outage = True
         if not is_known:
             await plan(small)
-        await until(back_s)
+        await advance_to(back_s)
         small.cluster.faults.outage = False
         assert await started_slots(small) == AROUND_WINDOW
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_cancelled_plan_holds_nothing():
     async def tell(small):
         await add_frequent_job(small)
         added = await plan(small)
-        await until(START_S - 0.1)
+        await advance_to(START_S - 0.1)
         await planned_holds.cancel(small.services, LOCAL, added.id)
-        await until(END_S + 0.5)
+        await advance_to(END_S + 0.5)
         assert len(small.given) == END_S
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_one_plan_follows_another_without_a_gap():
@@ -119,7 +119,7 @@ def test_one_plan_follows_another_without_a_gap():
         await plan(small, start_s=15)
         assert await started_slots(small) == AROUND_WINDOW
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_a_plan_never_ends_another_hold():
@@ -130,7 +130,7 @@ def test_a_plan_never_ends_another_hold():
         assert await started_slots(small) == []
         assert await small.store.list_holds() == [held]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("pause_retries", [True, False])
@@ -144,7 +144,7 @@ def test_a_retry_waits_only_if_the_plan_pauses_retries(pause_retries):
         _, retried_s = small.begun[1]
         assert (retried_s >= END_S) == pause_retries
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 class NoWrites:
@@ -161,31 +161,31 @@ def test_a_resting_node_starts_and_ends_a_plan_on_time():
     async def tell(small):
         small.cluster.lines = lambda: Transports(writes=NoWrites())
         rest = small.boot().engine.rest
-        await until(3)
+        await advance_to(3)
         added = await plan(small)
-        await until(START_S - 3)
+        await advance_to(START_S - 3)
         assert rest.is_resting
-        await until(START_S + 0.1)
+        await advance_to(START_S + 0.1)
         assert await small.store.list_holds() == [added]
-        await until(END_S + 0.5)
+        await advance_to(END_S + 0.5)
         assert await small.store.list_holds() == []
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 @pytest.mark.parametrize("roles", [("scheduler", "worker"), ("api",)])
-@agent_story.story
+@with_agent
 async def test_an_agent_gets_no_queued_run_after_a_restart_in_the_window(stage, roles):
     await plan(stage, end_s=60)
     stage.cluster.crash(stage.node, "power cut")
     job = await add_job(stage.store, cursor=None, run_on="host=a0")
     await stage.store.enqueue(new_run(job), stage.services.clock.now_us())
-    await until(START_S + 1)
+    await advance_to(START_S + 1)
     stage.cluster.split((roles, ("scheduler",)))
     stage.cluster.boot(0)
-    await until(59)
+    await advance_to(59)
     assert len(await stage.store.list_holds()) == 1
     assert stage.starts == []
     stage.cluster.boot(1)
-    await until(90)
+    await advance_to(90)
     assert stage.starts == [1]

@@ -6,7 +6,7 @@ from everbell.engine import catalog as catalog_module
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 COUNT = 5
 
@@ -31,7 +31,7 @@ def test_jobs_are_cached_before_their_claim_and_a_later_change_still_counts():
         await passes(5)
         assert len(small.calls) == COUNT - 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_nothing_is_loaded_ahead_into_a_full_cache(monkeypatch: pytest.MonkeyPatch):
@@ -43,4 +43,4 @@ def test_nothing_is_loaded_ahead_into_a_full_cache(monkeypatch: pytest.MonkeyPat
         await passes(5)
         assert len(small.calls) == COUNT
 
-    story(tell)
+    run_on_small_cluster(tell)

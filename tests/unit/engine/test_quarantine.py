@@ -18,7 +18,7 @@ from everbell.usecases.ledger.verify import VerifyRequest, verify
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 ZONE = "America/Coyhaique"
 
@@ -77,7 +77,7 @@ def test_the_other_node_runs_every_slot_and_every_queued_run(lacking):
         assert len({row.node for job in parents for row in await small.rows(job)}) == 2
         assert {work.action.argv for work in small.given} == {("work",)}
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_without_a_node_that_reads_it_the_job_is_reported_and_continues_later(lacking):
@@ -104,7 +104,7 @@ def test_without_a_node_that_reads_it_the_job_is_reported_and_continues_later(la
         assert sum(row.count for row in rows) == 18, "every slot has a row"
         assert [row.state for row in rows[before:]].count("succeeded") >= 4
 
-    story(tell, nodes=3)
+    run_on_small_cluster(tell, nodes=3)
 
 
 def test_a_single_node_continues_when_it_can_read_the_job(lacking):
@@ -117,7 +117,7 @@ def test_a_single_node_continues_when_it_can_read_the_job(lacking):
         await passes(20)
         assert await small.store.list_runs(RunFilter(states=("succeeded",)), 1)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job(lacking):
@@ -135,7 +135,7 @@ def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job(lacki
         [run] = await small.ended(job)
         assert (run.state, run.attempt) == ("succeeded", 2)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
@@ -150,7 +150,7 @@ def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
         found = await verify(small.services, LOCAL, VerifyRequest())
         assert (found.unexplained, found.explained > 1) == (0, True)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_quarantine_of_an_earlier_release_ends_at_the_start():
@@ -169,7 +169,7 @@ def test_a_quarantine_of_an_earlier_release_ends_at_the_start():
         [run] = await small.ended(job, seconds=8)
         assert run.state == "succeeded"
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, monkeypatch):
@@ -185,7 +185,9 @@ def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, mo
         assert len(small.calls) == 8
 
     monkeypatch.setattr("support.sim.cluster.Identity", with_host_label)
-    story(tell, roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",)))
+    run_on_small_cluster(
+        tell, roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",))
+    )
 
 
 def test_a_quarantine_ends_although_searches_for_it_have_failed(lacking):
@@ -205,4 +207,4 @@ def test_a_quarantine_ends_although_searches_for_it_have_failed(lacking):
         await passes(20)
         assert small.calls
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import Retry
 from everbell.engine import lost_claims
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 
 def go_back(small, run):
@@ -32,7 +32,7 @@ def test_a_run_whose_end_the_database_lost_is_recovered(state, is_drained):
         assert (again.state, again.attempt) == ("succeeded", 2)
         assert again.token > done.token
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_database_lost():
@@ -46,7 +46,7 @@ def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_databas
         await passes(30)
         assert (await small.store.get_run(run.key)).state == "succeeded"
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(monkeypatch):
@@ -63,4 +63,4 @@ def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(mo
         await passes(30)
         assert [run.attempt for run in await small.rows(job)] == [2, 1, 1, 1, 1]
 
-    story(tell)
+    run_on_small_cluster(tell)

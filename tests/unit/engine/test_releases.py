@@ -8,7 +8,7 @@ from everbell.domain.job import Misfire
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.engine_bench import passes
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, run_on_small_cluster
 
 HELD_S = 10
 
@@ -52,7 +52,7 @@ def test_each_release_decides_the_slots_that_its_own_hold_kept_back():
         assert outcomes(rows, since_us, HELD_S) == (HELD_S, 0)
         assert outcomes(rows, between_us, HELD_S) == (0, HELD_S)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_also_the_other_way_round_and_in_every_scope():
@@ -69,7 +69,7 @@ def test_also_the_other_way_round_and_in_every_scope():
             (HELD_S, 0),
         ]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_release_under_another_hold_leaves_the_choice_to_the_last_one():
@@ -84,7 +84,7 @@ def test_a_release_under_another_hold_leaves_the_choice_to_the_last_one():
         await holds.release(small.services, LOCAL, one.id, "each")
         assert outcomes(await decided(small, job), since_us, 2 * HELD_S) == (2 * HELD_S, 0)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_skip_also_covers_a_run_that_was_claimed_just_before_the_hold():
@@ -96,7 +96,7 @@ def test_skip_also_covers_a_run_that_was_claimed_just_before_the_hold():
         await passes(5)
         assert outcomes(await small.rows(job), since_us, HELD_S) == (0, HELD_S)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_of_holds_that_expire_during_an_outage_the_longest_decides_on_such_a_run():
@@ -112,7 +112,7 @@ def test_of_holds_that_expire_during_an_outage_the_longest_decides_on_such_a_run
         await passes(HELD_S)
         assert outcomes(await decided(small, job), since_us, 8) == (8, 0)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def warnings_of_release(small, hold, choice):
@@ -138,7 +138,7 @@ def test_a_manual_skip_names_the_slots_from_before_the_hold_and_records_them_as_
         assert "job `a` misses 3 runs" in warning
         assert missed_count(await decided(small, job), "held") == 3
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_each_says_how_many_slots_it_cannot_run_and_records_them_as_missed():
@@ -154,7 +154,7 @@ def test_each_says_how_many_slots_it_cannot_run_and_records_them_as_missed():
         assert missed_count(await small.rows(job), "queue_full") == 3
         assert len(small.calls) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("before_slot_s", [0, 3])
@@ -169,4 +169,4 @@ def test_the_first_slot_after_a_hold_waits_behind_the_catch_ups(before_slot_s):
 
         assert [row.state for row in await small.rows(job)] == ["succeeded"] * 4
 
-    story(tell)
+    run_on_small_cluster(tell)

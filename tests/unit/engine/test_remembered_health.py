@@ -24,7 +24,7 @@ from everbell.usecases.jobs import job_details, job_warnings, jobs
 from everbell.usecases.ledger.explain_run import why
 from support.contracts import making
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 DAY_US = 86_400 * US
 TURNS = ("failure", "missed", "recovered")
@@ -118,7 +118,7 @@ def test_retention_ends_no_failure_and_repeats_no_alert(state):
         await it.purge()
         assert not await small.store.recall([ATTENTION, spell_scope(it.job.id)])
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it():
@@ -134,7 +134,7 @@ def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it():
         await small.start(it.job)
         assert await it.check() == ["missed", "recovered"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_miss_that_release_1_0_reported_is_not_reported_again(monkeypatch):
@@ -150,7 +150,7 @@ def test_a_miss_that_release_1_0_reported_is_not_reported_again(monkeypatch):
         await small.store.change_job(missed, 1, it.job.created_us)
         assert (await it.check(), (await it.problem()).code) == ([], "missed")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_missed_slots_from_before_a_recovery_are_no_news():
@@ -163,7 +163,7 @@ def test_missed_slots_from_before_a_recovery_are_no_news():
         assert await it.check() == ["failure", "recovered"]
         assert "missed" in {run.state for run in await small.rows(job)}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_long_series_of_failures_keeps_its_beginning():
@@ -177,7 +177,7 @@ def test_a_long_series_of_failures_keeps_its_beginning():
         await it.purge()
         assert (await it.problem()).since_us == first_us
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_run_of_an_old_slot_counts_behind_many_newer_ones():
@@ -193,7 +193,7 @@ def test_a_run_of_an_old_slot_counts_behind_many_newer_ones():
         assert await it.check() == ["failure", "recovered"]
         assert await it.problem() is None
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("state", ["lost", "failed"])
@@ -213,7 +213,7 @@ def test_a_person_ends_a_failure(how, state):
         await it.ends(state)
         assert (await it.check(), (await it.problem()).failures) == (["failure"] * 2, 1)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_record_of_a_deleted_job_goes_too():
@@ -225,7 +225,7 @@ def test_the_record_of_a_deleted_job_goes_too():
         await health_alerts.keep_stopped_in_view(small.store, it.now())
         assert not await small.store.recall([ATTENTION, spell_scope(it.job.id)])
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_disabled_job_is_in_every_view_while_its_run_waits():
@@ -242,7 +242,7 @@ def test_a_disabled_job_is_in_every_view_while_its_run_waits():
         [warning] = await job_warnings.of_resolved(small.services, LOCAL, job)
         assert "`a` still is stalled" in warning
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_success_beside_hanging_runs_is_no_recovery():
@@ -262,7 +262,7 @@ def test_a_success_beside_hanging_runs_is_no_recovery():
         await passes(160)
         assert (await it.check(), await it.problem()) == (["missed", "recovered"], None)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_stall_that_changes_its_cause_is_not_reported_again():
@@ -278,7 +278,7 @@ def test_a_stall_that_changes_its_cause_is_not_reported_again():
         assert (await it.problem()).since_us > first.key.slot_us + 600 * US
         assert await it.check() == ["missed"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_cancelling_one_of_the_waiting_runs_repeats_no_alert():
@@ -293,7 +293,7 @@ def test_cancelling_one_of_the_waiting_runs_repeats_no_alert():
         await small.store.request_cancel(first.key, it.now())
         assert (await it.check(), (await it.problem()).is_stall) == (["missed"], True)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("park_after", [1, 2])
@@ -311,7 +311,7 @@ def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved(
         await jobs.resolve(small.services, LOCAL, it.job.id)
         assert await it.check() == [*told, "recovered"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(("then", "since_s"), [("once", 4000), ("skip", 7200)])
@@ -325,7 +325,7 @@ def test_a_hold_that_no_node_ends_hides_no_stall(then, since_s):
             found = await job_health.search(small.store, start_us + (since_s + after_s) * US)
             assert [it.since_us for it in found.problems] == wanted
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_slow_search_is_repeated_before_its_old_result_is_shown(monkeypatch):
@@ -345,7 +345,7 @@ def test_a_slow_search_is_repeated_before_its_old_result_is_shown(monkeypatch):
         assert (await job_health.attention(small.services, LOCAL)).total == 1
 
     monkeypatch.setattr(job_health, "search", slowly)
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_lateness_counts_from_the_release_of_a_hold():
@@ -357,7 +357,7 @@ def test_lateness_counts_from_the_release_of_a_hold():
         assert await it.check() == []
         assert [run.state for run in await small.rows(it.job)][:6] == ["succeeded"] * 6
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.system
@@ -370,4 +370,4 @@ def test_requested_runs_that_take_turns_are_late_once():
         await passes(680)
         assert await it.check() == ["late"]
 
-    story(tell)
+    run_on_small_cluster(tell)

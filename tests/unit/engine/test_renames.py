@@ -11,8 +11,8 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from support.engine_bench import passes
-from support.receivers import HEALTHY, SICK, call, play
-from support.small_cluster import DONE, story
+from support.receivers import HEALTHY, SICK, call, run_with_receivers
+from support.small_cluster import DONE, run_on_small_cluster
 
 
 def test_a_follower_that_is_renamed_during_a_run_still_follows_it():
@@ -26,7 +26,7 @@ def test_a_follower_that_is_renamed_during_a_run_still_follows_it():
         await passes(10)
         return [name for name, _ in small.begun]
 
-    assert story(tell) == ["extract", "ingest"]
+    assert run_on_small_cluster(tell) == ["extract", "ingest"]
 
 
 def test_an_alert_reports_the_failure_of_a_job_that_was_renamed_during_the_run():
@@ -40,7 +40,7 @@ def test_an_alert_reports_the_failure_of_a_job_that_was_renamed_during_the_run()
         await passes(5)
         assert len(world.arrived["alert"]) == 1
 
-    play(tell)
+    run_with_receivers(tell)
 
 
 def test_runs_get_the_new_name_of_their_project(monkeypatch):
@@ -52,4 +52,4 @@ def test_runs_get_the_new_name_of_their_project(monkeypatch):
         assert [work.project_name for work in small.given] == ["default", "new"]
 
     monkeypatch.setattr(CatalogCleanup, "period_s", 2)
-    story(tell)
+    run_on_small_cluster(tell)

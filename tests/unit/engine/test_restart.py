@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, story
+from support.small_cluster import BASE_US, DONE, run_on_small_cluster
 
 JOBS = 5
 
@@ -31,7 +31,7 @@ def test_jobs_continue_as_soon_as_the_node_is_back(killed_s, down_s):
             slots_us = [work.run.key.slot_us for work in small.given if work.job_name == job.name]
             assert slots_us == sorted(slots_us)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("sees_deaths", [False, True])
@@ -54,7 +54,7 @@ def test_what_a_dead_node_left_does_not_wait_until_the_clock_is_confirmed(sees_d
         assert all(row.finished_us > row.started_us for row in lost)
         assert lost
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("down_s", [27, 40, 100])
@@ -77,7 +77,7 @@ def test_a_slot_waits_for_a_run_that_died_with_the_last_node(down_s):
         states = [row.state for row in await small.rows(job) if row.state != "missed"]
         assert states == ["lost", "succeeded"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_slots_are_skipped_again_after_the_recovery():
@@ -93,7 +93,7 @@ def test_slots_are_skipped_again_after_the_recovery():
         assert (newest.state, newest.reason) == ("skipped", "overlap")
         assert newest.key.slot_us >= small.clock.now_us() - 2 * US
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_node_starts_although_its_first_heartbeat_times_out():
@@ -111,7 +111,7 @@ def test_a_node_starts_although_its_first_heartbeat_times_out():
         await small.cluster.loop.create_task(life.engine.start(), context=life.context)
         assert life.engine.may_claim()
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 def test_a_slow_first_heartbeat_costs_no_slot():
@@ -138,4 +138,4 @@ def test_a_slow_first_heartbeat_costs_no_slot():
         await passes(9)
         assert [row.state for row in await small.rows(job)] == ["succeeded"] * 2
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -11,8 +11,8 @@ from support.contracts.history import chunk
 from support.contracts.results import claimed_runs
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
-from support.sim import agent_story
-from support.small_cluster import story
+from support.sim.agent_site import with_agent
+from support.small_cluster import run_on_small_cluster
 
 
 def refuse_results(monkeypatch, is_refused, error):
@@ -36,7 +36,7 @@ def test_a_file_name_in_a_reason_skips_the_run_once():
         assert (run.state, run.reason, len(small.calls)) == ("skipped", "caf?\ufffd", 1)
         assert small.cluster.history.stopped == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("error", [UnstorableValue("no euro"), RequestTooLarge("too large")])
@@ -51,7 +51,7 @@ def test_a_refused_result_keeps_its_retries(monkeypatch, error):
         assert (run.state, run.attempt, run.code, run.error) == ("failed", 2, 4, REFUSED_TEXT)
         assert small.cluster.history.stopped == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_a_result_waits_with_its_text_if_the_text_is_not_the_cause(monkeypatch, 
         assert (run.error, run.attempt) == ("5 €", 1)
         assert small.cluster.history.stopped == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.fixture
@@ -88,12 +88,12 @@ def no_euro(monkeypatch):
 
 @pytest.mark.usefixtures("no_euro")
 @pytest.mark.parametrize(("error", "stored"), [("a\0b", "a\ufffdb"), ("5 €", REFUSED_TEXT)])
-@agent_story.story
+@with_agent
 async def test_the_result_of_an_agent_takes_the_same_path(agents, error, stored):
     agents.duration_s = 0
     agents.outcome = Outcome(state="failed", code=1, error=error)
     await agents.run_once()
-    run = await agents.after(10)
+    run = await agents.run_after(10)
     assert (run.state, run.error) == ("failed", stored)
 
 

@@ -21,7 +21,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, WORK, story
+from support.small_cluster import DONE, FAILED, WORK, run_on_small_cluster
 
 GIVEN = RunInput(data={"month": 1}, args=("-v",), env={"LEVEL": "9"})
 
@@ -46,7 +46,7 @@ def test_a_run_keeps_its_parameters_when_it_is_retried_or_taken_over():
         assert small.given[3].run.key == again.key
         assert (small.given[4].action, small.given[4].data) == (WORK, "of the job")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_follower_receives_the_run_that_it_follows():
@@ -63,7 +63,7 @@ def test_a_follower_receives_the_run_that_it_follows():
         retried = await runs.retry(small.services, LOCAL, row.id)
         assert retried.parent == run.id
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_chained_run_gets_the_end_of_the_output_and_the_whole_result_of_its_parent():
@@ -85,7 +85,7 @@ def test_a_chained_run_gets_the_end_of_the_output_and_the_whole_result_of_its_pa
         assert parent.result == {"sum": 3}
         assert await read_parent(small.store, "99-1") == Parent(id="99-1")
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_an_unavailable_database_delays_a_run_with_parameters_and_fails_nothing():
@@ -154,4 +154,4 @@ def test_parameters_are_bounded():
             await runs.trigger(small.services, job, given=RunInput(data=object()))
         assert await small.rows(job) == []
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -15,7 +15,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from support.engine_bench import passes
-from support.small_cluster import DONE, WORK, story
+from support.small_cluster import DONE, WORK, run_on_small_cluster
 
 CALL = HttpAction(url="http://x/")
 
@@ -56,7 +56,7 @@ def test_endless_commands_of_one_project_delay_no_other_project(flood):
         assert late_s(rows) < 0.1
         assert small.at_work == 9
 
-    story(tell, workers=10)
+    run_on_small_cluster(tell, workers=10)
 
 
 def test_slow_callbacks_delay_neither_commands_nor_other_callbacks():
@@ -78,7 +78,7 @@ def test_slow_callbacks_delay_neither_commands_nor_other_callbacks():
             assert {row.reason for row in rows} == {""}
             assert late_s(rows) < 0.1
 
-    story(tell, workers=2, callbacks=100)
+    run_on_small_cluster(tell, workers=2, callbacks=100)
 
 
 def test_what_finds_no_worker_says_so_and_starts_on_a_node_that_has_one():
@@ -103,7 +103,7 @@ def test_what_finds_no_worker_says_so_and_starts_on_a_node_that_has_one():
         await passes(0.5)
         assert (await small.store.get_run(waiting.key)).state == "succeeded"
 
-    story(tell, workers=3)
+    run_on_small_cluster(tell, workers=3)
 
 
 def test_a_limit_on_the_runs_of_a_project_is_enforced_and_explained():
@@ -119,7 +119,7 @@ def test_a_limit_on_the_runs_of_a_project_is_enforced_and_explained():
         assert "waiting for another run of the project to end" in explanation.verdict.text
         assert "a node runs at most 2 runs of one project at the same time" in explanation.facts
 
-    story(tell, project_runs=2)
+    run_on_small_cluster(tell, project_runs=2)
 
 
 def test_very_many_due_jobs_of_one_project_hold_up_no_other_project():
@@ -144,7 +144,7 @@ def test_very_many_due_jobs_of_one_project_hold_up_no_other_project():
         assert {row.state for row in rows} <= {"succeeded", "claimed"}
         assert late_s(rows) < 0.7  # one pass with this slow database; all jobs take 9 s
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reused(monkeypatch):
@@ -161,5 +161,5 @@ def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reu
         await passes(59)
 
     monkeypatch.setattr(InFlight, "begin", counted)
-    story(tell, callbacks=1000)
+    run_on_small_cluster(tell, callbacks=1000)
     assert list(starts.values()) == [8, 9, 10, 11, 12, 13, 14, 15, 16, 12]

@@ -22,7 +22,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.health.stalls import stall_of, stalls
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import CHECK, DONE, FAILED, story
+from support.small_cluster import CHECK, DONE, FAILED, run_on_small_cluster
 
 HOUR = 3600
 
@@ -75,7 +75,7 @@ def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again():
         await report_stalls(small.services)
         assert await reported(small, alert) == [("a", True)] * 2
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize(("usual_s", "wanted"), [(700, []), (5, ["a", "waits"])])
@@ -89,7 +89,7 @@ def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(usual
         await passes(700)
         return await stalled(small)
 
-    assert story(tell) == wanted
+    assert run_on_small_cluster(tell) == wanted
 
 
 def test_holds_releases_checks_and_external_jobs_cause_no_stall():
@@ -106,7 +106,7 @@ def test_holds_releases_checks_and_external_jobs_cause_no_stall():
         await report_stalls(small.services)
         assert await reported(small, alert) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_job_that_no_node_takes_is_reported_with_its_cause():
@@ -123,7 +123,7 @@ def test_a_job_that_no_node_takes_is_reported_with_its_cause():
         assert "off" in bound.cause
         assert "3 failed runs" in broken.cause
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_missed_slot_is_reported_once_and_a_manual_run_ends_its_stall():
@@ -140,7 +140,7 @@ def test_a_missed_slot_is_reported_once_and_a_manual_run_ends_its_stall():
         await passes(5)
         assert await stalled(small) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_message_about_a_stall_says_since_when_and_where_to_look():
@@ -173,7 +173,7 @@ def test_a_failure_is_reported_after_missed_runs_and_again_after_a_resolve():
         await passes(10)
         assert await told(small, alert) == ["missed", "failure", "failure", "recovered"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_what_an_older_node_ends_without_a_word_is_reported_and_listed():
@@ -200,7 +200,7 @@ def test_what_an_older_node_ends_without_a_word_is_reported_and_listed():
         assert await told(small, alert) == ["failure", "recovered"]
         assert not await small.store.recall([ATTENTION])
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.system
@@ -216,4 +216,4 @@ def test_the_message_about_a_job_that_is_always_replaced_says_so():
         message = await AlertReader(small.store, work).message(small.clock.now_us())
         assert ("Why", "its last 3 runs were replaced before they ended") in message.facts
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -9,7 +9,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.stopping import stop_runs
 from support.engine_bench import passes
 from support.sim.world import Faults, FaultyStore
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 
 class Nothing:
@@ -40,4 +40,4 @@ def test_a_stubborn_run_is_killed_within_a_second(is_elsewhere):
         assert small.clock.monotonic() - since_s < 1
         assert [run.state for run in await small.rows(job)] == ["cancelled"]
 
-    story(tell)
+    run_on_small_cluster(tell)

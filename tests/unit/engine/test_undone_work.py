@@ -24,7 +24,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.verify import VerifyRequest, verify
 from everbell.usecases.runs import runs, skipping
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 
 DAILY = "2 0 8 * * *"
 """The first slot is 2 seconds after the start."""
@@ -62,7 +62,7 @@ def test_a_moved_run_waits_for_its_time_and_for_the_needs_of_its_slot(to_s, star
         await passes(4)
         assert worked(small) == ["load", "report", "send"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("is_retried_first", [False, True])
@@ -81,7 +81,7 @@ def test_a_moved_run_that_gave_up_continues_only_after_a_repair(is_retried_first
         await passes(8)
         assert worked(small) == ["load", "load", "report", "send"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_moved_run_waits_while_its_job_is_disabled():
@@ -96,7 +96,7 @@ def test_a_moved_run_waits_while_its_job_is_disabled():
         await passes(5)
         assert worked(small) == ["a"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("count", [1, 25])
@@ -117,7 +117,7 @@ def test_a_slot_behind_runs_with_input_is_overdue_until_a_run_without_input(coun
         await passes(2)
         assert await problems(small, after_s=700) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_manual_run_without_input_does_the_work_of_the_slot_behind_it():
@@ -127,7 +127,7 @@ def test_a_manual_run_without_input_does_the_work_of_the_slot_behind_it():
         await passes(10)
         assert await problems(small, after_s=700) == []
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_wait_of_held_slots_counts_from_their_release():
@@ -143,7 +143,7 @@ def test_the_wait_of_held_slots_counts_from_their_release():
         await passes(600)
         assert await problems(small) == ["hanging"]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 @pytest.mark.parametrize("options", [{"limits": ("db",)}, {"overlap": "replace"}])
@@ -157,7 +157,7 @@ def test_a_delayed_follower_costs_no_slot_and_is_not_replaced(options):
         assert [row.state for row in rows if row.parent] == ["succeeded"]
         assert "skipped" not in {row.state for row in rows}
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_replace_cancels_only_the_oldest_of_several_allowed_runs():
@@ -167,7 +167,7 @@ def test_replace_cancels_only_the_oldest_of_several_allowed_runs():
         await passes(45)
         assert [row.state for row in await small.rows(job)] == ["cancelled", *["running"] * 3]
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs():
@@ -181,7 +181,7 @@ def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs():
             assert text in str((await why(small.services, job, None)).facts)
         assert text in str(await check_work(small.store, small.clock.now_us()))
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_backfill_does_not_repeat_a_run_that_had_nothing_to_do():
@@ -192,7 +192,7 @@ def test_backfill_does_not_repeat_a_run_that_had_nothing_to_do():
         request = BackfillRequest(from_us=BASE_US, to_us=small.clock.now_us())
         assert (await backfill(small.services, LOCAL, job, request)).slots == ()
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_backfill_of_a_job_on_each_machine_points_to_its_copies():
@@ -202,7 +202,7 @@ def test_backfill_of_a_job_on_each_machine_points_to_its_copies():
         with pytest.raises(ConflictError, match="runs on each machine"):
             await backfill(small.services, LOCAL, job, request)
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 async def job_after_forty_days(small):
@@ -231,7 +231,7 @@ def test_deleted_history_stays_unknown_after_the_setting_is_raised():
         newer = await small.job("newer", schedule=DAILY)
         assert len((await backfill(services, LOCAL, newer, request)).slots) == 1
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_verify_reports_an_empty_ledger():
@@ -240,4 +240,4 @@ def test_verify_reports_an_empty_ledger():
         await small.store.purge(small.clock.now_us(), 1000)
         assert (await verify(small.services, LOCAL, VerifyRequest())).unexplained == 1
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -13,7 +13,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US
@@ -66,7 +66,7 @@ def test_a_pipeline_continues_after_an_outage_that_is_longer_than_its_wait(how, 
         await outage(small, how, 60)
         assert [run.state for run in await small.ended(bill)] == ["succeeded"]
 
-    story(tell, nodes=nodes)
+    run_on_small_cluster(tell, nodes=nodes)
 
 
 @pytest.mark.parametrize("how", ["crash", "stop", "no database"])
@@ -77,7 +77,7 @@ def test_only_the_rest_of_the_wait_follows_an_outage(how):
         await outage(small, how, 200)
         assert 300 <= await waited_s(small, bill) < 320
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_the_time_in_which_a_node_only_finishes_its_runs_is_an_outage():
@@ -94,7 +94,7 @@ def test_the_time_in_which_a_node_only_finishes_its_runs_is_an_outage():
         assert 120 <= await waited_s(small, bill) < 125
         await finishing
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_restarting_one_of_two_nodes_does_not_extend_the_wait():
@@ -106,7 +106,7 @@ def test_restarting_one_of_two_nodes_does_not_extend_the_wait():
         small.boot(0)
         assert 100 <= await waited_s(small, bill) < 102
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def test_changing_the_wait_moves_its_end_for_runs_that_wait(schedule, waits, end
             await set_wait(small, bill, wait_s)
         assert end_s <= await waited_s(small, bill) < end_s + 2
 
-    story(tell, nodes=2)
+    run_on_small_cluster(tell, nodes=2)
 
 
 def test_a_retry_waits_from_its_own_start_when_the_wait_changes():
@@ -140,7 +140,7 @@ def test_a_retry_waits_from_its_own_start_when_the_wait_changes():
         _, retry = await small.ended(bill, 2)
         assert 50 * US <= retry.finished_us - gave_up.finished_us < 52 * US
 
-    story(tell)
+    run_on_small_cluster(tell)
 
 
 def test_a_wait_that_was_lengthened_during_an_outage_counts():
@@ -153,4 +153,4 @@ def test_a_wait_that_was_lengthened_during_an_outage_counts():
         small.boot()
         assert 150 <= await waited_s(small, bill) < 155
 
-    story(tell)
+    run_on_small_cluster(tell)

@@ -12,8 +12,8 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from support.engine_bench import BASE_US, passes, virtually
-from support.receivers import HEALTHY, SICK, call, play
-from support.small_cluster import DONE, story
+from support.receivers import HEALTHY, SICK, call, run_with_receivers
+from support.small_cluster import DONE, run_on_small_cluster
 
 
 def with_clock(small, off_s: float):
@@ -40,7 +40,7 @@ def test_a_node_with_a_wrong_clock_does_not_disturb_the_others(off_s):
         assert len([node for node in nodes if node.name == "n1"]) <= 3
         assert lives[1].engine.heartbeat.drained.startswith("clock: off by")
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 @pytest.mark.parametrize("wrong_since", ["its start", "a step"])
@@ -59,7 +59,7 @@ def test_a_node_that_is_behind_the_database_sets_no_job_back(wrong_since, monkey
         assert stored.created_us == job.created_us
         assert min(row.key.slot_us for row in await small.rows(job)) >= job.created_us
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 def test_a_hold_lasts_for_the_requested_time():
@@ -74,7 +74,7 @@ def test_a_hold_lasts_for_the_requested_time():
         await passes(10)
         assert await small.store.list_holds() == []
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 def test_nodes_of_one_machine_live_together_while_only_one_follows_its_clock():
@@ -93,7 +93,7 @@ def test_nodes_of_one_machine_live_together_while_only_one_follows_its_clock():
         assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
         assert [row.id for row in await small.rows(job) if row.attempt > 1] == []
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 @pytest.mark.parametrize("ntp", [False, True])
@@ -117,7 +117,7 @@ def test_nodes_that_start_after_a_step_forward_leave_running_nodes_alive(step_s,
         assert [it.state for it in await small.store.list_nodes()] == ["up"] * 3
         assert small.calls == [("j", "work", 1)]
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 @pytest.mark.parametrize("off_s", [-3600, -30, 30, 3600])
@@ -129,7 +129,7 @@ def test_a_node_joins_with_another_time_if_the_store_has_no_clock(off_s):
         await passes(30)
         assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 def test_nodes_start_at_the_same_moment_with_different_times():
@@ -141,7 +141,7 @@ def test_nodes_start_at_the_same_moment_with_different_times():
         await passes(30)
         assert [it.state for it in await small.store.list_nodes()] == ["up"] * 3
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 @pytest.mark.parametrize("joined_s", [0.03, 0.53, 0.73, 0.83, 0.93, 1.53])
@@ -162,7 +162,7 @@ def test_a_node_that_is_behind_gives_up_its_lease_before_it_is_declared_dead(joi
         await passes(5)
         assert [it.state for it in await small.store.list_nodes()] == ["dead", "up"]
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 def test_a_new_node_waits_for_nodes_with_a_longer_lease():
@@ -176,7 +176,7 @@ def test_a_new_node_waits_for_nodes_with_a_longer_lease():
         await passes(90)
         assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 def test_decisions_that_are_stored_after_the_clock_was_corrected_are_undone_too():
@@ -203,7 +203,7 @@ def test_decisions_that_are_stored_after_the_clock_was_corrected_are_undone_too(
         assert len(small.begun) >= before + 4
         assert (await small.store.get_job(job.id)).next_slot_us < BASE_US + 60 * US
 
-    story(tell, nodes=1)
+    run_on_small_cluster(tell, nodes=1)
 
 
 def test_a_step_back_ends_neither_quiet_hours_nor_the_wait_for_needed_jobs():
@@ -220,7 +220,7 @@ def test_a_step_back_ends_neither_quiet_hours_nor_the_wait_for_needed_jobs():
         assert [run.state for run in await world.ledger(job)] == ["queued"]
         assert not world.arrived["alert"]
 
-    play(tell)
+    run_with_receivers(tell)
 
 
 def test_a_clock_agrees_with_a_database_that_has_moved_to_its_machine():
@@ -243,4 +243,4 @@ def test_an_unconfirmed_clock_does_not_hide_that_the_node_is_drained():
         engine.clock.resume(certain_us=BASE_US - 3600 * US, newest_us=0)
         assert engine.notices().keys() == {"clock", "drained"}
 
-    story(tell)
+    run_on_small_cluster(tell)

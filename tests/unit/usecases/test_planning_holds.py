@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
 from support.contracts.making import node
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import story
+from support.small_cluster import run_on_small_cluster
 
 
 async def plan(small, start_s=10, end_s=20):
@@ -23,7 +23,7 @@ async def plan(small, start_s=10, end_s=20):
 @pytest.mark.parametrize(("start_s", "end_s"), [(0, 20), (10, 10), (10, 10**9)])
 def test_an_impossible_window_is_refused(start_s, end_s):
     with pytest.raises(ValidationError):
-        story(lambda small: plan(small, start_s, end_s), nodes=0)
+        run_on_small_cluster(lambda small: plan(small, start_s, end_s), nodes=0)
 
 
 def test_no_plan_is_stored_while_a_node_would_ignore_it():
@@ -32,7 +32,7 @@ def test_no_plan_is_stored_while_a_node_would_ignore_it():
         with pytest.raises(ConflictError, match="older version"):
             await plan(small)
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)
 
 
 def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():
@@ -46,4 +46,4 @@ def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():
         await holds.release(small.services, LOCAL, held.id, "each")
         assert await small.store.list_holds() == [added]
 
-    story(tell, nodes=0)
+    run_on_small_cluster(tell, nodes=0)

@@ -1,7 +1,6 @@
-"""A stage in virtual time for stories about agents."""
+"""A node and its agents in virtual time."""
 
 import asyncio
-import inspect
 from unittest.mock import Mock
 
 from everbell.config.schema import Settings
@@ -14,14 +13,16 @@ from everbell.usecases.alerts import alerts
 from everbell.usecases.context import Services
 from support.contracts.making import NOW, add_job, new_run
 from support.memory_store import MemoryStore
+from support.scenarios import as_test
 from support.sim.agents import AgentLife, Fleet
 from support.sim.cluster import SECRET, Cluster
 
 
-class Story:
+class AgentSite:
     """One node and the agent ``a0``, whose commands take ``duration_s``; ``a1`` can be started.
 
-    ``starts`` and ``kills`` have the numbers of attempts.
+    A command prints ``line`` each second, and ends with ``outcome``. ``starts`` and ``kills`` have
+    the numbers of the attempts whose commands were started and stopped.
     """
 
     def __init__(self, loop):
@@ -43,6 +44,14 @@ class Story:
     def start_agent(self, **fields):
         """Start a process of ``a0``. ``fields`` are those of its syncs."""
         self.agent = self.start_other(0, **fields)
+
+    def shut_down_agent(self):
+        """Begin a clean shutdown of ``a0``."""
+        self.cluster.loop.call_soon(self.agent.stop.set, context=self.agent.context)
+
+    async def runs_of(self, job):
+        """Return the stored runs of a job, newest first."""
+        return await self.store.list_runs(RunFilter(job_id=job.id), 99)
 
     def start_other(self, number=1, **fields):
         """Start a process of an agent, and return it."""
@@ -71,8 +80,8 @@ class Story:
         self.key = (await self.store.enqueue(new_run(self.job), NOW)).key
         await asyncio.sleep(1)
 
-    async def after(self, seconds):
-        """Return the run after a while."""
+    async def run_after(self, seconds):
+        """Let time pass, and return the stored run that ``run_once`` has started."""
         await asyncio.sleep(seconds)
         return await self.store.get_run(self.key)
 
@@ -85,39 +94,39 @@ class Story:
     async def messages(self):
         """Return the messages of the alert, the oldest first."""
         found = []
-        for run in reversed(await self.store.list_runs(RunFilter(job_id=self._alert.id), 99)):
+        for run in reversed(await self.runs_of(self._alert)):
             action = self._alert.definition.action
             work = Mock(run=run, work_id=run.id, project_name="p", action=action)
             found.append(await AlertReader(self.store, work).message(self.services.clock.now_us()))
-        return [it for it in found if it is not None]
+        return [message for message in found if message is not None]
 
     async def output(self):
         """Return the stored output of the first attempt."""
-        return b"".join(it.data for it in await self.store.read_output(self.key, 1, 0, 10**8))
+        chunks = await self.store.read_output(self.key, 1, 0, 10**8)
+        return b"".join(chunk.data for chunk in chunks)
 
 
-def story(test):
-    """Return a test that runs a coroutine with a new ``Story``, and its further parameters."""
+def _run_with_agent(scenario, _arguments):
+    loop = VirtualLoop(1)
 
-    def run(**parameters):
-        loop = VirtualLoop(1)
-
-        async def tell():
-            it = Story(loop)
-            await it.begin()
-            try:
-                await test(it, **parameters)
-            finally:
-                if it.watch is not None:
-                    it.watch.cancel()
-                it.fleet.end_all()
-                await it.cluster.reap()
-            assert it.cluster.history.stopped == []
-
+    async def run():
+        site = AgentSite(loop)
+        await site.begin()
         try:
-            loop.run_until_complete(tell())
+            await scenario(site)
         finally:
-            loop.close()
+            if site.watch is not None:
+                site.watch.cancel()
+            site.fleet.end_all()
+            await site.cluster.reap()
+        assert site.cluster.history.stopped == []
 
-    run.__signature__ = inspect.Signature([*inspect.signature(test).parameters.values()][1:])
-    return run
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.close()
+
+
+def with_agent(scenario):
+    """Decorate an async test that takes an ``AgentSite``. It fails if a process has given up."""
+    return as_test(scenario, _run_with_agent)
