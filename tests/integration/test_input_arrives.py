@@ -7,10 +7,9 @@ import subprocess
 import msgspec
 import pytest
 from aiohttp import web
-from msgspec.structs import replace
 
 from everbell import Everbell, context
-from everbell.domain.errors import ConflictError, ValidationError
+from everbell.domain.errors import ValidationError
 from everbell.domain.job import CommandAction, Definition
 from everbell.domain.jobs.kinds import KINDS
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
@@ -95,16 +94,6 @@ async def test_each_input_arrives_or_is_refused(server):
             assert MARK in out.read_text(), (name, field, run)
             arrived.add((name, field))
     assert {("line", "args"), ("python", "kwargs"), ("http", "data"), ("pipe", "env")} <= arrived
-
-
-async def test_a_line_gets_no_arguments_beside_a_node_that_would_drop_them(server):
-    app, actions, _ = server
-    draft, _ = to_draft({"name": "line", "action": actions["line"]})
-    [job] = await jobs.create(app.services, LOCAL, [draft])
-    older = replace(app.node.engine.heartbeat.last_sent, id="n2", name="older", format=4)
-    await app.services.store.heartbeat(replace(older, lease_until_us=older.lease_until_us + 10**8))
-    with pytest.raises(ConflictError, match="node older runs an older version"):
-        await runs.trigger(app.services, job, given=RunInput(args=("--dry-run",)))
 
 
 def delivered(words, arguments):

@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from everbell.domain.cluster.formats import Since, only_newer_serve
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import work_in_key
@@ -120,15 +119,6 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
             work = await read_work(store, run)
             return list(work.runs)
     return list(runs)
-
-
-async def may_list_slots(store: Store, now_us: int) -> bool:
-    """Return whether slots that never ran may be listed as failed work.
-
-    They may if all nodes leave such slots out of a bulk retry. A node of 1.3 would run them
-    without being asked to.
-    """
-    return only_newer_serve(await store.current_nodes(), now_us, Since.NEVER_RAN)
 
 
 async def _stored(store: Store, key: RunKey) -> Run | None:

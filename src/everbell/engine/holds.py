@@ -11,7 +11,6 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from everbell.core.runs import may_list_slots
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US
 from everbell.domain.records import Hold
@@ -75,9 +74,8 @@ class HoldEnds(Service):
         passed = [plan for plan in self._planned_holds.plans if end_us(plan) <= now_us]
         for plan in passed:
             entry = await audit_entry(self._store, plan, f"hold.end.{plan.then}", now_us)
-            lists_slots = await may_list_slots(self._store, now_us)
             with suppress(NotFoundError):  # it was started, ended or cancelled meanwhile
-                await self._store.audited(entry).end_planned_hold(plan.id, lists_slots=lists_slots)
+                await self._store.audited(entry).end_planned_hold(plan.id)
 
     async def _release_expired(self) -> float:
         """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
@@ -106,15 +104,9 @@ class HoldEnds(Service):
     async def _release(self, hold: Hold, now_us: int) -> None:
         entry = await audit_entry(self._store, hold, f"hold.end.{hold.then}", now_us)
         try:
-            # Whether skipped slots of one-time jobs are listed as failed work.
-            lists_slots = await may_list_slots(self._store, now_us)
             # The hold applies to slots up to its end; the misfire policy to later ones.
             await self._store.audited(entry).release(
-                hold.id,
-                hold.then,
-                hold.until_us or now_us,
-                lists_slots=lists_slots,
-                plan_at_us=self.clock.now_us(),
+                hold.id, hold.then, hold.until_us or now_us, plan_at_us=self.clock.now_us()
             )
         except NotFoundError:
             # Another node or a user has released it.

@@ -14,7 +14,6 @@ from collections import Counter
 from msgspec.structs import replace
 
 from everbell.core.batching import batching, together
-from everbell.core.runs import may_list_slots
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.run import UNFINISHED
@@ -89,9 +88,7 @@ async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> li
     return [replace(job, stranded=stranded[job.id]) for job in due]
 
 
-async def with_listed_marks(
-    store: Store, catalog: Catalog, decisions: list[Decision], now_us: int
-) -> list[Decision]:
+def with_listed_marks(catalog: Catalog, decisions: list[Decision]) -> list[Decision]:
     """Return decisions that list the slot of a one-time job as failed work, if it never ran."""
 
     def gives_up_work(decision: Decision) -> bool:
@@ -103,7 +100,7 @@ async def with_listed_marks(
     job_ids = {
         decision.job_id for decision in decisions if decision.marks and gives_up_work(decision)
     }
-    if not job_ids or not await may_list_slots(store, now_us):
+    if not job_ids:
         return decisions
     return [
         replace(decision, lists_marks=True) if decision.job_id in job_ids else decision

@@ -349,7 +349,7 @@ class RunLoop(Service):
 
         ``replacing_ids``: the jobs whose decision replaces their older runs, if it is stored.
         """
-        decisions = await with_listed_marks(self._store, self._catalog, decisions, self._begun_us)
+        decisions = with_listed_marks(self._catalog, decisions)
         try:
             answers = await self._store.decide(node_id, decisions, self.clock.now_us())
         except StoreUnknownOutcome:

@@ -37,9 +37,9 @@ class PlannedHoldStore(Protocol):
         """
         ...
 
-    async def end_planned_hold(self, plan_id: int, *, lists_slots: bool = False) -> Hold:
+    async def end_planned_hold(self, plan_id: int) -> Hold:
         """Replace a plan that has passed with its release, as if it had been a hold.
 
-        See ``release`` for ``lists_slots``. Raises NotFoundError.
+        Raises NotFoundError.
         """
         ...

@@ -252,7 +252,6 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
         choice: ReleaseChoice,
         now_us: int,
         *,
-        lists_slots: bool = False,
         is_manual: bool = False,
         plan_at_us: int | None = None,
     ) -> Hold:
@@ -260,7 +259,7 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
 
         ``plan_at_us``: if a plan of the same target includes this time, it becomes the next hold.
         ``is_manual``: a person releases it; see ``passed_slots.earlier_slots``.
-        ``lists_slots``: queued slots of one-time jobs that this skips are listed as failed work.
+        Queued slots of one-time jobs that this skips are listed as failed work.
         """
         ...
 

@@ -44,7 +44,7 @@ def _is_idle(dialect: Dialect, since_us: int | None) -> str:
 
 def _needs_no_attention(dialect: Dialect) -> str:
     """Return the condition that a job did its work, or that a person has dismissed its failure."""
-    # While a node of 1.3 is alive, such a slot isn't listed as failed work, so search the ledger.
+    # Earlier releases didn't always list such a slot as failed work, so search the ledger.
     slot_that_never_ran = f"""
         SELECT 1 FROM (
             SELECT {rows.KEY} FROM {dialect.ledger} r

@@ -88,7 +88,6 @@ async def release(
     choice: ReleaseChoice,
     now_us: int,
     *,
-    lists_slots: bool = False,
     is_manual: bool = False,
     plan_at_us: int | None = None,
 ) -> Hold:
@@ -101,7 +100,7 @@ async def release(
     await _count_holds(sql, hold)
     if plan_at_us is not None:
         await _continue_with_plan(sql, hold, plan_at_us)
-    await insert_release(sql, hold, choice, now_us, lists_slots=lists_slots, is_manual=is_manual)
+    await insert_release(sql, hold, choice, now_us, is_manual=is_manual)
     return hold
 
 
@@ -119,7 +118,7 @@ async def _continue_with_plan(sql: Sql, released: Hold, at_us: int) -> None:
 
 
 async def insert_release(
-    sql: Sql, hold: Hold, choice: ReleaseChoice, now_us: int, *, lists_slots: bool, is_manual: bool
+    sql: Sql, hold: Hold, choice: ReleaseChoice, now_us: int, *, is_manual: bool
 ) -> None:
     """Store the release of a hold that is gone, and apply its choice to queued slots."""
     await sql.execute(
@@ -134,19 +133,17 @@ async def insert_release(
         earlier_slots(hold, choice, is_manual=is_manual),
     )
     if choice == "skip":
-        await _skip_queued_slots(sql, hold, now_us, lists_slots=lists_slots)
+        await _skip_queued_slots(sql, hold, now_us)
 
 
-async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int, *, lists_slots: bool) -> None:
-    """Skip the queued slots of a hold. ``lists_slots``: those of one-time jobs are failed work."""
+async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int) -> None:
+    """Skip the queued slots of a hold. Those of one-time jobs become failed work."""
     values = (hold.id, hold.created_us, now_us)
-    one_time_slots = []
-    if lists_slots:
-        query = (
-            f"SELECT {rows.KEY} FROM runs WHERE {_CAME_DUE_IN_HOLD}"
-            f" AND (SELECT {is_one_time(sql.dialect)} FROM jobs WHERE jobs.id = runs.job_id)"
-        )
-        one_time_slots = await sql.rows(query, *values)
+    query = (
+        f"SELECT {rows.KEY} FROM runs WHERE {_CAME_DUE_IN_HOLD}"
+        f" AND (SELECT {is_one_time(sql.dialect)} FROM jobs WHERE jobs.id = runs.job_id)"
+    )
+    one_time_slots = await sql.rows(query, *values)
     skip = "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = $3"
     await sql.execute(f"{skip} WHERE {_CAME_DUE_IN_HOLD}", *values)
     if one_time_slots:

@@ -69,14 +69,12 @@ async def start_planned_hold(sql: Sql, plan_id: int) -> Hold:
     return plan
 
 
-async def end_planned_hold(sql: Sql, plan_id: int, *, lists_slots: bool = False) -> Hold:
+async def end_planned_hold(sql: Sql, plan_id: int) -> Hold:
     """See PlannedHoldStore.end_planned_hold."""
     plan = await _locked_plan(sql, plan_id)
     assert plan.until_us is not None
     await sql.execute(_DELETE, plan_id)
-    await insert_release(
-        sql, plan, plan.then, plan.until_us, lists_slots=lists_slots, is_manual=False
-    )
+    await insert_release(sql, plan, plan.then, plan.until_us, is_manual=False)
     return plan
 
 

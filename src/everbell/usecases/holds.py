@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from everbell.core.runs import may_list_slots
 from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
@@ -179,13 +178,10 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     require_release(actor, hold)
     project_id = await project_of(services, hold)
     store = audited_store(services, actor, f"hold.release.{choice}", hold, project_id=project_id)
-    lists_slots = await may_list_slots(services.store, services.clock.now_us())
     # Before the release, because nodes decide the slots at once.
     warnings = await release_warnings(services, hold, choice, project_id)
     now_us = services.clock.now_us()
-    released = await store.release(
-        hold_id, choice, now_us, lists_slots=lists_slots, is_manual=True, plan_at_us=now_us
-    )
+    released = await store.release(hold_id, choice, now_us, is_manual=True, plan_at_us=now_us)
     for warning in warnings:
         services.warn(warning)
     services.hints.changed(Change(jobs=(released.target_id,) if released.scope == "job" else ()))

@@ -148,15 +148,14 @@ class WorkContract:
         await store.dismiss_failed([slot], NOW)
         assert await is_finished(store, job)
 
-    @pytest.mark.parametrize("lists", [True, False])
-    async def test_a_release_lists_the_queued_slots_of_one_time_jobs(self, store, lists):
+    async def test_a_release_lists_the_queued_slots_of_one_time_jobs(self, store):
         once, often = await add_job(store, "once", schedule=ONCE), await add_job(store, "often")
         for job in (once, often):
             await store.decide("n1", [only_slot(job, mark(NOW, "queued"))], NOW)
         held = await store.add_hold(replace(hold(), created_us=NOW - SEC))
-        await store.release(held.id, "skip", NOW + SEC, lists_slots=lists)
+        await store.release(held.id, "skip", NOW + SEC)
         found = [work.key.job_id for work in await store.list_failed(ALL, 9)]
-        assert found == ([once.id] if lists else [])
+        assert found == [once.id]
 
     async def test_only_a_plain_manual_run_after_a_slot_makes_it_good(self, store):
         job = await passed_over(store, "held")

@@ -407,7 +407,6 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPl
         choice: Literal["skip", "once", "each"],
         now_us: int,
         *,
-        lists_slots: bool = False,
         is_manual: bool = False,
         plan_at_us: int | None = None,
     ) -> Hold:
@@ -420,7 +419,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPl
         release = Release(from_us=hold.created_us, until_us=now_us, choice=choice, earlier=earlier)
         if plan_at_us is not None:
             self._continue_with_plan(hold, plan_at_us)
-        self._add_release(hold, release, lists_slots=lists_slots)
+        self._add_release(hold, release)
         return hold
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:

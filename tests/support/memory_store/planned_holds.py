@@ -53,12 +53,12 @@ class MemoryPlannedHolds:
         return plan
 
     @noted
-    async def end_planned_hold(self, plan_id: int, *, lists_slots: bool = False) -> Hold:
+    async def end_planned_hold(self, plan_id: int) -> Hold:
         """See PlannedHoldStore."""
         plan = self._plan_to_change(plan_id)
         del self._data.planned_holds[plan_id]
         release = Release(plan.created_us, plan.until_us, plan.then, earlier="policy")
-        self._add_release(plan, release, lists_slots=lists_slots)
+        self._add_release(plan, release)
         return plan
 
     def _plan_to_change(self, plan_id: int) -> Hold:
@@ -73,12 +73,12 @@ class MemoryPlannedHolds:
             if plan.created_us <= at_us < plan.until_us:
                 data.holds[plan.id] = data.planned_holds.pop(plan.id)
 
-    def _add_release(self, hold: Hold, release: Release, *, lists_slots: bool) -> None:
+    def _add_release(self, hold: Hold, release: Release) -> None:
         data = self._data
         data.releases.append((hold, release))
         data.own_changes += 1
         for key in data.skip_held(hold, release.until_us) if release.choice == "skip" else ():
-            if lists_slots and data.jobs[key.job_id].definition.is_one_time:
+            if data.jobs[key.job_id].definition.is_one_time:
                 list_failure(data, key, "yes", renews=False)
 
 

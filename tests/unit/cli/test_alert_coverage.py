@@ -4,9 +4,6 @@ import json
 
 import pytest
 
-from everbell.domain.cluster.formats import new_parts
-from everbell.domain.job import Definition, NotifyAction
-
 TO = ("--to", "https://example.com/ops")
 
 
@@ -63,11 +60,6 @@ def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(s
     shop("doctor")
     assert "no alert reports" not in shop.out
     assert "own mail system" not in shop.out
-
-
-def test_nodes_of_1_3_cannot_read_an_exclusion():
-    alert = Definition(name="ops", action=NotifyAction(to=("a@example.com",), tags=("a", "!b")))
-    assert list(new_parts(alert, 4)) == ["the exclusion `!b`"]
 
 
 def test_an_alert_names_other_projects_that_have_none(shop):

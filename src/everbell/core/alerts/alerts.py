@@ -131,8 +131,7 @@ async def _confirm_in_summary(
     If the period is closed, or about to be, this checks whether the event is in the summary.
     """
     # The summary is due ``MARGIN_US`` after the period's end at the earliest. Only half of that
-    # counts as safely in time, because the clock of the node that sends it may be ahead, and a node
-    # of 1.4 doesn't announce that it closes a period.
+    # counts as safely in time, because the clock of the node that sends it may be ahead.
     is_in_time = clock.now_us() < period.end_us + MARGIN_US // 2
     if not is_in_time:
         until_due_us = max(period.end_us + MARGIN_US - clock.now_us(), 0)

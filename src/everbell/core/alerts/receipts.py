@@ -8,7 +8,7 @@ key              | meaning
 ``NAME refused`` | it can't receive the message, so later messages don't wait for it
 ``NAME N``       | it has received the incidents of the message from number N on
 
-Nodes of 1.4 use the name ``ALL_MAIL`` for all mail addresses together.
+Release 1.4 stored one receipt named ``ALL_MAIL`` for all mail addresses together.
 
 All functions raise StoreError.
 """
@@ -23,8 +23,9 @@ from everbell.domain.remembered import Topic
 from everbell.ports.store import DefinitionStore
 
 ALL_MAIL = "mail"
-_FOR_OLDER_NODES = b"1"
-"""The value of a receipt that only nodes of 1.4 need. They read no values, and write empty ones."""
+_REDUNDANT = b"1"
+"""The value of the ``ALL_MAIL`` receipt that release 1.5 stores beside those of each address. It is
+ignored, because it would also cover a recipient that is added afterwards."""
 
 
 class Receipts(Record, frozen=True):
@@ -56,7 +57,7 @@ async def read_receipts(store: DefinitionStore, scopes: Collection[Topic]) -> di
     """Return the receipts of messages, by their ``sent_scope``."""
     keys: dict[Topic, set[str]] = {scope: set() for scope in scopes}
     for scope, key, value in await store.recall(scopes):
-        if value != _FOR_OLDER_NODES:
+        if value != _REDUNDANT:
             keys[Topic(scope)].add(key)
     return {scope: Receipts(frozenset(keys[scope])) for scope in keys}
 
@@ -69,14 +70,6 @@ async def note_received(store: DefinitionStore, scope: Topic, name: str, now_us:
 async def note_refused(store: DefinitionStore, scope: Topic, name: str, now_us: int) -> None:
     """Remember that another attempt wouldn't bring a message to an address."""
     await store.remember(scope, _refusal(name), b"", now_us)
-
-
-async def note_all_mail_received(store: DefinitionStore, scope: Topic, now_us: int) -> None:
-    """Let nodes of 1.4 send later mail, which waits for this receipt.
-
-    Newer nodes ignore it, because it would also cover a recipient that is added afterwards.
-    """
-    await store.remember(scope, ALL_MAIL, _FOR_OLDER_NODES, now_us)
 
 
 def _refusal(name: str) -> str:

@@ -44,7 +44,7 @@ async def store_record(
     store: Store, job_id: int, old: bytes | None, record: HealthRecord | None
 ) -> bool:
     """Store or delete a job's record; return False if another process has changed it first."""
-    new = None if record is None else _encoded(record)
+    new = None if record is None else msgspec.msgpack.encode(record)
     if new == old:
         return True
     if old is None:
@@ -77,12 +77,3 @@ async def note_end(store: Store, *keys: RunKey) -> None:
 async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
     """Note that a person has ended a job's failures, and accepted its missed runs."""
     await keep_in_view(store, job_id, lambda record: replace(record, resolved_us=now_us, gone_us=0))
-
-
-def _encoded(record: HealthRecord) -> bytes:
-    """Return a record without the newer fields of its runs, which nodes of 1.3 can't read."""
-    fields = msgspec.to_builtins(record)
-    for run in fields.get("runs", ()):
-        for name in ("cpu_ms", "memory_bytes", "waited_for", "interruptions"):
-            run.pop(name, None)
-    return msgspec.msgpack.encode(fields)

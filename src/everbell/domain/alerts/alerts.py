@@ -158,7 +158,7 @@ def summary_due_us(action: NotifyAction, timezone: str, period: Period) -> int:
 def is_collecting(summary: Run, alert: Job, now_us: int) -> bool:
     """Return whether a message is a summary that waits for the time that the settings give now.
 
-    Such a summary must keep its time: nodes of 1.4 add events to its period until then.
+    Such a summary isn't sent early, because its period still collects events.
     """
     if summary.key.trigger_id != REST or summary.attempt > 1 or summary.due_us <= now_us:
         return False

@@ -30,14 +30,10 @@ _KNOW_BOTH_OUTPUTS = ("bash", "rbash", "zsh", "rzsh")
 
 
 class Delivery(NamedTuple):
-    """The command with the arguments, and those of them that its line doesn't read.
-
-    ``is_rewritten``: the line got ``"$@"``, which releases before 1.4 don't do.
-    """
+    """The command with the arguments, and those of them that its line doesn't read."""
 
     argv: tuple[str, ...]
     unread: tuple[str, ...] = ()
-    is_rewritten: bool = False
 
 
 @dataclass(slots=True)
@@ -111,7 +107,7 @@ def _passing_on(
     word = argv[call.line_at].removesuffix(call.line) + line
     name = () if call.parameter_count else (call.shell,)
     rewritten = (*argv[: call.line_at], word, *argv[call.line_at + 1 :], *name, *arguments)
-    return Delivery(rewritten, is_rewritten=True)
+    return Delivery(rewritten)
 
 
 def _reads(call: ShellCall, line: ShellLine, last_position: int) -> _Reads:

@@ -23,11 +23,10 @@ ANY_PROJECT = 0
 LINE_RANGE = 65_536
 """A lane's number is stored in two columns, as ``lane_hash * LINE_RANGE + line``.
 
-Release 1.3 only knows ``line``, which different destinations may share. If it changes a job, the
-number changes too, so the job's runs never stay in the lane of its earlier destination.
+Different destinations may share a ``line``. Rows that release 1.3 stored have the hash 0.
 """
 _LINES = 16_384
-"""How many lines release 1.3 has for each kind of run."""
+"""How many lines each kind of run has. Stored lane numbers depend on it."""
 _HASH_BYTES = 5
 """With the line, that gives 54 bits, so even a million lanes of one project don't collide."""
 _ORIGIN = re.compile(r"[^/]*(?://[^/?#]*)?")
@@ -50,7 +49,7 @@ class Lane(NamedTuple):
 
     @property
     def line(self) -> int:
-        """The part of its number that release 1.3 knows."""
+        """The low part of its number; see ``LINE_RANGE``."""
         return self.number % LINE_RANGE
 
     @property

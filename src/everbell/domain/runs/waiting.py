@@ -15,7 +15,6 @@ class _Cause(NamedTuple):
     text: str
     setting: str = ""
     reason: str = "worker"
-    obstacle: str = ""
 
 
 class Wait(Enum):
@@ -23,8 +22,7 @@ class Wait(Enum):
 
     ``code`` is stored and shown to programs, so never rename a member.
     ``text`` continues "waiting for". ``setting`` raises the limit; "" = there is none.
-    ``reason``: the less exact code in the ``reason`` of a run, which programs and 1.3 read.
-    ``obstacle``: the name that 1.3 reads in its table ``blocked_lines``; "" = it has none.
+    ``reason``: the less exact code in the ``reason`` of a run, which programs read.
     """
 
     # The limits of a node, which ``Admission`` checks.
@@ -33,18 +31,12 @@ class Wait(Enum):
     PROJECT_RUNS = _Cause(
         "another run of the project to end", "engine.max_project_runs", reason="project_limit"
     )
-    THREADS = _Cause("a free thread", "python.threads", obstacle="threads")
-    CONNECTIONS = _Cause("a free connection", "callbacks.max_connections", obstacle="connections")
-    RESERVE = _Cause(
-        "a connection that isn't reserved for others",
-        "callbacks.max_connections",
-        obstacle="connections",
-    )
-    RATE = _Cause("the rate limit of its destination", "callbacks.rate", obstacle="rate")
+    THREADS = _Cause("a free thread", "python.threads")
+    CONNECTIONS = _Cause("a free connection", "callbacks.max_connections")
+    RESERVE = _Cause("a connection that isn't reserved for others", "callbacks.max_connections")
+    RATE = _Cause("the rate limit of its destination", "callbacks.rate")
     BREAKER = _Cause(
-        "its destination, which is paused after failures",
-        "callbacks.breaker_failures",
-        obstacle="breaker",
+        "its destination, which is paused after failures", "callbacks.breaker_failures"
     )
     ALERT_PLACES = _Cause("the messages of other alerts to be sent")
     # Why a node doesn't claim a run.
@@ -73,7 +65,6 @@ class Wait(Enum):
         self.text = self.value.text
         self.setting = self.value.setting
         self.reason = self.value.reason
-        self.obstacle = self.value.obstacle
 
     @property
     def text_with_setting(self) -> str:

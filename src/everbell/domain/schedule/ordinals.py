@@ -1,9 +1,8 @@
 """Says what an ordinal without a noun means in ``the first and last weekday of the month``.
 
 People mean the first weekday. Until version 1.4, Everbell read the first day. The past versions of
-a job must keep the slots that they had, and nodes of 1.4 must agree with newer ones. So a stored
-text keeps the earlier meaning, and a job is stored with the noun written out:
-``the first weekday and last weekday of the month``.
+a job must keep the slots that they had. So a stored text keeps the earlier meaning, and a job is
+stored with the noun written out: ``the first weekday and last weekday of the month``.
 """
 
 from __future__ import annotations

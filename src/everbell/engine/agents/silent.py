@@ -150,7 +150,7 @@ class SilentAgents:
             del self._unreported[key]
 
     async def _report(self, key: RunKey, job: Job) -> None:
-        # As `late`, because nodes of 1.3 can't read a new kind of event.
+        # A repeat has no kind of event of its own, so alerts on `late` report it.
         at_us = self._clock.now_us()
         event = AlertEvent(
             on="late", run=key.id, job_id=job.id, job=job.name, at_us=at_us, failures=0

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from everbell.config.schema import Notifications
 from everbell.core.alerts.receipts import (
     Receipts,
-    note_all_mail_received,
     note_received,
     note_refused,
     read_receipts,
@@ -264,9 +263,6 @@ class NotifyExecutor:
             delivered = await self._deliver(sending, group)
             await self._note(sending.work.run, scope, delivered)
             outcomes |= delivered
-        if _has_all_mail_arrived(outcomes):
-            with contextlib.suppress(StoreError):
-                await note_all_mail_received(self._store, scope, self._clock.now_us())
         return _outcome_of_all([outcomes[address] for address in addresses])
 
     async def _receipt_scope(self, run: Run) -> Topic:
@@ -451,7 +447,7 @@ def _is_passed_over(earlier: Run, current: Run) -> bool:
     """Return whether a message hasn't started, though it was due before the retry of ``current``.
 
     Then ``current`` holds the alert's only place, whatever ``active_limit`` says: the limit is
-    stored with the alert, and a node of 1.4 stores 1 for an alert with several mail addresses.
+    stored with the alert, and release 1.4 stored 1 for an alert with several mail addresses.
     """
     return current.attempt > 1 and earlier.attempt == 1 and earlier.due_us < current.due_us
 
@@ -482,15 +478,6 @@ def _mail_error(place: str, error: OSError) -> str:
         hint = "check notifications.smtp.encryption and port, then restart the node"
         return f"{place}: {str(error).rstrip('.')}; {hint}"
     return f"{place}: {str(error) or type(error).__name__}"
-
-
-def _has_all_mail_arrived(outcomes: Mapping[Address, Outcome]) -> bool:
-    """Return whether a message has mail addresses, and all of them have received it."""
-    # An unusable address may be a secret that holds a mail address.
-    mail_outcomes = [
-        outcomes[address] for address in outcomes if address.is_mail or address.refusal
-    ]
-    return bool(mail_outcomes) and all(outcome.state == "succeeded" for outcome in mail_outcomes)
 
 
 def _outcome_of_all(outcomes: Sequence[Outcome]) -> Outcome:

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.runs import may_list_slots
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job, compile_schedule
@@ -87,8 +86,7 @@ async def _hold_everything(services: Services) -> None:
     now_us = services.clock.now_us()
     earlier = next((hold for hold in await store.list_holds() if hold.scope == "all"), None)
     if earlier is not None and earlier.until_us is not None and earlier.until_us <= now_us:
-        lists_slots = await may_list_slots(store, now_us)
-        await store.release(earlier.id, earlier.then, earlier.until_us, lists_slots=lists_slots)
+        await store.release(earlier.id, earlier.then, earlier.until_us)
         earlier = None
     reason = RESTORE_REASON
     since_us = None

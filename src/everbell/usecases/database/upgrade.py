@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from everbell.compat.earlier.jobs import DONE_KEY, JOBS_KEY, with_directory
 from everbell.core.lookup import all_jobs
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import LimitError, NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job
@@ -75,8 +74,6 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
     """
     if await store.meta(PHRASES_KEY):
         return
-    # An older node can still store such a phrase, so the next start must check again.
-    has_older_nodes = older_nodes(await store.list_nodes(), clock.now_us(), Since.CLEAR_PHRASES)
     has_failed = False
     async for job in all_jobs(store, JobFilter()):
         try:
@@ -86,7 +83,7 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
         except (LimitError, ScheduleError) as error:
             log.warning("can't correct the schedule of job `%s`: %s", job.name, error.message)
             has_failed = True  # the next start tries again
-    if not has_older_nodes and not has_failed:
+    if not has_failed:
         await store.meta(PHRASES_KEY, "1")
 
 

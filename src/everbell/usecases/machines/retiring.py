@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from everbell.core.runs import may_list_slots
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.jobs.edits import reschedules
 from everbell.domain.ledger.decision import Decision, Release, SlotDecision
@@ -118,7 +117,7 @@ async def _give_up_slot(services: Services, copy: Job) -> bool:
         cursor_us=slot_us,
         next_slot_us=None,
         marks=(SlotDecision(slot_us=slot_us, state="missed", reason="misfire"),),
-        lists_marks=await may_list_slots(store, now_us),
+        lists_marks=True,
     )
     [decided] = await store.decide(NO_NODE, [decision], now_us)
     return decided.outcome == "done"

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
-from everbell.core.runs import link_earlier_runs, may_list_slots, work_key
+from everbell.core.runs import link_earlier_runs, work_key
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
@@ -28,7 +28,6 @@ from everbell.domain.runs.work import (
     FailedWork,
     Obstacle,
     listing_of,
-    never_ran,
     obstacles,
 )
 from everbell.ports.observer import Change
@@ -287,12 +286,6 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     }
     candidates = [run for run in page if listings[run.key] != "no"]
     added = 0
-    if any(map(never_ran, candidates)) and not await may_list_slots(store, services.clock.now_us()):
-        candidates = [run for run in candidates if not never_ran(run)]
-        services.warn(
-            "one-time jobs that never ran are left out while a node of an older version is"
-            " running; scan again after the upgrade"
-        )
     await link_earlier_runs(store, [run.key for run in candidates])
     for audited, runs in _by_project(services, actor, "scan", candidates):
         added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])

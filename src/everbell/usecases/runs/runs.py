@@ -11,7 +11,6 @@ import msgspec
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.runs import Work, read_work, read_works, work_key
 from everbell.domain.alerts.alerts import is_alert
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.ledger.why import state_text
@@ -23,7 +22,6 @@ from everbell.domain.run_input import (
     RunInput,
     data_problems,
     decode_input,
-    delivery_of,
     encode_input,
     input_warnings,
 )
@@ -34,7 +32,6 @@ from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.ports.work import WorkFilter
 from everbell.usecases.audit import audited_store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
 from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
@@ -69,7 +66,7 @@ async def trigger(
         problems += tuple(data_problems(job.definition, given))
     if problems:
         raise ValidationError("the run can't be started", problems=problems)
-    await _check_arguments(services, actor, job, given)
+    _warn_of_unread_input(services, job, given)
     key = key or _new_key(services, job)
     due_us = key.slot_us
     if is_alert(job) and given == NO_INPUT:
@@ -86,12 +83,7 @@ async def trigger(
     return await _queue(services, job, new, audited_store(services, actor, "run.start"))
 
 
-async def _check_arguments(services: Services, actor: Actor, job: Job, run_input: RunInput) -> None:
-    """Warn of an unread argument. Raises ConflictError if an older node would drop all of them."""
-    if delivery_of(job.definition, run_input).is_rewritten:
-        await require_format(
-            services, actor, "arguments for a shell line", Since.APPENDED_ARGUMENTS
-        )
+def _warn_of_unread_input(services: Services, job: Job, run_input: RunInput) -> None:
     for warning in input_warnings(job.definition, run_input):
         services.warn(warning)
 
@@ -179,7 +171,7 @@ async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunK
     work = await work_key(services.store, run)
     new = await new_retry(services, job, run, key, work)
     new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
-    await _check_arguments(services, actor, job, decode_input(new.input))
+    _warn_of_unread_input(services, job, decode_input(new.input))
     return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
 
 

@@ -27,7 +27,8 @@ def printed(argv):
 )
 def test_one_program_gets_the_arguments_after_its_own(argv):
     delivery = deliver(argv, ARGUMENTS)
-    assert (delivery.is_rewritten, delivery.unread) == (True, ())
+    assert delivery.argv != (*argv, *ARGUMENTS)
+    assert delivery.unread == ()
     assert printed(delivery.argv).endswith("<first one><--second>")
 
 
@@ -65,14 +66,14 @@ def test_the_line_keeps_its_name():
 def test_other_lines_stay_as_they_are_and_unread_arguments_are_named(words):
     argv = ("sh", "-c", *words)
     delivery = deliver(argv, ARGUMENTS)
-    assert (delivery.argv, delivery.is_rewritten) == ((*argv, *ARGUMENTS), False)
+    assert delivery.argv == (*argv, *ARGUMENTS)
     output = printed(delivery.argv)
     assert delivery.unread == tuple(word for word in ARGUMENTS if word not in output)
 
 
 def test_a_command_without_a_shell_or_without_arguments_is_not_rewritten():
-    assert deliver(("echo", "a"), ARGUMENTS) == (("echo", "a", *ARGUMENTS), (), False)
-    assert deliver(("sh", "-c", "run"), ()) == (("sh", "-c", "run"), (), False)
+    assert deliver(("echo", "a"), ARGUMENTS) == (("echo", "a", *ARGUMENTS), ())
+    assert deliver(("sh", "-c", "run"), ()) == (("sh", "-c", "run"), ())
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from everbell.compat.crontab.export import command_of
-from everbell.domain.cluster.formats import Since
 from everbell.domain.jobs.shell_arguments import deliver
 from everbell.domain.shell.lines import read_line, shell_syntax
 from support import releases
@@ -114,9 +113,9 @@ def delivery(argv):
         return argv, arguments, False
 json.dump([delivery(argv) for argv in commands], sys.stdout)
 """
-DELIVERING_RELEASES = [
-    release for release in releases.RELEASES if release.format >= Since.APPENDED_ARGUMENTS
-]
+FORMAT_OF_1_4 = 5
+"""Earlier releases append no arguments to a shell line."""
+DELIVERING_RELEASES = [release for release in releases.RELEASES if release.format >= FORMAT_OF_1_4]
 
 
 @pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
@@ -154,7 +153,8 @@ def test_any_text_is_read_as_shells_read_it_or_we_are_unsure(shells):
         shell = chance.choice(shells.paths)
         line = read_line(text)
         delivery = deliver((shell, "-c", text), ARGUMENTS)
-        if delivery.is_rewritten:
+        is_rewritten = delivery.argv[2] != text
+        if is_rewritten:
             before = shells.calls((shell, "-c", text))
             after = shells.calls(delivery.argv)
             # A redirection may fail. Where `&>` is no end, more words follow the arguments.
