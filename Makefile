@@ -17,8 +17,8 @@ FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
 EFFORT ?= 20
-# What it runs: all tests with random input, and the stores' contract, also on three rqlite nodes.
-DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|@given' tests) \
+# What it runs: all files with random input or deep cases, and the stores' contract.
+DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|IS_DEEP|mark\.deep|deep_except|@given' tests) \
 	$(wildcard tests/sim/test_*.py) tests/contract/stores/test_contract.py)
 # How many tests that use the CPU run at once (in `make test` and `test-deep`: 4). 0: one test at a time.
 WORKERS ?= logical

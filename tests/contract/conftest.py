@@ -9,17 +9,18 @@ import pytest
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
-from support.effort import EFFORT
 from support.memory_store import MemoryStore
 from support.postgres_server import PostgresServer
 from support.rqlite_cluster import RqliteCluster, statistics_script
 
 # The whole suite on three nodes takes a minute of CPU time, so only `make test-deep` runs that.
 # It also runs all tests with statistics; `test_rqlite_statistics` has a few for every run.
-RQLITE = ["rqlite", *(["rqlite_three", "rqlite_analyzed"] if EFFORT > 1 else [])]
+DEEP_RQLITE = [pytest.mark.requires("rqlite"), pytest.mark.deep]
 SERVERS = [
     pytest.param("postgres", marks=pytest.mark.requires("postgres")),
-    *(pytest.param(name, marks=pytest.mark.requires("rqlite")) for name in RQLITE),
+    pytest.param("rqlite", marks=pytest.mark.requires("rqlite")),
+    pytest.param("rqlite_three", marks=DEEP_RQLITE),
+    pytest.param("rqlite_analyzed", marks=DEEP_RQLITE),
 ]
 FILE = pytest.param("sqlite", marks=pytest.mark.slow)
 

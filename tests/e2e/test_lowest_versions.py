@@ -17,7 +17,6 @@ from threading import Thread
 
 import pytest
 
-from support.effort import EFFORT
 from support.free_ports import free_port
 from support.nodes import STEADY_NODE, until
 from support.offline.loopback_only import python_path
@@ -235,10 +234,11 @@ def test_the_private_parts_of_dependencies_have_their_effect(tmp_path):
     run_tests(PYTHON, OF_DEPENDENCIES, tmp_path)
 
 
-if EFFORT > 1:
+@pytest.mark.deep
+def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
+    run_tests(PYTHON, OF_HOSTS, tmp_path)
 
-    def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
-        run_tests(PYTHON, OF_HOSTS, tmp_path)
 
-    def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
-        run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)
+@pytest.mark.deep
+def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
+    run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)

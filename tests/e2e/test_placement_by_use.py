@@ -6,11 +6,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from support.effort import EFFORT
 from support.nodes import NodeProcess, until
 
-pytestmark = pytest.mark.timeout(600)
-__test__ = EFFORT > 1  # it takes over two minutes
+pytestmark = [pytest.mark.timeout(600), pytest.mark.deep]  # it takes over two minutes
 CODE = {
     "compute": "while time.process_time() < .3: pass",
     "large": "data = b'x' * (100 << 20)",

@@ -8,14 +8,12 @@ import pytest
 
 from support import program
 from support.booted_machine import PROGRAM, booted
-from support.effort import EFFORT
 from support.free_ports import free_port
 from support.nodes import until
 from support.pages import ROOT, blocks
 from support.rqlite_cluster import PROGRAM as RQLITED
 
-pytestmark = pytest.mark.timeout(900)
-__test__ = EFFORT > 1  # each test boots a container twice
+pytestmark = [pytest.mark.timeout(900), pytest.mark.deep]  # each test boots a container twice
 COPY, SYSTEMD, SYSVINIT = (
     block.text.replace("# ", "")
     for block in blocks(ROOT / "docs/how-to/service-from-a-directory.md", "console")

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from support import program
-from support.effort import EFFORT
+from support.effort import deep_except
 from support.nodes import until
 from support.redis_server import RedisServer
 from support.rqlite_cluster import RqliteCluster
@@ -85,6 +85,6 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", list(FAULTS) if EFFORT > 1 else ["silent-redis"])
+@pytest.mark.parametrize("fault", deep_except(["silent-redis"], among=FAULTS))
 def test_jobs_continue_and_commands_answer(new_node, fault):
     FAULTS[fault](new_node)

@@ -21,7 +21,7 @@ import pytest
 from everbell.config.secrets import load_secrets
 from support import real_cron, untidy_machine
 from support.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, Machine, booted
-from support.effort import EFFORT
+from support.effort import EFFORT, IS_DEEP
 from support.nodes import NodeProcess, until
 from support.releases import RELEASES, checkout
 from support.restarts import Gate, output_of
@@ -91,7 +91,7 @@ def test_the_service_starts_restarts_and_stops(machine: Machine, node: NodeProce
 
     restart_after("kill -KILL {supervisor}")
 
-    for _ in range(EFFORT > 1):  # the run is repeated only when the dead node's lease has ended
+    if IS_DEEP:  # the run is repeated only when the dead node's lease has ended
         words = ["sh", "-c", "echo $$ $PPID; exec sleep 300"]
         action = {"kind": "command", "argv": words, "cwd": "/", "user": "daemon"}
         node.make("/jobs", {"name": "orphan", "action": action})

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from support.effort import EFFORT
+from support.effort import IS_DEEP, deep_except
 from support.nodes import NodeProcess, until
 from support.releases import PREVIOUS, ReleasedNode
 from support.rqlite_cluster import RqliteCluster
@@ -24,8 +24,6 @@ from support.rqlite_cluster import RqliteCluster
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
 DATABASES = ("sqlite", "postgres", "rqlite")
-SLOW_STEP_DATABASES = DATABASES if EFFORT > 1 else ("sqlite",)
-"""The databases for the pause and for the previous release, which each take seconds."""
 UNFINISHED = "&state=queued,claimed,running"
 MAX_CRASHES = 1
 MAX_CONNECTIONS = 12
@@ -315,7 +313,7 @@ def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, 
 
     # Runs wait for the rate limit, and no request is in flight.
     kill_while_runs_wait(backlog, cluster.kill_lease_s)
-    if database in SLOW_STEP_DATABASES:
+    if database == "sqlite" or IS_DEEP:  # the pause takes seconds
         pause_while_runs_wait(backlog)
     cluster.start(worker, rate=50, lease_s=cluster.kill_lease_s)
     wait_until_all_runs_end(observer)
@@ -481,7 +479,7 @@ def check_a_kill_of_the_old_node_repeats_no_at_most_once_run(mixed: MixedCluster
 
 
 @pytest.mark.parametrize("is_migrated", [False], ids=["empty"])
-@pytest.mark.parametrize("database", SLOW_STEP_DATABASES)
+@pytest.mark.parametrize("database", deep_except(["sqlite"], among=DATABASES))
 def test_a_node_of_the_previous_release_shares_waiting_runs_with_a_new_one(cluster, tmp_path):
     mixed = MixedCluster(cluster, ReleasedNode(PREVIOUS, tmp_path / "cluster", cluster.url))
     check_both_nodes_share_a_backlog(mixed)

@@ -37,7 +37,6 @@ SERVERS = {
     "hypercorn-asgi": f"{HYPERCORN} web:web",
     "flask-reloader": "flask --app flask_web:web run --debug --port {port}",
 }
-IS_DEEP = EFFORT > 1
 CASES = [(name, database) for name in SERVERS for database in ("sqlite", "postgres")]
 NEXT_VERSION = """
 
@@ -69,7 +68,7 @@ def live(url):
     return {pid for (pid,) in rows(url, "SELECT pid FROM nodes WHERE state <> 'left'")}
 
 
-@pytest.mark.parametrize(("name", "database"), CASES if IS_DEEP else [CASES[0], CASES[3]])
+@pytest.mark.parametrize(("name", "database"), deep_except([CASES[0], CASES[3]], among=CASES))
 def test_jobs_run_from_the_first_request_to_a_clean_shutdown(name, database, home, request):
     url = f"sqlite:///{home}/shop.db"
     if database == "postgres":
@@ -111,26 +110,28 @@ def _check_next_version(server, home, *, keeps_code):
         assert len(ticks) == len(set(ticks))
 
 
-if IS_DEEP:
 
-    def test_uwsgi_without_threads_names_the_line_that_fixes_it(home):
-        with WebServer(UWSGI.replace("{workers}", "1"), home, "sqlite:///shop.db") as server:
-            until(lambda: "spawned uWSGI worker" in server.log(), 30, "the start")
-            is_disabled = "threads support is disabled" in server.log()  # before uWSGI 2.0.27
-            assert ("add `enable-threads = true`" in server.log()) == is_disabled
+@pytest.mark.deep
+def test_uwsgi_without_threads_names_the_line_that_fixes_it(home):
+    with WebServer(UWSGI.replace("{workers}", "1"), home, "sqlite:///shop.db") as server:
+        until(lambda: "spawned uWSGI worker" in server.log(), 30, "the start")
+        is_disabled = "threads support is disabled" in server.log()  # before uWSGI 2.0.27
+        assert ("add `enable-threads = true`" in server.log()) == is_disabled
 
-    def test_a_master_can_wait_for_a_run_during_its_import(home):
-        with (home / "flask_web.py").open("a") as file:
-            file.write("print(restock.run_now_sync(count=7).result_sync(60), flush=True)")
-        url = f"sqlite:///{home}/shop.db"
-        with WebServer(SERVERS["gunicorn-preload"].replace("{workers}", "1"), home, url) as server:
-            assert "1 x bell" in server.request("/restock/bell")
-            assert "7 x bell" in server.log()
-            assert server.process.pid not in live(url)
+@pytest.mark.deep
+def test_a_master_can_wait_for_a_run_during_its_import(home):
+    with (home / "flask_web.py").open("a") as file:
+        file.write("print(restock.run_now_sync(count=7).result_sync(60), flush=True)")
+    url = f"sqlite:///{home}/shop.db"
+    with WebServer(SERVERS["gunicorn-preload"].replace("{workers}", "1"), home, url) as server:
+        assert "1 x bell" in server.request("/restock/bell")
+        assert "7 x bell" in server.log()
+        assert server.process.pid not in live(url)
 
-    @pytest.mark.parametrize("method", ["fork", "spawn"])
-    def test_a_pool_leaves_the_node_to_its_parent(home, method):
-        (home / "pool.py").write_text(f"""
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.deep
+def test_a_pool_leaves_the_node_to_its_parent(home, method):
+    (home / "pool.py").write_text(f"""
 import multiprocessing
 from flask_web import restock
 

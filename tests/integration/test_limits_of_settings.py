@@ -25,7 +25,6 @@ from everbell.usecases.context import Services
 from everbell.usecases.runs import runs
 from support.asgi import AsgiClient
 from support.contracts.making import new_job, project
-from support.effort import EFFORT
 
 NUMERIC = {name: field for name, field in all_fields().items() if field.base in {int, float}}
 HUGE = 10**30
@@ -58,14 +57,18 @@ MAY_START_NOTHING = {
 """With these values, a node rightly starts no run. It must still stay up."""
 
 
-def case(place: str, side: str, values: dict[str, float], name: str) -> Any:
+def case(
+    place: str, side: str, values: dict[str, float], name: str, *, is_deep: bool = False
+) -> Any:
     starts_runs = MAY_START_NOTHING[side].isdisjoint(values)
     marks = [pytest.mark.requires("postgres", "redis-server")] if place == "servers" else []
+    if is_deep:
+        marks.append(pytest.mark.deep)
     return pytest.param(place, values, starts_runs, id=f"{place}-{side}-{name}", marks=marks)
 
 
 def cases() -> Iterator[Any]:
-    """Yield all settings at once for each limit, and with more effort each one alone."""
+    """Yield all settings at once for each limit, and each one alone as a deep case."""
     for side, values in LIMITS.items():
         idle = MAY_START_NOTHING[side]
         working = {name: value for name, value in values.items() if name not in idle}
@@ -73,10 +76,10 @@ def cases() -> Iterator[Any]:
             yield case(place, side, working, "working")
             if idle:
                 yield case(place, side, values, "all")
-        for name, value in values.items() if EFFORT > 1 else ():
-            yield case("file", side, {name: value}, name)
+        for name, value in values.items():
+            yield case("file", side, {name: value}, name, is_deep=True)
             if name.startswith(("database.", "redis.", "node.")):
-                yield case("servers", side, {name: value}, name)
+                yield case("servers", side, {name: value}, name, is_deep=True)
 
 
 def with_valid_lease(values: dict[str, float]) -> dict[str, float]:

@@ -5,7 +5,8 @@ gets that marker if it has a requirement, or if it is in one of `SYSTEM_FOLDERS`
 ``basic``. Other tests have it if they take more than about two seconds of CPU time, or if they
 check more as root.
 
-A test whose requirement isn't met is skipped. In CI, it fails instead.
+A test whose requirement isn't met is skipped. In CI, it fails instead. Tests with the marker
+``deep`` belong to neither suite: they are deselected, except in `make test-deep`.
 """
 
 import os
@@ -13,6 +14,7 @@ import os
 import pytest
 
 from support import requirements
+from support.effort import IS_DEEP
 
 SYSTEM_FOLDERS = ("tests/e2e/", "tests/proof/", "tests/sim/")
 """Together, their tests take too long for `make test`."""
@@ -41,6 +43,13 @@ def pytest_itemcollected(item: pytest.Function) -> None:
     is_long = item.nodeid.startswith(SYSTEM_FOLDERS) and not item.get_closest_marker("basic")
     if is_long or requirements_of(item):
         item.add_marker("system")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if IS_DEEP:
+        return
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("deep")])
+    items[:] = [item for item in items if not item.get_closest_marker("deep")]
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -150,14 +150,15 @@ ALWAYS_LONG = {"shared_limit", "hold"}
 
 def on_each_database(names: list[str], usual_on_rqlite: Iterable[str] = ALWAYS_LONG) -> Any:
     """Parametrize ``store`` and ``name``. rqlite runs SQLite's code, so it usually gets fewer."""
-    on_rqlite = names if EFFORT > 1 else sorted(usual_on_rqlite)
     cases = [("sqlite-inline", name) for name in names]
     cases += [
         pytest.param("postgres", name, marks=pytest.mark.requires("postgres")) for name in names
     ]
-    cases += [
-        pytest.param("rqlite", name, marks=pytest.mark.requires("rqlite")) for name in on_rqlite
-    ]
+    for name in names:
+        marks = [pytest.mark.requires("rqlite")]
+        if name not in usual_on_rqlite:
+            marks.append(pytest.mark.deep)
+        cases.append(pytest.param("rqlite", name, marks=marks))
     return pytest.mark.parametrize(("store", "name"), cases, indirect=["store"])
 
 

@@ -8,12 +8,12 @@ import time
 import pytest
 
 from support import program
-from support.effort import EFFORT
+from support.effort import deep_except
 from support.nodes import FAST_NODE, until
 from support.postgres_server import programs
 from support.releases import RELEASES, ReleasedNode
 
-DATABASES = ["sqlite", "postgres", *["rqlite"] * (EFFORT > 1)]
+DATABASES = ["sqlite", "postgres", "rqlite"]
 
 
 def backup_command(url):
@@ -29,7 +29,7 @@ def create(node, name):
     return node.make("/api/v1/jobs", {"name": name, "start_by_url": True, "action": action})
 
 
-@pytest.mark.parametrize("database", DATABASES if EFFORT > 1 else ["postgres"])
+@pytest.mark.parametrize("database", deep_except(["postgres"], among=DATABASES))
 def test_no_answer_of_any_release_stays_plain(url, tmp_path, request):
     old = ReleasedNode(RELEASES[4], tmp_path / "node", url)
     node = old.sibling()
@@ -70,7 +70,7 @@ def test_no_answer_of_any_release_stays_plain(url, tmp_path, request):
     assert node.call("GET", "/jobs")[1]["data"] == []
 
 
-@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("database", deep_except(["sqlite", "postgres"], among=DATABASES))
 def test_the_job_that_made_a_backup_doesnt_run_again(url, database, new_node):
     node = new_node(config=FAST_NODE + f'[database]\nurl = "{url}"\n' * bool(url))
     node.start()

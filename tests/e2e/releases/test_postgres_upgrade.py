@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import pytest
 
-from support.effort import EFFORT
 from support.nodes import until
 from support.postgres_server import programs
 from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
@@ -79,7 +78,7 @@ def go_back(old, version, url, dump):
     old.start()
 
 
-@pytest.mark.parametrize("version", ["1.5", "1.4", "1.2"] if EFFORT > 1 else ["1.5", "1.4"])
+@pytest.mark.parametrize("version", ["1.5", "1.4", pytest.param("1.2", marks=pytest.mark.deep)])
 def test_an_administrators_upgrade_and_the_way_back(
     version, postgres_server, receiver, tmp_path, monkeypatch
 ):

@@ -13,10 +13,10 @@ pytestmark = pytest.mark.slow
 
 BLOCKED_S = 60 if EFFORT > 1 else 9
 """Longer than a lease, and the time in which other nodes notice its end."""
-POSTGRES = pytest.param("postgres", marks=pytest.mark.requires("postgres"))
+POSTGRES = pytest.param("postgres", marks=[pytest.mark.requires("postgres"), pytest.mark.deep])
 
 
-@pytest.fixture(params=["sqlite", POSTGRES] if EFFORT > 1 else ["sqlite"])
+@pytest.fixture(params=["sqlite", POSTGRES])
 def start(program, request):
     """Return a function that starts a node, whose job `report` blocks at its first attempt."""
     apps, may_end, attempts, database = [], threading.Event(), [], {}
