@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.effort import EFFORT
+from support.effort import IS_DEEP, deep_except
 from support.nodes import until
 from support.web_servers import WebServer, rows
 
@@ -110,13 +110,13 @@ def _check_next_version(server, home, *, keeps_code):
         assert len(ticks) == len(set(ticks))
 
 
-
 @pytest.mark.deep
 def test_uwsgi_without_threads_names_the_line_that_fixes_it(home):
     with WebServer(UWSGI.replace("{workers}", "1"), home, "sqlite:///shop.db") as server:
         until(lambda: "spawned uWSGI worker" in server.log(), 30, "the start")
         is_disabled = "threads support is disabled" in server.log()  # before uWSGI 2.0.27
         assert ("add `enable-threads = true`" in server.log()) == is_disabled
+
 
 @pytest.mark.deep
 def test_a_master_can_wait_for_a_run_during_its_import(home):
@@ -127,6 +127,7 @@ def test_a_master_can_wait_for_a_run_during_its_import(home):
         assert "1 x bell" in server.request("/restock/bell")
         assert "7 x bell" in server.log()
         assert server.process.pid not in live(url)
+
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 @pytest.mark.deep
@@ -142,9 +143,7 @@ if __name__ == "__main__":
     with multiprocessing.get_context("{method}").Pool(1) as pool:
         print(pool.map(order, ["bell"]))
 """)
-        ended = subprocess.run(
-            [sys.executable, "pool.py"], cwd=home, capture_output=True, text=True
-        )
-        assert ended.stdout == "['1 x bell']\n", ended.stderr
-        assert ("start_background(force=True)" in ended.stderr) == (method == "spawn")
-        assert rows(f"sqlite:///{home}/everbell.db", "SELECT state FROM nodes") == [("left",)]
+    ended = subprocess.run([sys.executable, "pool.py"], cwd=home, capture_output=True, text=True)
+    assert ended.stdout == "['1 x bell']\n", ended.stderr
+    assert ("start_background(force=True)" in ended.stderr) == (method == "spawn")
+    assert rows(f"sqlite:///{home}/everbell.db", "SELECT state FROM nodes") == [("left",)]
