@@ -18,6 +18,7 @@ from everbell.domain.errors import EverbellError
 from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
 from everbell.domain.job import US, Job
 from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
+from everbell.domain.times import DAY_US, MINUTE_US
 from everbell.ports.store import PAGE_BYTES, JobFilter, RunFilter
 from everbell.serving import ENDLESS
 from everbell.serving.events import event
@@ -49,7 +50,6 @@ from everbell.usecases.projects import projects
 from everbell.usecases.rights.credentials import check_still_valid
 from everbell.usecases.schedule import next_runs, outlook
 
-DAY_US = 86_400 * US
 MAX_STEPS = 500
 DEFAULT_STEPS = 100
 MAX_ROWS = 50
@@ -242,7 +242,7 @@ async def get_slots(call: Call) -> Response:
     coming = await outlook.outlook(services, call.actor, (from_us, to_us), step_us, _no_pause)
     slots = sum(coming.slots.values(), Counter[int]())
     steps = tuple(CountOut(at=iso(step * step_us), count=slots[step]) for step in sorted(slots))
-    peak = coming.peak(from_us - outlook.MINUTE_US)
+    peak = coming.peak(from_us - MINUTE_US)
     busiest = None
     if peak is not None:
         minute_us, count = peak

@@ -19,8 +19,9 @@ from msgspec.structs import replace
 
 from everbell.domain.agents.agents import is_online
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, places
-from everbell.domain.job import US, Record
+from everbell.domain.job import Record
 from everbell.domain.records import Node
+from everbell.domain.times import DAY_US
 from everbell.engine.assigner import REPORT_S, Assigner
 from everbell.engine.loads import Loads
 from everbell.engine.service import Service
@@ -32,7 +33,7 @@ CONFLICT_S = 0.1
 """Pause after another node stored an assignment first."""
 ESTIMATES_S = 7200.0
 """How often a node checks which inherited estimates it still needs. That may read all jobs."""
-LONGEST_PERIOD_US = 32 * 86_400 * US
+LONGEST_PERIOD_US = 32 * DAY_US
 """An inherited estimate is kept only for jobs that are due within this time, about a month. The
 estimate may be that of deleted jobs, so it doesn't wait for rarer ones."""
 PLANNED_MAX = 10_000

@@ -14,10 +14,10 @@ from everbell.core.ledger import note_deletion
 from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.runs import link_earlier_runs
 from everbell.domain.cluster.formats import Since
-from everbell.domain.job import US
 from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.records import name_scope
 from everbell.domain.run import RunKey
+from everbell.domain.times import DAY_US
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.service import Service
 from everbell.ports.audit import PURGE_MAX
@@ -27,7 +27,6 @@ BATCH_PAUSE_S = 0.1
 """Pause before the next batch, if there is one."""
 WRONG_CLOCK_S = 5.0
 """Pause while the clock is wrong."""
-DAY_US = 86_400 * US
 
 
 class Retention(Service):

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from functools import partial
 
 from everbell.config.schema import Settings
-from everbell.domain.projects.project_use import DAY_S, ProjectUse
+from everbell.domain.fields import DAY_S
+from everbell.domain.projects.project_use import ProjectUse
 
 MAX_CHUNK = 64 * 1024
 """Largest chunk in bytes."""

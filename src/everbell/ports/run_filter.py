@@ -7,8 +7,6 @@ from msgspec.structs import replace
 from everbell.domain.job import Record
 from everbell.domain.run import UNFINISHED, State, Trigger
 
-MINUTE_US = 60_000_000
-
 
 class RunFilter(Record, frozen=True):
     """Empty tuples and None don't filter, except ``project_ids``: an empty tuple matches nothing.

@@ -17,7 +17,7 @@ from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import Attempt, Run, RunKey, State, unknown_run
 from everbell.domain.runs.run_rules import UNMARKED_US
-from everbell.ports.run_filter import MINUTE_US
+from everbell.domain.times import MINUTE_US
 from everbell.ports.store import RunFilter
 from everbell.stores import conditions, places, rows
 from everbell.stores.sql import Parameters, Sql

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, digest
 from everbell.domain.errors import NotFoundError, StoreError
-from everbell.domain.job import US, Rights
+from everbell.domain.job import Rights
 from everbell.domain.remembered import FOREVER_US, Topic, topic
 from everbell.domain.secrets.secrets import hash_secret
+from everbell.domain.times import DAY_US
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
 
@@ -81,7 +82,7 @@ async def list_all(
 
 def kept_until_us(services: Services) -> int:
     """Return until when the audit log keeps an entry that is added now."""
-    lasts_us = int(services.settings.api.audit_days * 86_400 * US)
+    lasts_us = int(services.settings.api.audit_days * DAY_US)
     return min(services.clock.now_us() + lasts_us, FOREVER_US)
 
 

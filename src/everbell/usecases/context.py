@@ -11,9 +11,10 @@ from typing import NamedTuple
 from everbell.config.schema import Settings
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
+from everbell.domain.fields import DAY_S
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import Action, Definition, Job, Record, Rights
-from everbell.domain.projects.project_use import DAY_S, ProjectUse
+from everbell.domain.projects.project_use import ProjectUse
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights.rights import has_scope, own_rights, rights_of
 from everbell.domain.run import Run

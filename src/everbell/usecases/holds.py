@@ -13,11 +13,11 @@ from everbell.domain.errors import (
     StoreError,
     ValidationError,
 )
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.records import Hold, ReleaseChoice, hold_targets
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import retries
-from everbell.domain.times import time_text
+from everbell.domain.times import DAY_US, time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.audit import audited_store, keep_name
@@ -26,7 +26,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.release_warnings import release_warnings
 from everbell.usecases.projects import projects
 
-LATEST_US = 3_660 * 86_400 * US
+LATEST_US = 3_660 * DAY_US
 CLAIMS_MAX = 10_000
 """Maximum claimed runs, and queued runs, that are searched for pending retries."""
 HoldScope = Literal["all", "project", "job"]

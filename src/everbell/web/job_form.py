@@ -17,7 +17,7 @@ from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.domain.rights.masking import unmasked
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
-from everbell.domain.times import duration_text, parse_duration
+from everbell.domain.times import MINUTE_US, duration_text, parse_duration
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, patched, to_draft
 from everbell.shapes.merge_patch import Body
@@ -28,7 +28,6 @@ from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.runs import runs
 from everbell.usecases.schedule import outlook, preview
-from everbell.usecases.schedule.outlook import MINUTE_US
 from everbell.web import edits, job_fields, settings_words, times_of_day
 from everbell.web.lists import project_field
 from everbell.web.render import page, part

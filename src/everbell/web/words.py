@@ -14,7 +14,7 @@ from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import US, Job
 from everbell.domain.machines.machines import AT_BOOT
-from everbell.domain.times import time_text
+from everbell.domain.times import DAY_US, time_text
 from everbell.usecases.ledger.timeline import schedule_of
 
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
@@ -78,7 +78,7 @@ class Times:
     def day(self, at_us: int) -> str:
         """Return ``Thu 25 Mar``, with the year if it is far from now."""
         local = self.local(at_us)
-        is_far = abs(at_us - self.now_us) > 300 * 86_400 * US
+        is_far = abs(at_us - self.now_us) > 300 * DAY_US
         return f"{local:%a} {local.day} {local:%b}" + (f" {local.year}" if is_far else "")
 
     def when(self, at_us: int) -> str:

@@ -19,8 +19,9 @@ from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.secrets.answers import RequestAnswer
+from everbell.domain.times import DAY_US
 from everbell.engine import retention
-from everbell.engine.retention import DAY_US, Retention
+from everbell.engine.retention import Retention
 from everbell.ports.store import Store
 from everbell.stores import expiry
 from everbell.stores.dialect import SQLITE

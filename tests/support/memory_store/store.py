@@ -17,9 +17,9 @@ from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import has_place, is_between_attempts, may_plan, waits
+from everbell.domain.times import MINUTE_US
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.cluster import NO_END_US
-from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import OutputChunk, RunFilter
 from everbell.stores.rows import last_slot_us
 from support.memory_store.bulk import MemoryBulk

@@ -1,7 +1,8 @@
 """What is forgotten, and when."""
 
 from everbell.domain.audit import AuditEntry
-from everbell.engine.retention import DAY_US, Retention
+from everbell.domain.times import DAY_US
+from everbell.engine.retention import Retention
 from support.contracts.making import NOW, project
 from support.memory_store import MemoryStore
 

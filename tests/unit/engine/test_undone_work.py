@@ -13,7 +13,8 @@ from everbell.domain.errors import ConflictError, ValidationError
 from everbell.domain.job import US, Needs, Then
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
-from everbell.engine.retention import DAY_US, Retention
+from everbell.domain.times import DAY_US
+from everbell.engine.retention import Retention
 from everbell.usecases import holds
 from everbell.usecases.alerts.alerts import report_stalls
 from everbell.usecases.context import LOCAL

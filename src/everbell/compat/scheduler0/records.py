@@ -17,14 +17,12 @@ from everbell.compat.scheduler0.requests import (
     shown,
 )
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
-from everbell.domain.job import US
 from everbell.domain.run import UNFINISHED, Run, State
-from everbell.domain.times import iso, parse_time
+from everbell.domain.times import MINUTE_US, iso, parse_time
 from everbell.ports.store import RunFilter
 
 MAX_RUNS = 10_000
 """Maximum runs that a list of executions, and its total, can contain."""
-_MINUTE_US = 60 * US
 _STATES: dict[str, tuple[State, ...]] = {
     "scheduled": UNFINISHED,
     "success": ("succeeded",),
@@ -176,13 +174,13 @@ async def get_analytics(request: ClientRequest) -> Record:
     date = request.query.get("startDate", "")
     clock = request.query.get("startTime") or "00:00"
     start_us = _time("startDate", f"{date}T{clock}Z") or 0
-    start_us -= start_us % _MINUTE_US
-    end_us = start_us + 60 * _MINUTE_US
+    start_us -= start_us % MINUTE_US
+    end_us = start_us + 60 * MINUTE_US
     minutes: dict[int, list[Run]] = {
-        minute_us: [] for minute_us in range(start_us, end_us, _MINUTE_US)
+        minute_us: [] for minute_us in range(start_us, end_us, MINUTE_US)
     }
     for run in await _runs(request, from_us=start_us, to_us=end_us - 1):
-        minute_us = run.key.slot_us - run.key.slot_us % _MINUTE_US
+        minute_us = run.key.slot_us - run.key.slot_us % MINUTE_US
         minutes[minute_us].append(run)
     points = [
         {"date": iso(minute_us)[:10], "time": iso(minute_us)[11:19], **_counts(runs)}

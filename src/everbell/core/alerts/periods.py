@@ -24,7 +24,6 @@ from __future__ import annotations
 from msgspec import msgpack
 
 from everbell.domain.alerts.alerts import (
-    HOUR_US,
     REST,
     TURNS,
     URGENT_US,
@@ -43,6 +42,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import FINAL, RunKey
+from everbell.domain.times import HOUR_US
 from everbell.ports.clock import Clock
 from everbell.ports.store import DefinitionStore, Store
 

@@ -18,6 +18,7 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey, State
 from everbell.domain.runs.keys import is_later
+from everbell.domain.times import HOUR_US
 
 FIRST = "1-first"
 REST = "1-rest"
@@ -31,7 +32,6 @@ PROBLEMS = OF_HEALTH - {"recovered"}
 """The events that are reported again if their message doesn't arrive."""
 MARGIN_US = 2 * US
 """How long after the end of a period its other events are reported: clocks of nodes differ."""
-HOUR_US = 3600 * US
 URGENT_US = 10 * US
 """The length of an extra period, which reports first failures while a long period is running."""
 LATE_US = 300 * US

@@ -23,7 +23,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from everbell.domain.errors import Bug, ConfigError, ConflictError, StoreCorrupt
-from everbell.domain.job import US, Record
+from everbell.domain.job import Record
 from everbell.domain.run import FINAL
 from everbell.domain.storable import storable_text
 from everbell.domain.times import time_text
@@ -196,7 +196,6 @@ UNSET = frozenset(
     }
 )
 """Columns of the target that aren't copied: only its nodes use them, or a trigger sets them."""
-DAY_US = 86_400 * US
 COUNTED = ("projects", "credentials", "jobs", "holds", "audit")
 """Tables whose last id is copied, so that no id is used twice."""
 

@@ -24,7 +24,7 @@ from everbell.domain.jobs.one_time import keep_run
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import due_slots, skip_marks
 from everbell.domain.schedule import Schedule
-from everbell.domain.schedule.base import DAY_S, EPOCH, MAX_US, aware
+from everbell.domain.schedule.base import EPOCH, MAX_US, aware
 from everbell.domain.schedule.days import month_length, nearest_weekday
 from everbell.domain.schedule.occurrences import (
     REACH_US,
@@ -38,7 +38,6 @@ from everbell.domain.schedule.ordinals import as_meant
 from everbell.domain.schedule.phrases import counts_days, counts_weeks
 from everbell.domain.times import local_text, time_text
 
-DAY_US = DAY_S * US
 PINS_MAX = 1000
 _NOTES_MAX = 3
 _DATE_NAME = re.compile(r"([0-9]+)-([0-9]+)-([0-9]+)( [0-9]+)?")

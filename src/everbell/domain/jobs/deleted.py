@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from everbell.domain.job import Record
+from everbell.domain.times import DAY_US
 
 KEPT_DAYS = 7
 """Long enough to miss a weekly job, and short because a definition may have personal data."""
-KEPT_US = KEPT_DAYS * 86_400 * 1_000_000
+KEPT_US = KEPT_DAYS * DAY_US
 KEPT_PER_PROJECT = 1000
 """Kept definitions count for no quota, so this number bounds their size."""
 

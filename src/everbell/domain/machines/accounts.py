@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import US, Definition
+from everbell.domain.job import Definition
+from everbell.domain.times import DAY_US
 
-_DAY_US = 86_400 * US
 # The positions of fields in a line. All three are numbers of days; dates count from 1970.
 _LAST_CHANGE = 2
 _MAX_AGE = 4
@@ -13,7 +13,7 @@ _EXPIRY = 7
 
 def expired_accounts(shadow: str, now_us: int, *, passwords: bool = False) -> dict[str, str]:
     """Return what has expired, by user. ``passwords``: also those that must be changed."""
-    today = now_us // _DAY_US
+    today = now_us // DAY_US
     problems = {}
     for line in shadow.split("\n"):
         fields = line.split(":")

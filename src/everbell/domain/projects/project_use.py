@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-DAY_S = 86_400.0
-
 
 class ProjectUse:
     """One token bucket for each project. Buckets start full, and refill within ``period_s``.

@@ -16,9 +16,9 @@ from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import join_words
 from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays, WorkingDays
 from everbell.domain.schedule.zones import get_zone
+from everbell.domain.times import DAY_US
 
 _YEAR_DAYS = 366
-_DAY_US = DAY_S * SECOND_US
 _MONTHLY_MAX = 13
 """The most slots that a monthly schedule has in 366 days."""
 _NAMED_MAX = 3
@@ -105,7 +105,7 @@ def cut_off_warning(
             continue
         day = _day(schedule, at)
         for origin in days.origins(day):
-            planned_us = at + shift_us + (origin - day) * _DAY_US
+            planned_us = at + shift_us + (origin - day) * DAY_US
             if origin != day and first_us <= planned_us <= (end_us or planned_us):
                 return (
                     f"the run of {_day_text(origin, year=True)} is dropped: it moves to"
@@ -118,7 +118,7 @@ def excluded_warning(schedule: Schedule, after_us: int) -> str:
     """Return a warning if a monthly or rarer slot of the next year is excluded; "" = none is."""
     if not isinstance(schedule, ExcludingSchedule):
         return ""
-    slots = schedule.inner.slots_us(after_us, _MONTHLY_MAX + 1, after_us + _YEAR_DAYS * _DAY_US)
+    slots = schedule.inner.slots_us(after_us, _MONTHLY_MAX + 1, after_us + _YEAR_DAYS * DAY_US)
     lost = [at for at in slots if schedule.calendar.around(at) is not None]
     if not lost or len(slots) > _MONTHLY_MAX:
         return ""
@@ -142,7 +142,7 @@ def _first_dropped(days: MovedDays, today: int) -> int | None:
 def _has_slot_on(schedule: Schedule, day: int) -> bool:
     _, shift_us = schedule.core()
     # No zone is a whole day ahead of UTC.
-    at = schedule.next_us((day - 1) * _DAY_US + shift_us)
+    at = schedule.next_us((day - 1) * DAY_US + shift_us)
     while at is not None and _day(schedule, at - shift_us) < day:
         # A day can have 86,400 slots, so skip the rest of it in one step.
         at = schedule.next_us(_day_end_us(schedule, at - shift_us) + shift_us - 1)
@@ -154,7 +154,7 @@ def _day_end_us(schedule: Schedule, at_us: int) -> int:
     at_s = at_us // SECOND_US
     segment = get_zone(schedule.tz, schedule.text, 0).segment(at_s)
     if segment is None:
-        return at_us + _DAY_US
+        return at_us + DAY_US
     midnight_s = at_s + DAY_S - (at_s + segment.offset) % DAY_S
     return min(midnight_s, segment.end) * SECOND_US
 

@@ -9,6 +9,7 @@ import msgspec
 
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.edit_gap import EditGap
+from everbell.domain.times import HOUR_US, MINUTE_US
 
 SLOTS_MAX = 10_000
 """Maximum slots of one schedule that are compared; a busier one is compared over a shorter time."""
@@ -18,8 +19,6 @@ TOTAL_MAX = 200_000
 """Maximum slots that are counted for the load of one plan, before and after each."""
 SHOWN_MAX = 20
 """How many slots of one kind are listed; the others are only counted."""
-MINUTE_US = 60_000_000
-HOUR_US = 3_600_000_000
 
 
 class Moves(msgspec.Struct, frozen=True, kw_only=True):

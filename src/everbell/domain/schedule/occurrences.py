@@ -12,15 +12,15 @@ from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 from everbell.domain.budget import check_budget
-from everbell.domain.schedule.base import DAY_S, EPOCH, EPOCH_ORDINAL, MAX_US, SECOND_US, Schedule
+from everbell.domain.schedule.base import EPOCH, EPOCH_ORDINAL, MAX_US, SECOND_US, Schedule
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays, WorkingDays
+from everbell.domain.times import DAY_US
 
 TIMES_MAX = 24
 """With more times of day, a slot doesn't stand for a period of its own."""
-_DAY_US = DAY_S * SECOND_US
-REACH_US = 2 * (MOVE_MAX + 1) * _DAY_US
+REACH_US = 2 * (MOVE_MAX + 1) * DAY_US
 """How far two versions are compared on each side: one may move a slot back, the other forward."""
 Month = tuple[int, int]
 """A year and a month."""
@@ -45,10 +45,10 @@ def months_around(spans: Iterable[tuple[int, int]]) -> list[Month]:
     step_days = 14  # shorter than any month, so none is stepped over
     months = set()
     for first_us, last_us in spans:
-        first_day = (first_us - REACH_US) // _DAY_US
-        last_day = (last_us + REACH_US) // _DAY_US
+        first_day = (first_us - REACH_US) // DAY_US
+        last_day = (last_us + REACH_US) // DAY_US
         for day in range(first_day, last_day + step_days, step_days):
-            if 0 <= day * _DAY_US < MAX_US:
+            if 0 <= day * DAY_US < MAX_US:
                 at = EPOCH + timedelta(day)
                 months.add((at.year, at.month))
     return sorted(months)

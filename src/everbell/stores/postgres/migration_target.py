@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 
 from everbell.domain.database.migration import (
     CARRIED_INTO,
-    DAY_US,
     PARTS,
     RECREATED,
     Digest,
@@ -21,6 +20,7 @@ from everbell.domain.database.migration import (
     without_initial_rows,
 )
 from everbell.domain.errors import ConflictError, StoreCorrupt
+from everbell.domain.times import DAY_US
 from everbell.ports.migration import Copied, Progress, Sequences, Snapshot, TargetState
 from everbell.stores.postgres.connection import SCHEMA
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark

@@ -10,7 +10,8 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.database.migration import COUNTED, DAY_US, PARTS, Digest, Row, Shape, digester
+from everbell.domain.database.migration import COUNTED, PARTS, Digest, Row, Shape, digester
+from everbell.domain.times import DAY_US
 from everbell.ports.migration import Sequences
 from everbell.stores.sqlite.connection import connect, migrate
 from everbell.stores.sqlite.errors import translated

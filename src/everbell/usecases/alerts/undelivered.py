@@ -15,7 +15,6 @@ from everbell.core.alerts.spells import Spells
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import (
     FIRST,
-    HOUR_US,
     REST,
     AlertEvent,
     decode_event,
@@ -32,6 +31,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import SETTLED_US
 from everbell.domain.job import AlertOn, Job, NotifyAction
 from everbell.domain.run import FINAL, NewRun, RunKey
+from everbell.domain.times import HOUR_US
 from everbell.ports.health import PendingReport
 from everbell.ports.store import Store
 from everbell.usecases.context import Services

@@ -13,7 +13,6 @@ from everbell.domain.errors import (
     ScheduleError,
 )
 from everbell.domain.job import (
-    US,
     Job,
     Record,
     compile_schedule,
@@ -26,11 +25,11 @@ from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
 from everbell.domain.schedule.edit_gap import EditGap
+from everbell.domain.times import DAY_US
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Services
 from everbell.usecases.jobs.change_account import preview
 
-DAY_US = 86_400 * US
 LOAD_JOBS_MAX = 5_000
 """If the projects have more jobs than this, the load counts only the jobs of the file."""
 What = Literal["add", "change", "remove"]

@@ -16,12 +16,12 @@ from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
 from everbell.domain.health.health import Problem
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.job import US
 from everbell.domain.jobs.holidays import day_of, running_out
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
 from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
+from everbell.domain.times import DAY_US
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
 from everbell.usecases.alerts.alerts import unsent
@@ -41,7 +41,7 @@ WARN = "warn"
 BAD = "bad"
 NAMED = 5
 """How many names a finding lists."""
-_FINISHING_US = 86_400 * US
+_FINISHING_US = DAY_US
 
 
 class Finding(NamedTuple):

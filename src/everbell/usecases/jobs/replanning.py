@@ -10,7 +10,6 @@ from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.job import HttpAction, Job
 from everbell.domain.jobs.carry_over import (
-    DAY_US,
     Carried,
     Past,
     carry_over,
@@ -24,7 +23,7 @@ from everbell.domain.jobs.tags import removed_tags, tag_notes
 from everbell.domain.run import PLANNED, UNFINISHED
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule.occurrences import REACH_US
-from everbell.domain.times import time_text
+from everbell.domain.times import DAY_US, time_text
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.context import Services
 

@@ -27,7 +27,7 @@ from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot
 from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.domain.schedule import Schedule
-from everbell.domain.times import time_text
+from everbell.domain.times import DAY_US, time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
 from everbell.usecases.audit import audited_store
@@ -258,7 +258,7 @@ def _check_range(services: Services, request: BackfillRequest) -> None:
         problem = FieldProblem("/to", "is before `from`")
     elif request.to_us > now_us:
         problem = FieldProblem("/to", "is in the future", hint="use the current time or earlier")
-    elif request.from_us < now_us - int(days * 86_400 * US):
+    elif request.from_us < now_us - int(days * DAY_US):
         hint = "older runs are deleted (setting engine.history_days)"
         problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
     else:

@@ -45,7 +45,7 @@ from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.schedule.parse import zone_in_prefix
-from everbell.domain.times import duration_text, time_text
+from everbell.domain.times import DAY_US, duration_text, time_text
 from everbell.ports.store import RunFilter
 from everbell.ports.work import WorkFilter
 from everbell.usecases.cluster import nodes
@@ -374,7 +374,7 @@ class _Explainer:
         if slot_us > self._now_us:
             return Summary("scheduled", f", but {blocked}" if blocked else "")
         days = self._services.settings.engine.history_days
-        if slot_us < self._now_us - int(days * 86_400 * US):
+        if slot_us < self._now_us - int(days * DAY_US):
             return Summary("", f"no longer known: runs are kept for {days:g} days")
         if slot_us < await deleted_until_us(self._store):
             return Summary("", "no longer known: the runs of that time have been deleted")

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.times import DAY_US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause
@@ -115,7 +116,7 @@ async def search(
     to_us = min(now_us, where.to_us or now_us)
     if before:
         to_us = min(to_us, before.slot_us)
-    history_start_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
+    history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
     has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
     oldest_us = max(where.from_us or 0, history_start_us)
     from_us = to_us if has_index else min(to_us, oldest_us)

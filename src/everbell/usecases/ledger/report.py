@@ -7,8 +7,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError, UserError
-from everbell.domain.job import US
 from everbell.domain.ledger.sums import MAX_JOBS, ORDERS, RunSums, slower_percent
+from everbell.domain.times import DAY_US
 from everbell.ports.store import RunFilter
 from everbell.shapes.report import FiguresOut, ReportOut, ReportRowOut
 from everbell.shapes.times import iso
@@ -16,7 +16,6 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger import ledger
 from everbell.usecases.projects import projects
 
-DAY_US = 86_400 * US
 DEFAULT_US = 7 * DAY_US
 """The length of the period if the filter has no first time."""
 MAX_S = 25.0

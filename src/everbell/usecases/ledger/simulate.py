@@ -14,7 +14,7 @@ from everbell.domain.jobs.job_rules import zone_problem
 from everbell.domain.ledger.outage import Outage, OutageSimulation, SimulatedSlot
 from everbell.domain.ledger.planner import PlannerOptions
 from everbell.domain.schedule.explain import mark_slots
-from everbell.domain.times import parse_time
+from everbell.domain.times import DAY_US, parse_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 
@@ -25,7 +25,7 @@ _CLOCK = "([01]?[0-9]|2[0-4]):([0-5][0-9])"
 SPAN = f"{_CLOCK}-{_CLOCK}"
 """The pattern of an outage: ``22:00-2:00``."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_LAST_US = 7_000 * 365 * 86_400 * US
+_LAST_US = 7_000 * 365 * DAY_US
 
 
 class SimulateRequest(Record, frozen=True):

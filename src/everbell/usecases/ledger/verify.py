@@ -15,6 +15,7 @@ from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
+from everbell.domain.times import DAY_US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.run_state import DueRuns
@@ -101,7 +102,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     engine = services.settings.engine
     now_us = services.clock.now_us()
     look_ahead_us = int(engine.look_ahead * US)
-    history_us = int(engine.history_days * 86_400 * US)
+    history_us = int(engine.history_days * DAY_US)
     deleted_us = await deleted_until_us(services.store)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
     cluster = _Cluster(

@@ -8,12 +8,12 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, LimitError, NotFoundError, ValidationError
-from everbell.domain.job import US, Job, Rights
+from everbell.domain.job import Job, Rights
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.runs.keys import later_key
-from everbell.domain.times import parse_time
+from everbell.domain.times import DAY_US, parse_time
 from everbell.ports.store import RunFilter
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services
@@ -24,7 +24,7 @@ from everbell.usecases.runs import runs
 AT_HINT = "examples: 2h, 18:00, tomorrow 09:00, 2030-01-31T09:00"
 
 
-AHEAD_MAX_US = 3653 * 86_400 * US
+AHEAD_MAX_US = 3653 * DAY_US
 """Ten years."""
 
 

@@ -22,6 +22,7 @@ from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_replacement, replacement_id
 from everbell.domain.schedule import Schedule
+from everbell.domain.times import DAY_US
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
 from everbell.usecases.audit import audited_store
@@ -31,7 +32,7 @@ from everbell.usecases.runs.repeats import after_storing
 
 AHEAD_MAX = 1_000
 """How many runs of a job can be skipped in advance."""
-LATEST_US = 366 * 86_400 * US
+LATEST_US = 366 * DAY_US
 """How far ahead a replacement can be planned."""
 
 

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
-from everbell.domain.job import US, Job, Record
+from everbell.domain.job import Job, Record
 from everbell.domain.records import Hold
 from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.explain import mark_slots
+from everbell.domain.times import DAY_US
 from everbell.ports.store import JobFilter, RunFilter
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import Actor, Services
@@ -22,7 +23,6 @@ from everbell.usecases.runs import future_runs
 from everbell.usecases.schedule.outlook import job_pages
 from everbell.usecases.schedule.preview import skipped_note
 
-DAY_US = 86_400 * US
 State = Literal["planned", "held", "parked", "disabled", "skipped"]
 
 

@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.records import Hold
+from everbell.domain.times import MINUTE_US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from everbell.usecases.recent import Pause
 
-MINUTE_US = 60 * US
 COUNTED = 8
 """Slots of a job that are counted in one step; if it has more, their number is estimated."""
 PAGE = Page(limit=200, max_bytes=PAGE_BYTES, most_counted=201)

@@ -17,6 +17,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.records import name_scope
 from everbell.domain.run import Run
+from everbell.domain.times import HOUR_US
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, OutputChunk
 from everbell.shapes.job import Draft
@@ -25,7 +26,6 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.timeline import schedule_of
 
 NODE = "sample"
-HOUR_US = 3600 * US
 OUTAGES_H = ((9.9, 9.4), (270.0, 268.3))
 """From how many hours ago until how many no node was up."""
 WITH_OUTPUT = 30

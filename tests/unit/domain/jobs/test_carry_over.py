@@ -8,18 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US, Job, JobVersion, compile_schedule
-from everbell.domain.jobs.carry_over import (
-    DAY_US,
-    PINS_MAX,
-    Past,
-    carry_over,
-    follows_days,
-    replans,
-)
+from everbell.domain.jobs.carry_over import PINS_MAX, Past, carry_over, follows_days, replans
 from everbell.domain.ledger.planner import SINGLE_ROWS_MAX
 from everbell.domain.schedule.base import to_us
 from everbell.domain.schedule.occurrences import REACH_US
-from everbell.domain.times import time_text
+from everbell.domain.times import DAY_US, time_text
 from support.contracts import making
 from support.effort import EFFORT
 

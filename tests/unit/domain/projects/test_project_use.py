@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.projects.project_use import DAY_S, ProjectUse
+from everbell.domain.fields import DAY_S
+from everbell.domain.projects.project_use import ProjectUse
 
 
 def test_what_a_project_used_comes_back_evenly_over_a_day():
