@@ -39,45 +39,50 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-system test-dates test-deep test-image test-programs test-setup lint format bench bench-compare bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-web bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
+.PHONY: help
 
-help: ## list the commands
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
+# Prints each `##@` heading, and each target that has a `##` comment, in the order of this file.
+help:
+	@awk -F ':.*## ' ' \
+		/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+		/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' Makefile
 
-setup: $(STAMP) ## create .venv with the locked dependencies and this package
-
-$(STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
-	@PYTHON="$(PYTHON)" VENV="$(VENV)" sh scripts/setup.sh
-	@touch $(STAMP)
-
-$(RUN_STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
-	@PYTHON="$(PYTHON)" VENV="$(RUN_VENV)" sh scripts/setup.sh node
-	@touch $(RUN_STAMP)
-
-$(PUBLISH_STAMP): requirements/publish.lock
-	$(or $(PYTHON),python3) -m venv --clear $(PUBLISH_VENV)
-	$(PUBLISH_VENV)/bin/python -m pip install --quiet -r requirements/publish.lock
-	@touch $(PUBLISH_STAMP)
+##@ Every day
+.PHONY: run setup check test lint format docs
 
 run: $(RUN_STAMP) ## install what a node needs, and start one in ./.everbell-run with a first job
 	@PATH="$(abspath $(RUN_VENV))/bin:$$PATH" sh scripts/run.sh
 
-# The programs come first, so that a user without root learns of them before the long download.
-test-programs:
-	@sh scripts/setup-programs.sh
+setup: $(STAMP) ## create .venv with the locked dependencies and this package
 
-test-setup: test-programs setup
-	@sh scripts/setup-tests.sh
-	@sh scripts/unpack-programs.sh
+check: setup ## run the fast tests, for every edit: under a minute
+	WORKERS=$(WORKERS) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) $(FAST) $(ARGS)
 
 test: setup ## run the tests that need no root and no other programs (ARGS="-k name" to choose)
 	$(BIN)/python scripts/run_tests.py --suite basic $(PYTEST_FLAGS) $(ARGS)
 
+lint: setup ## ruff, format check, mypy, import contracts
+	$(BIN)/ruff check $(RUFF_FLAGS) .
+	$(BIN)/ruff format $(RUFF_FLAGS) --check .
+	$(BIN)/mypy
+	$(BIN)/lint-imports --no-cache
+
+format: setup ## format the source code
+	$(BIN)/ruff check $(RUFF_FLAGS) --fix-only .
+	$(BIN)/ruff format $(RUFF_FLAGS) .
+
+docs: setup ## regenerate the reference pages under docs/, and the generated parts of the clients
+	$(BIN)/python scripts/gen_openapi.py
+	$(BIN)/python scripts/gen_docs.py
+	$(BIN)/python scripts/gen_records.py
+	$(BIN)/python scripts/gen_client.py
+	$(BIN)/python scripts/gen_js_types.py
+
+##@ More tests
+.PHONY: test-system test-dates test-deep test-image
+
 test-system: test-setup ## install servers and a browser, and run all other tests
 	$(BIN)/python scripts/run_tests.py --suite system $(PYTEST_FLAGS) $(ARGS)
-
-check: setup ## run the fast tests, for every edit: under a minute
-	WORKERS=$(WORKERS) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) $(FAST) $(ARGS)
 
 test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron" to choose)
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
@@ -94,57 +99,8 @@ test-deep: test-setup ## search twenty times as long for rare bugs, and test the
 test-image: setup ## build the container image, and run jobs in and beside it on Docker and Podman
 	@sh scripts/test-image.sh
 
-lint: setup ## ruff, format check, mypy, import contracts
-	$(BIN)/ruff check $(RUFF_FLAGS) .
-	$(BIN)/ruff format $(RUFF_FLAGS) --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports --no-cache
-
-format: setup ## format the source code
-	$(BIN)/ruff check $(RUFF_FLAGS) --fix-only .
-	$(BIN)/ruff format $(RUFF_FLAGS) .
-
-bench: setup ## benchmark against peers (20 minutes; shorter with ARGS=--quick), or against a commit (BASE=main)
-	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
-	$(BIN)/python bench/$(if $(BASE),versions.py single $(BASE) --pairs $(PAIRS),run.py) $(ARGS)
-
-bench-compare: setup ## bursts and callbacks, alternating with commits and peers (ARGS="main --peers")
-	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
-	$(BIN)/python bench/compare.py $(ARGS)
-
-bench-count: setup ## count instructions with Valgrind, against a commit (BASE=main)
-	$(BIN)/python bench/counts.py $(or $(BASE),HEAD) $(ARGS)
-
-ifdef BASE
-bench-cluster: test-setup
-	$(BIN)/python bench/versions.py cluster $(BASE) --pairs $(PAIRS) $(ARGS)
-else
-bench-cluster: test-setup ## many nodes on PostgreSQL, 2 ms away, against peers (ARGS=--quick: five minutes) or BASE
-	@test -x $(VENV)/peers/bin/python || $(BIN)/python -m venv $(VENV)/peers
-	$(VENV)/peers/bin/python -m pip install --quiet -r requirements/bench-cluster.lock
-	$(BIN)/python bench/cluster.py $(ARGS)
-endif
-
-bench-rqlite: test-setup ## three nodes without a database server (ARGS=--quick: three minutes)
-	$(BIN)/python bench/rqlite_bench.py $(ARGS)
-
-bench-dashboard: test-setup ## pages and open tabs with 100,000 jobs and 10,000,000 runs (ARGS="--jobs 10000")
-	$(BIN)/python bench/dashboard.py $(ARGS)
-
-bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks each second: twenty minutes, 5 GB
-	$(BIN)/python bench/region.py $(ARGS)
-
-bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: ten minutes
-	$(BIN)/python bench/redis_bench.py $(ARGS)
-
-bench-web: test-setup ## memory and connections of nodes in gunicorn's workers (ARGS=--quick: one minute)
-	$(BIN)/python bench/web_bench.py $(ARGS)
-
-bench-outage: test-setup ## callbacks beside services that are down, hang or respond with 429, and on a slow node (ARGS=--postgres, or --one-time)
-	$(BIN)/python bench/outage.py $(ARGS)
-
-bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: six minutes)
-	$(BIN)/python bench/attacks.py $(ARGS)
+##@ Searching for rare bugs
+.PHONY: sim sim-soak cluster-soak fuzz mutants
 
 sim: setup ## replay one simulated cluster: make sim SEED=42; ARGS=--life for the life of jobs
 	$(BIN)/python -m support.sim --seed $(SEED) $(ARGS)
@@ -152,7 +108,7 @@ sim: setup ## replay one simulated cluster: make sim SEED=42; ARGS=--life for th
 sim-soak: setup ## simulate many clusters: make sim-soak SEEDS=1-5000
 	$(BIN)/python -m support.sim --seeds $(SEEDS) $(ARGS)
 
-cluster-soak: test-setup ## break three real nodes for MINUTES=30, on PostgreSQL or with ARGS="--rqlite --kills 50"
+cluster-soak: test-setup ## break three real nodes for MINUTES=10, on PostgreSQL or with ARGS="--rqlite --kills 50"
 	$(BIN)/python -m support.proof.soak --minutes $(or $(MINUTES),10) \
 		--seed $(if $(filter command line,$(origin SEED)),$(SEED),0) $(ARGS)
 
@@ -166,15 +122,60 @@ mutants: setup ## plant bugs in the pure rules, and count how many the tests cat
 	$(BIN)/python -m pip install --quiet -c requirements/dev.lock -r requirements/mutants.lock
 	WORKERS=$(WORKERS) $(BIN)/python scripts/mutants.py $(ARGS)
 
+##@ Benchmarks (bench/README.md has their questions and durations)
+.PHONY: bench bench-region bench-cluster bench-redis bench-web bench-rqlite bench-outage bench-attacks bench-count bench-compare
+
+bench: setup ## one node on SQLite; with BASE=main, against that commit
+ifdef BASE
+	$(BIN)/python -m bench.compare.pairs node $(BASE) --pairs $(PAIRS) $(ARGS)
+else
+	$(BIN)/python -m bench.node.suite $(ARGS)
+endif
+
+bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks per second
+	$(BIN)/python -m bench.node.region $(ARGS)
+
+bench-cluster: test-setup ## nodes on PostgreSQL, against other schedulers or BASE=main
+ifdef BASE
+	$(BIN)/python -m bench.compare.pairs cluster $(BASE) --pairs $(PAIRS) $(ARGS)
+else
+	@test -x $(VENV)/peers/bin/python || $(BIN)/python -m venv $(VENV)/peers
+	$(VENV)/peers/bin/python -m pip install --quiet -r requirements/bench-cluster.lock
+	$(BIN)/python -m bench.cluster.suite $(ARGS)
+endif
+
+bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis
+	$(BIN)/python -m bench.cluster.with_redis $(ARGS)
+
+bench-web: test-setup ## memory and connections of nodes in gunicorn's workers
+	$(BIN)/python -m bench.cluster.web_workers $(ARGS)
+
+bench-rqlite: test-setup ## three nodes without a database server
+	$(BIN)/python -m bench.rqlite.suite $(ARGS)
+
+bench-outage: test-setup ## callbacks beside services that are down, hang or respond with 429
+	$(BIN)/python -m bench.outage.suite $(ARGS)
+
+bench-attacks: setup ## lateness of a quiet project's jobs under attack
+	$(BIN)/python -m bench.attacks.suite $(ARGS)
+
+bench-count: setup ## count instructions with Valgrind, against a commit (BASE=main)
+	$(BIN)/python -m bench.compare.instructions $(or $(BASE),HEAD) $(ARGS)
+
+bench-compare: setup ## bursts and callbacks, alternating with commits and peers (ARGS="main --peers")
+	$(BIN)/python -m bench.compare.throughput $(ARGS)
+
+##@ Maintenance and releases
+.PHONY: schema lock screenshots site release clean
+
 schema: test-setup ## write stores/postgres/schema.sql again, after a new migration
 	$(BIN)/python -m support.postgres_schema
 
-docs: setup ## regenerate the reference pages under docs/, and the generated parts of the clients
-	$(BIN)/python scripts/gen_openapi.py
-	$(BIN)/python scripts/gen_docs.py
-	$(BIN)/python scripts/gen_records.py
-	$(BIN)/python scripts/gen_client.py
-	$(BIN)/python scripts/gen_js_types.py
+lock: setup ## write requirements/dev.lock from the environment
+	@sh scripts/lock.sh
+
+screenshots: test-setup ## take the pictures of the dashboard for the docs
+	$(BIN)/python scripts/screenshots.py
 
 site: $(PUBLISH_STAMP) ## build the documentation into site/, with search
 	$(PUBLISH_VENV)/bin/python scripts/build_site.py
@@ -182,13 +183,31 @@ site: $(PUBLISH_STAMP) ## build the documentation into site/, with search
 release: $(PUBLISH_STAMP) ## build the package into dist/, and try it outside the checkout
 	$(PUBLISH_VENV)/bin/python scripts/release.py
 
-screenshots: test-setup ## take the pictures of the dashboard for the docs
-	$(BIN)/python scripts/screenshots.py
-
-lock: setup ## write requirements/dev.lock from the environment
-	@sh scripts/lock.sh
-
 clean: ## remove caches, the environment and the demo node's data
 	rm -rf dist site .mutants .fuzz $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
 	rm -rf tests/*/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# What the commands above depend on.
+.PHONY: test-programs test-setup
+
+# The programs come first, so that a user without root learns of them before the long download.
+test-programs:
+	@sh scripts/setup-programs.sh
+
+test-setup: test-programs setup
+	@sh scripts/setup-tests.sh
+	@sh scripts/unpack-programs.sh
+
+$(STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
+	@PYTHON="$(PYTHON)" VENV="$(VENV)" sh scripts/setup.sh
+	@touch $(STAMP)
+
+$(RUN_STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
+	@PYTHON="$(PYTHON)" VENV="$(RUN_VENV)" sh scripts/setup.sh node
+	@touch $(RUN_STAMP)
+
+$(PUBLISH_STAMP): requirements/publish.lock
+	$(or $(PYTHON),python3) -m venv --clear $(PUBLISH_VENV)
+	$(PUBLISH_VENV)/bin/python -m pip install --quiet -r requirements/publish.lock
+	@touch $(PUBLISH_STAMP)

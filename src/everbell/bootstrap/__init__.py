@@ -10,7 +10,7 @@ Measured with 10,000 async jobs due at once: 16,700 starts/s instead of 6,800 wi
 """
 COLLECT_AFTER_OBJECTS = 50_000
 """Runs and callbacks need no garbage collector. With Python's default of 700 objects, it took a
-fifth of the time of 1,000 simultaneous callbacks (bench/http_bench.py)."""
+fifth of the time of 1,000 simultaneous callbacks."""
 PYTHONS_THRESHOLDS = (700, 2000)
 """The defaults of Python up to 3.12, and from 3.13 on."""
 

@@ -1,0 +1,1 @@
+"""The benchmark of a quiet project beside hostile clients."""

@@ -1,0 +1,1 @@
+"""Benchmarks of callbacks to services that are down, slow or overloaded."""

@@ -1,0 +1,1 @@
+"""Benchmarks of three nodes without a database server."""

@@ -1,0 +1,50 @@
+"""Servers that receive callbacks, and the jobs that call them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from datetime import UTC, datetime
+from typing import Any
+
+from aiohttp import web
+
+from support.free_ports import free_port
+
+Handler = Callable[[web.BaseRequest], Awaitable[web.Response]]
+
+
+@contextlib.asynccontextmanager
+async def destinations(
+    handler: Handler, count: int, tls: ssl.SSLContext | None = None
+) -> AsyncIterator[list[int]]:
+    """Listen on this many ports, and yield them."""
+    protocol = web.Server(handler, handler_cancellation=True, access_log=None)
+    listen = asyncio.get_running_loop().create_server
+    ports = [free_port() for _ in range(count)]  # port 0 could get the one that the node will use
+    servers = [await listen(protocol, "127.0.0.1", port, backlog=4096, ssl=tls) for port in ports]
+    try:
+        yield ports
+    finally:
+        for server in servers:
+            server.close()
+
+
+def at(time_s: int) -> str:
+    return f"@at {datetime.fromtimestamp(time_s, UTC).isoformat()}"
+
+
+def slot_s(request: web.BaseRequest) -> int:
+    return int(request.headers["idempotency-key"].split("-")[1]) // 1_000_000
+
+
+async def sleep_until(time_s: float) -> None:
+    await asyncio.sleep(time_s - time.time())
+
+
+def callback(name: str, port: int, **fields: Any) -> dict[str, Any]:
+    url = f"http://127.0.0.1:{port}/{name}"
+    return {"name": name, "action": {"kind": "http", "url": url}, **fields}
