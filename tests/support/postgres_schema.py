@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import textwrap
 from contextlib import closing
 from pathlib import Path
 
@@ -9,16 +10,58 @@ from everbell.stores.postgres import schema
 from support.postgres_server import PostgresServer, programs
 
 FILE = Path(schema.__file__).with_name("schema.sql")
+OPERATIONS = (
+    "decide_slots",
+    "decide_slots_fast",
+    "claim_queued_runs",
+    "store_starts",
+    "store_results",
+    "store_results_fast",
+    "hand_back_runs",
+    "recover_runs",
+    "add_failed_work",
+    "make_day_2",
+    "drop_day_2",
+)
+"""The functions that this version calls, in the order of a run's life."""
+USED_BY_TABLES = ("instr", "join_line")
+"""The functions that an index or a trigger calls, which must exist before these."""
+
 HEAD = """\
 -- The current schema, for reading: what the files in migrations/ add up to. `make schema` writes
 -- it, and a test compares it with a migrated database. Nodes add a partition for each day.
--- Functions end with a number; nodes of earlier releases still call the lower ones.
+--
+-- Sections: 1. Tables, 2. Operations, 3. Helpers, 4. Only for nodes of the previous release.
+-- To see how a slot is claimed, search for decide_slots.
 
 CREATE SCHEMA everbell;
 SET search_path = everbell;
-SET check_function_bodies = false;
+SET check_function_bodies = false;"""
+CONVENTIONS = """\
+-- Each operation is one call in its own transaction, so a node that is suspended holds no lock.
+--
+-- - `runs` has the unfinished runs, `ended_runs` the history, and the view `ledger` has both. The
+--   key of a run is (slot_us, job_id, trigger_id). The run of a slot has an empty trigger_id.
+-- - Parameters begin with `p_`. A batch is passed as one array for each column. Times are
+--   microseconds since the epoch.
+-- - A function locks first, and counts in a later statement. That statement sees everything that
+--   was committed before the lock was taken.
+-- - A row that another session has locked is *busy*. It is skipped and left for a later call, so
+--   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
+-- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
+--   passes the batch to the full function.
+-- - Three idioms make the planner look up each row by its key, even if it planned while the tables
+--   were empty: `x = ANY (ARRAY[y])` for `x = y`, a subquery with `LIMIT 1` for a join or EXISTS,
+--   and `state || ''`, which rules out the partial indexes on that column."""
 
-"""
+_FUNCTION = re.compile(
+    r"""
+    (?:^--[^\n]*\n)*  # the comment above it
+    ^CREATE\ (?:OR\ REPLACE\ )?FUNCTION\ (?P<name>\w+)
+    .*?AS\ (?P<quote>\$_?\$|').*?(?P=quote);  # the head and the quoted body
+    """,
+    re.VERBOSE | re.MULTILINE | re.DOTALL,
+)
 
 
 def migrated(server):
@@ -37,9 +80,66 @@ def dump(server, name):
     noise = r"(--|SET |SELECT pg_catalog|CREATE SCHEMA|\\(un)?restrict)"
     text = re.sub(rf"(?m)^{noise}.*\n", "", text)
     text = re.sub(r"(?<!')everbell\.", "", text)
+    return _single_spaced(text)
+
+
+def functions_in(sql):
+    """Return the last definition of each function in SQL, by name."""
+    return {match["name"]: match[0] for match in _FUNCTION.finditer(sql)}
+
+
+def reached_from(names, functions):
+    """Return these names, followed by those of the functions that they call, even indirectly."""
+    reached = list(names)
+    for caller in reached:  # the loop also visits the names that it appends
+        for called in re.findall(r"(\w+)\(", functions[caller]):
+            if called in functions and called not in reached:
+                reached.append(called)
+    return reached
+
+
+def schema_file(dumped):
+    """Return the text of the file, from the dump of a migrated database."""
+    stored = functions_in(dumped)
+    # A dump lacks the comments on a function and its parameters, so these come from the migrations.
+    migrations = "\n".join(text for _, text in schema.migrations())
+    written = functions_in(migrations.replace("CREATE OR REPLACE", "CREATE"))
+    entry_points = (*OPERATIONS, *USED_BY_TABLES)
+    current = reached_from(entry_points, stored)
+    revocation = re.compile(r"^REVOKE .*", re.MULTILINE)
+    tables = revocation.sub("", _FUNCTION.sub("", dumped))
+    parts = [
+        HEAD,
+        _heading("1. Tables"),
+        *(written[name] for name in USED_BY_TABLES),
+        tables,
+        _heading("2. Operations"),
+        CONVENTIONS,
+        *(written[name] for name in OPERATIONS),
+        *revocation.findall(dumped),
+        _heading("3. Helpers"),
+        *(written[name] for name in current if name not in entry_points),
+        _heading("4. Only for running nodes of the previous release"),
+        "-- This version calls none of these. The next release drops them.",
+        *(_with_wrapped_head(text) for name, text in stored.items() if name not in current),
+    ]
+    return _single_spaced("\n\n".join(parts))
+
+
+def _heading(title):
+    rule = "-- " + "=" * 97
+    return f"{rule}\n-- {title}\n{rule}"
+
+
+def _with_wrapped_head(function):
+    head, _, rest = function.partition("\n")
+    return textwrap.fill(head, width=100, subsequent_indent="    ") + "\n" + rest
+
+
+def _single_spaced(text):
     return re.sub(r"\n{3,}", "\n\n", text).strip() + "\n"
 
 
 if __name__ == "__main__":
     with closing(PostgresServer()) as started:
-        FILE.write_text(HEAD + dump(started, migrated(started)))
+        FILE.write_text(schema_file(dump(started, migrated(started))))

@@ -6,7 +6,7 @@ retry* is either claimed by a node or queued, and both mean the same. Lingering 
 
 A run that hasn't had an attempt needs a free place. A retry has its place already, so only work
 that really runs can be in its way, as after a limit was lowered. That is why each count exists in
-two forms. PostgreSQL's function ``has_place_1`` has the same rule.
+two forms. PostgreSQL's ``has_place_in_job`` and ``has_place_in_limits`` have the same rule.
 
 So more runs can have a place than a limit allows. A claimed retry then returns to the queue when it
 is due, instead of starting (``core.waiting.must_queue_again``).

@@ -7,14 +7,14 @@ which each selected run takes its share. ``stores.places`` says when a job or li
 
 Each database reads a project's candidates in *pages*. The first page is usually the only one, so
 it is read in the cheapest way, and ``Selection`` passes over its blocked runs. The query of a later
-page leaves these runs out, with ``is_unblocked`` and ``MAY_FIT``. So the runs after them are
-found, and blocked runs are never sent to the node in large numbers.
+page leaves these runs out. So the runs after them are found, and blocked runs are never sent to the
+node in large numbers.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from copy import copy
 from typing import Any
 
@@ -33,30 +33,8 @@ Position = tuple[int, int, int, str]
 
 ORDER = "due_us, slot_us, job_id, trigger_id"
 """The order of a project's queue."""
-IS_AFTER = f"({ORDER}) > (:after_due, :after_slot, :after_job, :after_trigger)"
-"""Whether a run comes after a position; see ``Selection.page_parameters``."""
 BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 """A position in front of all runs."""
-
-_LANE_OF_JOB = waiting.LANE.format("jobs")
-COLUMNS = f"""
-    {ORDER}, jobs.project_id, needs_worker, {_LANE_OF_JOB} AS lane_number,
-    {conditions.MAX_ACTIVE} AS max_active, limited, attempt
-"""
-"""The columns of a ``Candidate``, from a run that is joined with ``jobs``."""
-_HAS_ROOM = f"""(
-    {_LANE_OF_JOB} = {ALERTS}  -- messages to people have their own places
-    OR needs_worker AND :has_workers
-    OR NOT needs_worker AND :has_connections
-)"""
-"""Whether the node has room for any runs of a job's kind, whatever their lane."""
-# `_FULL_JOBS` doesn't have the jobs that only queued retries fill: an outage can leave very many.
-_IS_NOT_BEHIND_RETRIES = f"""(
-    attempt > 1
-    OR coalesce({conditions.MAX_ACTIVE} > {places.queued_retries_of_job("jobs.id")}, true)
-)"""
-MAY_FIT = f"{_HAS_ROOM} AND {_IS_NOT_BEHIND_RETRIES}"
-"""Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
 
 _FULL_JOBS = f"""
     SELECT (SELECT project_id FROM jobs WHERE id = job) AS project, job FROM (
@@ -83,32 +61,11 @@ _FULL_JOBS_BY_PROJECT = f"""
 
 
 LIST_PARAMETERS = ("left_out", "filled_limits", "left_out_retries", "filled_limits_retries")
-"""The parameters of ``is_unblocked`` that are lists."""
-
-
-def is_unblocked(is_outside: Callable[[str], str], ids: str, names: str, is_retry: str) -> str:
-    """Return the condition that a run of ``:project`` isn't known to be blocked.
-
-    ``is_outside`` returns the condition that a query doesn't return the run's job. ``ids`` and
-    ``names`` are queries for the items of a list, the second one in the column ``name``. They have
-    ``{}`` for the list's parameter. ``is_retry`` is the condition that the run is a retry.
-    """
-
-    def is_allowed(left_out: str, filled_limits: str) -> str:
-        return is_outside(f"""
-            {ids.format(left_out)}
-            UNION ALL
-            SELECT job_id FROM ({names.format(filled_limits)}) names
-            CROSS JOIN job_limits u WHERE u.project_id = :project AND u.name = names.name
-        """)
-
-    allows_all = is_allowed(":left_out", ":filled_limits")
-    allows_retries = is_allowed(":left_out_retries", ":filled_limits_retries")
-    return f"({allows_all} OR {is_retry} AND {allows_retries})"
+"""The names in ``page_parameters`` whose values are lists."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A row with ``COLUMNS``. SQLite returns 0 or 1 for a boolean."""
+    """A queued run, with what limits it. SQLite returns 0 or 1 for a boolean."""
 
     due_us: int
     slot_us: int
@@ -269,7 +226,7 @@ class Selection:
         return sorted(numbers - {ANY_LANE})
 
     def page_parameters(self, project_id: int, after: Position) -> dict[str, Any]:
-        """Return the parameters of ``IS_AFTER``, ``MAY_FIT`` and ``is_unblocked``."""
+        """Return the parameters of a later page's query: where it starts, and what is blocked."""
         after_due, after_slot, after_job, after_trigger = after
         any_worker_lane = Lane(project_id, needs_worker=True, number=ANY_LANE)
         any_other_lane = Lane(project_id, needs_worker=False, number=ANY_LANE)

@@ -211,12 +211,14 @@ async def test_a_key_is_looked_for_in_its_day_only(store: PostgresStore) -> None
 @pytest.mark.slow
 async def test_the_plans_of_the_hot_functions_go_by_key(store: PostgresStore) -> None:
     con = await store._pool.take()
-    source = await con.fetchval("SELECT prosrc FROM pg_proc WHERE proname = 'finish_4'")
-    [text] = re.findall(r"DELETE FROM runs r.*?NOT r\.cancel_requested", source, re.DOTALL)
-    kinds = {"state": "text", "trigger": "text", "error": "text", "reason": "text"}
-    kinds |= {"truncated": "boolean"}
-    for name in re.findall(r"\bp_(\w+)", text):
-        text = text.replace(f"p_{name}", f"NULL::{kinds.get(name, 'bigint')}[]", 1)
+    function = await con.fetchrow(
+        "SELECT prosrc, proargnames, proargtypes::regtype[]::text[] AS types FROM pg_proc"
+        " WHERE proname = 'store_results_fast'"
+    )
+    deletion = r"DELETE FROM runs r.*?NOT r\.cancel_requested"
+    [text] = re.findall(deletion, function["prosrc"], re.DOTALL)
+    for name, kind in zip(function["proargnames"], function["types"], strict=True):
+        text = text.replace(name, f"NULL::{kind}")
     plan = "\n".join(row[0] for row in await con.fetch(f"EXPLAIN {text}"))
     store._pool.release(con)
     assert "Nested Loop" in plan

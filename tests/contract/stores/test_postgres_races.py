@@ -168,7 +168,7 @@ async def test_a_hold_of_everything_waits_for_the_claims_that_it_meets(
     transaction = con.transaction()
     await transaction.start()
     late = (
-        "SELECT won_jobs FROM decide_fast_5('n1', $1, ARRAY[$2::bigint], '{1}',"
+        "SELECT won_jobs FROM decide_slots_fast('n1', $1, ARRAY[$2::bigint], '{1}',"
         " ARRAY[$3::bigint], ARRAY[$3::bigint + 1], ARRAY[$3::bigint], ARRAY[$3::bigint],"
         " '{schedule}', '{null}')"
     )

@@ -1,11 +1,52 @@
 """The file that people read describes the database that nodes use."""
 
-from support.postgres_schema import FILE, dump, migrated
+import re
+import subprocess
+
+import pytest
+
+from support.postgres_schema import (
+    FILE,
+    OPERATIONS,
+    USED_BY_TABLES,
+    dump,
+    functions_in,
+    migrated,
+    reached_from,
+)
+from support.postgres_server import programs
+from support.releases import PREVIOUS, checkout
+
+
+def named_by_python(release):
+    """Return the functions of its schema that a release's stores name; None = this version."""
+    stores = checkout(release) / "src/everbell/stores"
+    source = "\n".join(file.read_text() for file in stores.rglob("*.py"))
+    functions = functions_in((stores / "postgres/schema.sql").read_text())
+    # Either the first argument of `arrays.call`, or a call in a query.
+    called = re.findall(r"""(?:call\(\s*"|SELECT |FROM |\*, )(\w+)["(]""", source)
+    return functions.keys() & set(called)
 
 
 def test_the_schema_file_equals_a_migrated_database(postgres_server):
-    loaded = postgres_server.new_database()
-    postgres_server.sql(FILE.read_text(), loaded)
     expected = dump(postgres_server, migrated(postgres_server))
+    loaded = postgres_server.new_database()
+
+    psql = [programs() / "psql", "-Xq", "--set=ON_ERROR_STOP=1", f"--file={FILE}"]
+    subprocess.run([*psql, postgres_server.url(loaded)], check=True)
+
     assert "CREATE TABLE runs" in expected
     assert dump(postgres_server, loaded) == expected, "run `make schema`"
+
+
+def test_this_version_calls_exactly_the_listed_operations():
+    assert named_by_python(None) == set(OPERATIONS)
+
+
+@pytest.mark.requires("git-history")
+def test_the_schema_has_exactly_the_functions_that_this_and_the_previous_release_reach():
+    functions = functions_in(FILE.read_text())
+    entry_points = {*OPERATIONS, *USED_BY_TABLES, *named_by_python(PREVIOUS)}
+
+    assert entry_points <= functions.keys()
+    assert set(reached_from(entry_points, functions)) == functions.keys()

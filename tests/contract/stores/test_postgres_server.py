@@ -371,7 +371,7 @@ async def test_array_literals_keep_every_value(postgres_server: PostgresServer) 
     texts = ["", "NULL", "null", " a ", "{a,b}", "[1]", '","', "\\", "\\n", "ä😀\u2028", None]
     texts += [chr(code) for code in range(1, 128)]
     rows = [(text, -(2**63), True) for text in texts] + [("", None, False)]
-    query = f"SELECT * FROM unnest({arrays.from_literals(word='text', number='int8', flag='bool')})"
+    query = "SELECT * FROM unnest($1::text::text[], $2::text::int8[], $3::text::bool[])"
     con = await asyncpg.connect(postgres_server.url("postgres"))
     try:
         for given in ([], rows, *([row] for row in rows)):

@@ -14,7 +14,7 @@ import msgspec
 
 from everbell.domain.run import Run, RunKey
 from everbell.domain.storable import storable_text
-from everbell.stores.rows import RUN, key_of, run_values
+from everbell.stores.rows import RUN, run_values
 
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
@@ -49,9 +49,13 @@ UNNEST_RUNS = f"unnest({', '.join(_RUN_ARRAYS)})"
 """SQL that turns the arrays of ``runs_values``, passed as parameters, back into rows of runs."""
 
 
-def numbered(count: int) -> str:
-    """Return this many parameters for a statement."""
-    return ", ".join(f"${number}" for number in range(1, count + 1))
+def call(function: str, select: str = "*", /, **arguments: Any) -> tuple[Any, ...]:
+    """Return the query and the values that call a function of ``schema.sql`` with named arguments.
+
+    For example, ``call("f", p_now=5)`` returns ``SELECT * FROM f(p_now => $1)`` and 5.
+    """
+    parameters = ", ".join(f"{name} => ${number}" for number, name in enumerate(arguments, 1))
+    return f"SELECT {select} FROM {function}({parameters})", *arguments.values()
 
 
 def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
@@ -60,14 +64,14 @@ def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
 
 
 def from_literals(first: int = 1, **types: str) -> str:
-    """Return the SQL parameters that receive the strings of ``literals`` and cast them to arrays.
+    """Return the named arguments that receive the strings of ``literals``, and cast them to arrays.
 
-    ``types`` has the SQL type of each column, in order; the names are only for the reader.
-    ``first`` is the number of the first parameter. For example, ``job="int8", state="text"``
-    returns ``$1::text::int8[], $2::text::text[]``.
+    ``types`` has the SQL type of each column, in order. ``first`` is the number of the first
+    parameter. For example, ``p_slots="int8"`` returns ``p_slots => $1::text::int8[]``.
     """
-    numbered_types = enumerate(types.values(), first)
-    return ", ".join(f"${number}::text::{kind}[]" for number, kind in numbered_types)
+    return ", ".join(
+        f"{name} => ${number}::text::{types[name]}[]" for number, name in enumerate(types, first)
+    )
 
 
 def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str]:
@@ -99,9 +103,15 @@ def keys(run_keys: Iterable[RunKey]) -> list[Sequence[Any]]:
     return columns(((key.slot_us, key.job_id, key.trigger_id) for key in run_keys), 3)
 
 
-def fences(runs: Iterable[Run]) -> list[Sequence[Any]]:
-    """Return the fences of runs as columns: key, attempt and token."""
-    return columns(((*key_of(run), run.attempt, run.token) for run in runs), 5)
+def fences(runs: Sequence[Run]) -> dict[str, list[Any]]:
+    """Return the fences of runs as arguments for ``call``: key, attempt and token."""
+    return {
+        "p_slots": [run.key.slot_us for run in runs],
+        "p_job_ids": [run.key.job_id for run in runs],
+        "p_trigger_ids": [run.key.trigger_id for run in runs],
+        "p_attempts": [run.attempt for run in runs],
+        "p_tokens": [run.token for run in runs],
+    }
 
 
 def runs_values(runs: Iterable[Run]) -> list[Sequence[Any]]:

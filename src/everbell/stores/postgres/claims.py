@@ -4,8 +4,8 @@ A *decision* says which slots of a job the node claims, which it *marks* as skip
 queued, and where the job's *cursor* moves: its first slot that hasn't been decided. One mark can
 stand for a *range* of slots. ``Decided`` explains why a decision may be refused.
 
-Most batches have one claim for each job, and nothing else. The *fast* function stores those. If it
-meets anything unusual, it stores nothing, and the *full* function gets the whole batch.
+Most batches have one claim for each job, and nothing else. ``decide_slots_fast`` stores those. If
+it meets anything unusual, it stores nothing, and ``decide_slots`` gets the whole batch.
 """
 
 from __future__ import annotations
@@ -28,19 +28,16 @@ from everbell.stores.postgres.transaction import PostgresSql
 
 _CLAIMS = arrays.from_literals(
     first=3,
-    job="int8",
-    version="int8",
-    cursor="int8",
-    next_slot="int8",
-    slot="int8",
-    due="int8",
-    cause="text",
-    max_active="int8",
+    p_job_ids="int8",
+    p_versions="int8",
+    p_cursors="int8",
+    p_next_cursors="int8",
+    p_slots="int8",
+    p_dues="int8",
+    p_causes="text",
+    p_max_active="int8",
 )
-_DECIDE_FAST = f"SELECT * FROM decide_fast_6($1, $2, {_CLAIMS})"
-# The parameters are the node, the time, 6 arrays for jobs, 5 for claims, 9 for marks, and the
-# failed work. The last column is computed after the decisions, and sees their rows.
-_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_7({arrays.numbered(22)})"
+_DECIDE_FAST = f"SELECT * FROM decide_slots_fast(p_node => $1, p_now => $2, {_CLAIMS})"
 _JOBS_WITH_OVERLAPS = """
     SELECT DISTINCT a.job
     FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, low, high)
@@ -116,51 +113,41 @@ async def _decide_full(
     session: Session, node: str, decisions: Sequence[Decision], now_us: int
 ) -> list[Decided]:
     """Store decisions of any kind."""
-    jobs = [
-        (
-            decision.job_id,
-            decision.version,
-            decision.cursor_us,
-            decision.next_slot_us,
-            decision.quarantine,
-            reach(decision.marks),
-        )
-        for decision in decisions
-    ]
-    claims = [
-        (decision.job_id, claim.slot_us, claim.due_us, claim.trigger, claim.max_active)
-        for decision in decisions
-        for claim in _distinct(decision)
-    ]
-    marks = [
-        (
-            decision.job_id,
-            mark.slot_us,
-            mark.until_us,
-            mark.count,
-            mark.state,
-            mark.trigger,
-            mark.reason,
-            mark.due_us,
-            mark.waited_for,
-        )
-        for decision in decisions
-        for mark in (() if decision.quarantine else decision.marks)
-    ]
-    stale, blocked, overlapping, won_jobs, won_slots, tokens, _ = await session.fetch_one(
-        _DECIDE_FULL,
-        node,
-        now_us,
-        *arrays.columns(jobs, 6),
-        *arrays.columns(claims, 5),
-        *arrays.columns(marks, 9),
-        failures_json(listed_marks(decisions)),
+    claims = [(decision.job_id, claim) for decision in decisions for claim in _distinct(decision)]
+    planned = [decision for decision in decisions if not decision.quarantine]
+    marks = [(decision.job_id, mark) for decision in planned for mark in decision.marks]
+    call = arrays.call(
+        "decide_slots",
+        p_node=node,
+        p_now=now_us,
+        p_job_ids=[decision.job_id for decision in decisions],
+        p_versions=[decision.version for decision in decisions],
+        p_cursors=[decision.cursor_us for decision in decisions],
+        p_next_cursors=[decision.next_slot_us for decision in decisions],
+        p_quarantines=[decision.quarantine for decision in decisions],
+        p_range_ends=[reach(decision.marks) for decision in decisions],
+        p_claim_job_ids=[job_id for job_id, _ in claims],
+        p_claim_slots=[claim.slot_us for _, claim in claims],
+        p_claim_dues=[claim.due_us for _, claim in claims],
+        p_claim_causes=[claim.trigger for _, claim in claims],
+        p_claim_max_active=[claim.max_active for _, claim in claims],
+        p_mark_job_ids=[job_id for job_id, _ in marks],
+        p_mark_slots=[mark.slot_us for _, mark in marks],
+        p_mark_range_ends=[mark.until_us for _, mark in marks],
+        p_mark_counts=[mark.count for _, mark in marks],
+        p_mark_states=[mark.state for _, mark in marks],
+        p_mark_causes=[mark.trigger for _, mark in marks],
+        p_mark_reasons=[mark.reason for _, mark in marks],
+        p_mark_dues=[mark.due_us for _, mark in marks],
+        p_mark_waited_for=[mark.waited_for for _, mark in marks],
+        p_failed_work=failures_json(listed_marks(decisions)),
     )
-    refused = dict.fromkeys(stale, STALE)
-    refused |= dict.fromkeys(blocked, BLOCKED)
-    refused |= dict.fromkeys(overlapping, OVERLAPS)
-    won_keys = zip(won_jobs, won_slots, strict=True)
-    token_by_key = dict(zip(won_keys, tokens, strict=True))
+    result = await session.fetch_one(*call)
+    refused = dict.fromkeys(result["stale_jobs"], STALE)
+    refused |= dict.fromkeys(result["blocked_jobs"], BLOCKED)
+    refused |= dict.fromkeys(result["overlapping_jobs"], OVERLAPS)
+    won_keys = zip(result["won_jobs"], result["won_slots"], strict=True)
+    token_by_key = dict(zip(won_keys, result["won_tokens"], strict=True))
     answers = []
     for decision in decisions:
         runs = tuple(

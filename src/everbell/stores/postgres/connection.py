@@ -33,8 +33,6 @@ IDLE_S = 2
 its locks. Operations on runs are single statements, which leave no locks."""
 _SESSION = {
     "search_path": SCHEMA,
-    # Sessions with this setting check both tables of runs before an insert (see 0002_days.sql).
-    "everbell.schema": "2",
     "default_transaction_isolation": "read committed",
     # Each statement has an index that it should use. A plan that was made while a table was small
     # must not scan the table later, and planning each batch again would be too slow.

@@ -21,9 +21,8 @@ from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import named
 
 _IS_PLANNABLE = conditions.is_plannable(POSTGRES)
-MATCHES_LABELS = "(run_on = '' OR {0}::text[] IS NULL OR run_on = ANY ({0}::text[]))"
-"""Whether a job may run on the node. Format it with the parameter of its labels; NULL = any job."""
-_MATCHES_LABELS = MATCHES_LABELS.format(":labels")
+_MATCHES_LABELS = "(run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))"
+"""Whether a job may run on the node. ``labels`` NULL = any job may."""
 _IS_IN_SHARE = f"(run_on <> '' OR get_bit(:shards::bytea, (id % {SHARDS})::int) = 1)"
 """Whether a job is in the node's share; ``shards`` is from ``_mask``."""
 

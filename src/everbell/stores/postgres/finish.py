@@ -26,27 +26,26 @@ from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
 
 _END_PARAMETERS = arrays.from_literals(
-    slot="int8",
-    job="int8",
-    trigger="text",
-    attempt="int8",
-    token="int8",  # noqa: S106 - a type, not a password
-    state="text",
-    started="int8",
-    finished="int8",
-    code="int8",
-    error="text",
-    reason="text",
-    output_bytes="int8",
-    truncated="bool",
-    failures="text",
-    park_after="int8",
-    cpu_ms="int8",
-    memory_bytes="int8",
-    waited_for="text",
+    p_slots="int8",
+    p_job_ids="int8",
+    p_trigger_ids="text",
+    p_attempts="int8",
+    p_tokens="int8",
+    p_states="text",
+    p_starts="int8",
+    p_ends="int8",
+    p_codes="int8",
+    p_errors="text",
+    p_reasons="text",
+    p_output_bytes="int8",
+    p_truncated="bool",
+    p_failures="text",
+    p_park_after="int8",
+    p_cpu_ms="int8",
+    p_memory_bytes="int8",
+    p_waited_for="text",
 )
-_END = f"SELECT finish_5({_END_PARAMETERS})"
-_SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_4($1, $2, $3)"
+_END = f"SELECT store_results_fast({_END_PARAMETERS})"
 _RETRY = f"""
     WITH locked AS MATERIALIZED (
         SELECT a.*, r.node
@@ -61,7 +60,7 @@ _RETRY = f"""
         AND r.token > 0
         -- `|| ''` makes PostgreSQL find each run by its key, not by the index of active runs.
         AND r.state || '' IN {rows.ACTIVE_STATES}
-        -- Cancelled and locked runs are left for `settle_4`.
+        -- Cancelled and locked runs are left for `store_results`.
         AND NOT r.cancel_requested
         FOR NO KEY UPDATE OF r SKIP LOCKED
     ), ended_attempts AS (
@@ -170,7 +169,7 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
     except StoreUnavailable as error:
         if not isinstance(error.__cause__, asyncpg.LockNotAvailableError):
             raise
-        return {}  # `finish_5` waits only briefly for a locked run or job
+        return {}  # `store_results_fast` waits only briefly for a locked run or job
     return {
         position: Finished(outcome="stored", run=run)
         for position, run in zip(finishes, runs, strict=True)
@@ -209,9 +208,14 @@ async def _settle(
 ) -> dict[int, Finished]:
     """End attempts of any kind, one after the other; return a result for each."""
     ends = list(finishes.values())
-    failures = failures_json(failures_of(ends))
-    ends_json = msgspec.json.encode(ends).decode()
-    result_rows = await session.fetch_all(_SETTLE, now_us, ends_json, failures)
+    call = arrays.call(
+        "store_results",
+        f"outcome, {arrays.RUN_IN}",
+        p_now=now_us,
+        p_results=msgspec.json.encode(ends).decode(),
+        p_failed_work=failures_json(failures_of(ends)),
+    )
+    result_rows = await session.fetch_all(*call)
     answers = {}
     for position, row in zip(finishes, result_rows, strict=True):
         outcome = row["outcome"]

@@ -22,8 +22,6 @@ from everbell.stores.sql import named
 CANCEL_WAIT = "100ms"
 """How long one try to cancel a run waits for the lock on its row."""
 
-_START = "SELECT mark_running_3($1, $2, $3, $4, $5, $6, $7)"
-_RECOVER = "SELECT recover_4($1, $2, $3)"
 _IS_AS_READ = f"({rows.KEY}, state, token, due_us) = (:slot, :job, :trigger, :state, :token, :due)"
 _CANCEL_AT_ONCE = f"""
     UPDATE runs SET
@@ -67,8 +65,10 @@ async def mark_running(
     begins: bool = False,
 ) -> list[Marked]:
     """See RunStore.mark_running."""
-    starts = ((*rows.key_of(run), run.attempt, run.token, at_us) for run, at_us in runs)
-    [answers] = await session.fetch_one(_START, begins, *arrays.columns(starts, 6))
+    fences = arrays.fences([run for run, _ in runs])
+    starts = [started_us for _, started_us in runs]
+    call = arrays.call("store_starts", p_begins=begins, p_starts=starts, **fences)
+    [answers] = await session.fetch_one(*call)
     return list(answers)
 
 
@@ -109,8 +109,13 @@ async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
 
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
     """See RunStore.recover."""
-    failures = failures_json(failures_of(verdicts))
-    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(verdicts), failures)
+    call = arrays.call(
+        "recover_runs",
+        p_now=now_us,
+        p_verdicts=rows.json_list(verdicts),
+        p_failed_work=failures_json(failures_of(verdicts)),
+    )
+    [count] = await session.fetch_one(*call)
     return int(count)
 
 

@@ -86,7 +86,8 @@ class PostgresSql:
 
     async def add_failures(self, failures_json: str) -> int:
         """List failed work, and return how much of it is new."""
-        added = int(await self.value("SELECT add_failures_4($1, false)", failures_json))
+        query = "SELECT add_failed_work($1, p_updates_last_run => false)"
+        added = int(await self.value(query, failures_json))
         self.changed = self.changed or added > 0
         return added
 

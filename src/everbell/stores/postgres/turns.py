@@ -16,106 +16,149 @@ from typing import Any
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.lanes import ALERTS, Lane
-from everbell.stores import conditions, selection, waiting
+from everbell.domain.runs.lanes import ALERTS, LINE_RANGE, Lane
+from everbell.stores import selection
+from everbell.stores.conditions import MAX_ACTIVE, TAKEABLE
 from everbell.stores.postgres import arrays, queue
-from everbell.stores.postgres.due_jobs import MATCHES_LABELS
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
-from everbell.stores.selection import COLUMNS, ORDER, Candidate, Selection
+from everbell.stores.selection import Candidate, Selection
 from everbell.stores.sql import named
+from everbell.stores.waiting import FEW_DUE
 
-# Each `NOT IN` has a subquery of `unnest`. PostgreSQL expects few rows from that, so it always puts
-# them in a hash table. With `<> ALL`, or with many expected rows, it would search a list each time.
-_LEFT_OUT = "SELECT unnest(:left_out::bigint[])"
-_FULL_LANES = "SELECT unnest(:full_lanes::bigint[])"
-_IS_UNBLOCKED = selection.is_unblocked(
-    is_outside="job_id NOT IN (SELECT unnest(ARRAY({})))".format,
-    ids="SELECT unnest({}::bigint[])",
-    names="SELECT unnest({}::text[]) AS name",
-    is_retry="attempt > 1",
-)
-_IS_TAKEABLE = f"due_us <= :now AND {conditions.TAKEABLE} AND {MATCHES_LABELS.format(':labels')}"
-# The LIMIT makes PostgreSQL look up each run's job. If its statistics are from a time when the
-# tables were empty, it would otherwise compare each run with all jobs.
-_WITH_JOB = "CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs"
-_LANE_OF_RUN = waiting.LANE.format("r")
+# The queries return the columns of a `Candidate`. They share two rules with the other databases:
+# TAKEABLE says whether holds and the state of its job let a run start, and MAX_ACTIVE is the job's
+# limit on concurrent runs. `:labels` is NULL for a node that may run any job.
+#
+# Two idioms keep their plans good, even with statistics from a time when the tables were empty:
+# - `LATERAL (... LIMIT 1)` looks up each run's job, instead of comparing the run with all jobs.
+# - `NOT IN (SELECT unnest(...))` uses a hash table, whereas `<> ALL` would search a list each time.
 
 _FIRST_PAGES = f"""
     WITH RECURSIVE first_due AS MATERIALIZED (
         SELECT project_id FROM runs WHERE state = 'queued' AND due_us <= :now
-        ORDER BY due_us LIMIT {waiting.FEW_DUE}
+        ORDER BY due_us LIMIT {FEW_DUE}
     ), with_queued_runs (project) AS (
         -- One index lookup for each project, and only if `first_due` may have left some out.
         (SELECT project_id FROM runs
-            WHERE state = 'queued' AND (SELECT count(*) FROM first_due) = {waiting.FEW_DUE}
+            WHERE state = 'queued' AND (SELECT count(*) FROM first_due) = {FEW_DUE}
             ORDER BY project_id LIMIT 1)
         UNION ALL
         SELECT (SELECT project_id FROM runs WHERE state = 'queued' AND project_id > project
             ORDER BY project_id LIMIT 1)
         FROM with_queued_runs WHERE project IS NOT NULL
     )
-    SELECT w.*
-    FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) p
+    SELECT page.*
+    FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) projects
     CROSS JOIN LATERAL (
-        SELECT {COLUMNS} FROM runs r {_WITH_JOB}
-        WHERE state = 'queued'
-        AND r.project_id = p.project
-        AND job_id NOT IN ({_LEFT_OUT})
-        AND {_IS_TAKEABLE}
-        ORDER BY {ORDER} LIMIT :page
-    ) w
+        SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
+            jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
+        FROM runs r
+        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+        WHERE state = 'queued' AND r.project_id = projects.project AND due_us <= :now
+        AND job_id NOT IN (SELECT unnest(:left_out::bigint[]))
+        AND {TAKEABLE}
+        AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
+        ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
+    ) page
 """
 """The first page of each project."""
+
 _WITH_KEYS = f"""
-    SELECT {COLUMNS}
-    FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS a (slot, job, trigger)
-    JOIN runs r ON slot_us = a.slot AND job_id = a.job AND trigger_id = a.trigger
-    {_WITH_JOB}
+    SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
+        jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
+    FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS given (slot, job, trigger)
+    JOIN runs r ON slot_us = given.slot AND job_id = given.job AND trigger_id = given.trigger
+    CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
     -- `|| ''` makes PostgreSQL find each run by its key, instead of by an index of queued runs.
-    WHERE state || '' = 'queued'
-    AND {_IS_TAKEABLE}
-    ORDER BY {ORDER}
+    WHERE state || '' = 'queued' AND due_us <= :now
+    AND {TAKEABLE}
+    AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
+    ORDER BY due_us, slot_us, job_id, trigger_id
 """
 """The candidates among the runs with certain keys."""
+
 _UNBLOCKED = f"""
-    SELECT {COLUMNS} FROM runs r {_WITH_JOB}
-    WHERE state = 'queued'
-    AND r.project_id = :project
-    AND {selection.IS_AFTER}
-    AND {_IS_UNBLOCKED}
-    AND {_IS_TAKEABLE}
-    AND {selection.MAY_FIT}
+    SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
+        jobs.lane_hash * {LINE_RANGE} + jobs.line AS lane_of_job,
+        {MAX_ACTIVE} AS max_active, limited, attempt,
+        r.lane_hash * {LINE_RANGE} + r.line AS lane_of_run  -- as in the index runs_in_lane
+    FROM runs r
+    CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+    WHERE state = 'queued' AND r.project_id = :project AND due_us <= :now
+    AND (due_us, slot_us, job_id, trigger_id)
+        > (:after_due, :after_slot, :after_job, :after_trigger)
+    AND (
+        -- Neither the job nor one of its shared limits is known to be full.
+        job_id NOT IN (SELECT unnest(ARRAY(
+            SELECT unnest(:left_out::bigint[])
+            UNION ALL
+            SELECT job_id FROM unnest(:filled_limits::text[]) AS filled (name)
+            JOIN job_limits USING (name) WHERE job_limits.project_id = :project
+        )))
+        -- A retry has its place already, so fewer jobs and limits are full for it.
+        OR attempt > 1 AND job_id NOT IN (SELECT unnest(ARRAY(
+            SELECT unnest(:left_out_retries::bigint[])
+            UNION ALL
+            SELECT job_id FROM unnest(:filled_limits_retries::text[]) AS filled (name)
+            JOIN job_limits USING (name) WHERE job_limits.project_id = :project
+        )))
+    )
+    AND {TAKEABLE}
+    AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
+    -- The node has room for this kind of job. Alerts have their own places.
+    AND (
+        jobs.lane_hash * {LINE_RANGE} + jobs.line = {ALERTS}
+        OR needs_worker AND :has_workers
+        OR NOT needs_worker AND :has_connections
+    )
+    -- The lists above lack the jobs that only queued retries fill. An outage can leave very many.
+    AND (attempt > 1 OR coalesce({MAX_ACTIVE} > (
+        SELECT count(*) FROM runs WHERE job_id = jobs.id AND state = 'queued' AND attempt > 1
+    ), true))
 """
 """The candidates of a project after a position, except those that are known to be blocked."""
 
-
-def _page_of_lanes(lanes: str) -> str:
-    """Return the query for a later page, without the lanes ``:full_lanes``.
-
-    ``lanes`` selects the ``number`` of each lane to search, and must end with a WHERE condition.
-    """
-    return f"""
-        SELECT r.*
-        FROM ({lanes} AND number NOT IN ({_FULL_LANES})) l
-        CROSS JOIN LATERAL (
-            {_UNBLOCKED}
-            -- With a range and this order, only the index of lanes can serve the query. With an
-            -- equality, the plan may read the project's whole queue to find the runs of one lane.
-            AND {_LANE_OF_RUN} BETWEEN l.number AND l.number
-            ORDER BY {_LANE_OF_RUN}, {ORDER} LIMIT :page
-        ) r
-        ORDER BY {ORDER} LIMIT :page
-    """
-
-
 _PAGE_OF_QUEUE = f"""
-    {_UNBLOCKED} AND {_LANE_OF_RUN} NOT IN ({_FULL_LANES}) ORDER BY {ORDER} LIMIT :page
+    SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
+        lane_of_job, max_active, limited, attempt
+    FROM ({_UNBLOCKED}) unblocked
+    WHERE lane_of_run NOT IN (SELECT unnest(:full_lanes::bigint[]))
+    ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
 """
-_PAGE_OF_OPEN_LANES = _page_of_lanes(waiting.lanes_of(":project"))
-_PAGE_OF_ALERTS = _page_of_lanes(
-    f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true"
-)
+"""A later page, found by scanning the project's queue."""
+
+_PAGE_OF_LANES = f"""
+    WITH RECURSIVE lanes (number) AS (
+        -- One index lookup for each lane that has queued runs.
+        SELECT CASE WHEN :only_alerts THEN {ALERTS} ELSE (
+            SELECT lane_hash * {LINE_RANGE} + line AS lane FROM runs
+            WHERE state = 'queued' AND project_id = :project
+            ORDER BY lane LIMIT 1
+        ) END
+        UNION ALL
+        SELECT (
+            SELECT lane_hash * {LINE_RANGE} + line AS lane FROM runs
+            WHERE state = 'queued' AND project_id = :project
+            AND lane_hash * {LINE_RANGE} + line > number
+            ORDER BY lane LIMIT 1
+        )
+        FROM lanes WHERE number IS NOT NULL AND NOT :only_alerts
+    )
+    SELECT page.* FROM lanes
+    CROSS JOIN LATERAL (
+        SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
+            lane_of_job, max_active, limited, attempt
+        FROM ({_UNBLOCKED}) unblocked
+        -- With a range and this order, only the index of lanes can serve the query. With an
+        -- equality, the plan may read the project's whole queue to find the runs of one lane.
+        WHERE lane_of_run BETWEEN number AND number
+        ORDER BY lane_of_run, due_us, slot_us, job_id, trigger_id LIMIT :page
+    ) page
+    WHERE number IS NOT NULL AND number NOT IN (SELECT unnest(:full_lanes::bigint[]))
+    ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
+"""
+"""A later page, found by looking up each lane that isn't full."""
 
 CONFLICT_RETRIES = 20
 """How many times other runs are selected right away if some could not be claimed."""
@@ -226,15 +269,14 @@ class QueueClaimer:
             if startable_count >= limit or len(page) < page_size:
                 break
             full_lanes = trial.full_lanes(project_id)
-            if trial.room.is_full(project_id):
-                query = _PAGE_OF_ALERTS  # they can start even if nothing else of the project can
-            elif full_lanes and _has_long_lanes(page):
-                query = _PAGE_OF_OPEN_LANES
-            else:
-                query = _PAGE_OF_QUEUE
+            # Alerts can start even if nothing else of the project can.
+            only_alerts = trial.room.is_full(project_id)
+            reads_by_lane = only_alerts or (full_lanes and _has_long_lanes(page))
+            query = _PAGE_OF_LANES if reads_by_lane else _PAGE_OF_QUEUE
             await trial.load_full(sql)
             parameters = trial.page_parameters(project_id, page[-1].position)
-            page = await self._read(sql, query, page=page_size, full_lanes=full_lanes, **parameters)
+            parameters.update(page=page_size, full_lanes=full_lanes, only_alerts=only_alerts)
+            page = await self._read(sql, query, **parameters)
             await trial.load(sql, page)
             later += page
         return later

@@ -37,12 +37,37 @@ _IS_RETRY = f"""(
         WHERE ({rows.KEY}) = (scanned.slot_us, scanned.job_id, scanned.trigger_id)
     )
 )"""
-_IS_UNBLOCKED = selection.is_unblocked(
-    is_outside="job_id NOT IN ({})".format,
-    ids="SELECT value FROM json_each({})",
-    names="SELECT value AS name FROM json_each({})",
-    is_retry=_IS_RETRY,
-)
+_IS_UNBLOCKED = f"""(
+    job_id NOT IN (
+        SELECT value FROM json_each(:left_out)
+        UNION ALL
+        SELECT job_id FROM json_each(:filled_limits)
+        CROSS JOIN job_limits WHERE project_id = :project AND name = value
+    )
+    -- A retry has its place already, so fewer jobs and limits are full for it.
+    OR {_IS_RETRY} AND job_id NOT IN (
+        SELECT value FROM json_each(:left_out_retries)
+        UNION ALL
+        SELECT job_id FROM json_each(:filled_limits_retries)
+        CROSS JOIN job_limits WHERE project_id = :project AND name = value
+    )
+)"""
+"""Whether neither the job of a run nor one of its shared limits is known to be full."""
+_LANE_OF_JOB = waiting.LANE.format("jobs")
+_MAY_FIT = f"""
+    -- The node has room for this kind of job. Alerts have their own places.
+    (
+        {_LANE_OF_JOB} = {ALERTS}
+        OR needs_worker AND :has_workers
+        OR NOT needs_worker AND :has_connections
+    )
+    -- `left_out` lacks the jobs that only queued retries fill. An outage can leave very many.
+    AND (
+        attempt > 1
+        OR coalesce({conditions.MAX_ACTIVE} > {places.queued_retries_of_job("jobs.id")}, true)
+    )
+"""
+"""Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
 
 
 class Traversal(NamedTuple):
@@ -57,7 +82,8 @@ class Traversal(NamedTuple):
 def _candidates_query(keys: str, condition: str = "true") -> str:
     """Return the query for ``Candidate``; the query ``keys`` returns slot, job and trigger_name."""
     return f"""
-        SELECT {selection.COLUMNS}, {_IS_TAKEABLE}
+        SELECT {ORDER}, jobs.project_id, needs_worker, {_LANE_OF_JOB},
+            {conditions.MAX_ACTIVE}, limited, attempt, {_IS_TAKEABLE}
         FROM ({keys})
         CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = trigger_name
         CROSS JOIN jobs ON id = job_id
@@ -88,12 +114,12 @@ def _queue_queries(index: str, condition: str) -> _QueueQueries:
         WHERE state = 'queued' AND project_id = :project
         AND {condition}
         AND due_us <= :now
-        AND {selection.IS_AFTER}
+        AND ({ORDER}) > (:after_due, :after_slot, :after_job, :after_trigger)
         ORDER BY {ORDER}
     """
     keys = "SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name"
     unblocked = f"{keys} FROM ({positions} LIMIT {SCAN_MAX}) scanned WHERE {_IS_UNBLOCKED}"
-    may_start = f"{_IS_TAKEABLE} AND {selection.MAY_FIT}"
+    may_start = f"{_IS_TAKEABLE} AND {_MAY_FIT}"
     return _QueueQueries(
         first_page=_candidates_query(f"{keys} FROM ({positions} LIMIT {PAGE})"),
         later_page=f"{_candidates_query(unblocked, may_start)} LIMIT {PAGE}",
