@@ -4,7 +4,7 @@ A *mark* is the part of a decision that records slots which this node doesn't cl
 skipped or missed slots. *Failed work* is the list of what a user may still want to retry.
 
 The run loop calls ``with_listed_marks`` before it stores decisions, and the other functions before
-it plans. All of them raise StoreError.
+it plans. Those others raise StoreError.
 """
 
 from __future__ import annotations

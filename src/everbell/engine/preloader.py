@@ -3,6 +3,9 @@
 Reading and parsing a job costs about as much as planning and claiming its slot. In a burst, that
 work doesn't fit into the look-ahead, and would compete with the starts. The preloader claims
 nothing, so it can't delay a change: a job with a new version is simply read again.
+
+A node with a whole core and a local database gains nothing. A node with half a core, or with a
+distant database, starts such a burst sooner.
 """
 
 from __future__ import annotations

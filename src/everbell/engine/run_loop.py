@@ -36,7 +36,7 @@ from everbell.domain.job import US, Job, Record
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import pause_s
-from everbell.domain.ledger.planner import Plan
+from everbell.domain.ledger.planner import SlotPlan
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.records import Hold
 from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
@@ -333,7 +333,7 @@ class RunLoop(Service):
 
     def _plan_jobs(
         self, due: list[DueJob], free: int, planned_holds: Collection[Hold]
-    ) -> list[tuple[DueJob, Plan]]:
+    ) -> list[tuple[DueJob, SlotPlan]]:
         now_us = self.clock.now_us()
         self._claims.lost.on_planned(now_us)
         return self._planner.plan_jobs(

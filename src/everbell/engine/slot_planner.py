@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.pauses import BLOCKED_S
-from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
+from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, SlotPlan, plan
 from everbell.domain.machines.machines import matches
 from everbell.domain.records import Hold
 from everbell.domain.runs.waiting import Wait
@@ -74,7 +74,7 @@ class SlotPlanner:
         free: int,
         claims_ahead: bool,
         planned_holds: Collection[Hold],
-    ) -> list[tuple[DueJob, Plan]]:
+    ) -> list[tuple[DueJob, SlotPlan]]:
         """Return the first jobs, or all of them, each with its plan.
 
         After ``free`` slots were claimed, those of further jobs are queued. With ``claims_ahead``,
@@ -87,7 +87,7 @@ class SlotPlanner:
         outdated = self._finisher.outdated(due)
         ready = self._inflight.select("ready")
         waiting = Counter(run.key.job_id for run in ready if run.attempt == 1)
-        plans: list[tuple[DueJob, Plan]] = []
+        plans: list[tuple[DueJob, SlotPlan]] = []
         slots_left = SLOTS_PER_PASS
         for job in due:
             if slots_left <= 0:
@@ -98,7 +98,7 @@ class SlotPlanner:
             # A run that only seems active must not make a slot be skipped, so such a plan waits.
             may_count_ended_runs = job.id in outdated or self._events.is_recovering()
             if may_count_ended_runs and job_plan.skips_or_replaces:
-                job_plan = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
+                job_plan = SlotPlan(None, wait_until_us=now_us + int(BLOCKED_S * US))
             plans.append((job, job_plan))
             decision = job_plan.decision
             if decision is not None:
@@ -114,14 +114,14 @@ class SlotPlanner:
         planned_holds: Collection[Hold],
         *,
         is_full: bool,
-    ) -> Plan:
+    ) -> SlotPlan:
         """Plan a job's slots. If that fails, leave the job to other nodes."""
         entry = self._catalog.get(job.id, job.version)
         if entry is None:
-            return Plan(None)  # the job has changed since it was found due
+            return SlotPlan(None)  # the job has changed since it was found due
         if entry.problem:
             self._quarantine.leave_to_others(job, entry)
-            return Plan(None)
+            return SlotPlan(None)
         try:
             wait = self._why_not_here(entry, is_full=is_full)
             if wait is not None:
@@ -141,7 +141,7 @@ class SlotPlanner:
             log.exception("job %s can't be planned", job.id, extra={"job_id": job.id})
             entry = self._catalog.reject(entry, f"can't be planned: {error}")
             self._quarantine.leave_to_others(job, entry)
-            return Plan(None)
+            return SlotPlan(None)
 
     def _why_not_here(self, entry: Entry, *, is_full: bool) -> Wait | None:
         """Return why this node leaves a job's slots in the queue; None = nothing prevents them."""

@@ -63,7 +63,7 @@ class _Field(NamedTuple):
     options: Any
 
 
-class _Plan(Struct, frozen=True, kw_only=True):
+class _Conversion(Struct, frozen=True, kw_only=True):
     """How a record becomes a response: the ``names`` of the fields that both have.
 
     ``values_of`` reads these from a record. Among them, ``times`` are converted to text, and the
@@ -118,11 +118,11 @@ def show(kind: type[T], *records: Struct, **computed: Any) -> T:
     """Return records as one response; ``computed`` are the values of fields that they lack."""
     values: dict[str, Any] = {}
     for record in records:
-        plan = _plan(kind, type(record))
-        values.update(zip(plan.names, plan.values_of(record), strict=True))
-        for name in plan.times:
+        conversion = _conversion(kind, type(record))
+        values.update(zip(conversion.names, conversion.values_of(record), strict=True))
+        for name in conversion.times:
             values[name] = iso(values[name])
-        for name, form in plan.parts:
+        for name, form in conversion.parts:
             part = values[name]
             if isinstance(part, tuple):
                 values[name] = tuple(form(**msgspec.structs.asdict(member)) for member in part)
@@ -136,7 +136,7 @@ def show(kind: type[T], *records: Struct, **computed: Any) -> T:
 
 
 @functools.cache
-def _plan(kind: type[Struct], record: type[Struct]) -> _Plan:
+def _conversion(kind: type[Struct], record: type[Struct]) -> _Conversion:
     hints = get_type_hints(record, include_extras=True)
     shown = [field for field in msgspec.structs.fields(kind) if field.name in hints]
     names = tuple(field.name for field in shown)
@@ -146,7 +146,7 @@ def _plan(kind: type[Struct], record: type[Struct]) -> _Plan:
         form = _public_part(hints[name])
         if form is not None:
             parts.append((name, form))
-    return _Plan(names=names, values_of=_reader(names), times=times, parts=parts)
+    return _Conversion(names=names, values_of=_reader(names), times=times, parts=parts)
 
 
 def _reader(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:

@@ -256,9 +256,11 @@ def moves(*, is_alone: bool = False) -> list[Finding]:
             text = f"{record.directory()} has no record of a move, so nothing is checked"
             hint = "restore that directory, or delete the job that runs this check"
             return [Finding(WARN, "move", text, hint)] if is_alone else []
-        from everbell.cli.health.doctor_moves import check_originals  # most machines have no move
+        from everbell.cli.health import doctor_moves  # most machines have no move
 
-        return check_originals(moved, with_advice=not is_alone)
+        if is_alone:
+            return doctor_moves.check_for_alerts(moved)
+        return doctor_moves.check_with_advice(moved)
     except UserError as error:
         return [Finding(BAD, "move", error.message, error.hint)]
 

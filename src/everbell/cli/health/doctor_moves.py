@@ -1,10 +1,16 @@
-"""The part of ``everbell doctor`` about the crontabs and timers that this machine has moved."""
+"""The part of ``everbell doctor`` about the crontabs and timers that this machine has moved.
+
+An *original* is a crontab or timer that a move has switched off and replaced with jobs. A *drift*
+is a later change of it, such as a line that is active again. A drift is *settled* once a person has
+accepted it or dealt with its job. The *watcher* is the job that runs ``check_for_alerts``.
+"""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from everbell.cli.importing.moving import drift, news, places, record
 from everbell.cli.importing.moving.drift import Drift
@@ -16,57 +22,88 @@ from everbell.domain.errors import UserError
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
 
 _ACCEPT = "everbell import machine --accept"
+_ALL_FINE = Finding(OK, "move", "no moved crontab line or timer needs attention")
 
 
-def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Finding]:
-    """Check that each move has ended, and that its originals are as it left them.
-
-    ``with_advice``: also report findings that don't cause an alert.
-    """
+def check_with_advice(moved: Sequence[Original]) -> list[Finding]:
+    """Return all findings for a person, including those that deserve no alert."""
     findings = []
-    drifts = list[Drift]()
-    interrupted = record.unfinished(moved)
-    if interrupted and (with_advice or not record.is_locked()):
-        findings.append(Finding(BAD, "move", *interrupted))
+    if interruption := record.unfinished(moved):
+        findings.append(Finding(BAD, "move", interruption.message, interruption.hint))
     done = [original for original in moved if original.is_done]
-    for original in done:
-        try:
-            drifts += drift.changes_of(original)
-            if with_advice:
-                drifts += drift.misread_lines(original)
-        except (UserError, OSError) as error:
-            findings.append(Finding(BAD, "move", f"can't check {original.name}: {error}"))
-    back = {change.original.name: change.original for change in drifts if change.change == "back"}
-    drifts = [change for change in drifts if not change.is_settled({})]
-    watchers = [(original, original.watcher) for original in done] if with_advice else []
-    changed_jobs = [(change.original, change.job.uuid) for change in drifts]
-    stored = drift.read_jobs([*watchers, *changed_jobs])
-    unsettled = [change for change in drifts if not change.is_settled(stored)]
-    if not with_advice:
-        # A finding names all jobs of a file, so its text also changes when one of them is settled.
-        problems = {finding.found for finding in findings}
-        problems |= {f"{change.job.uuid} {change.change}" for change in unsettled}
-        news.report_again_if_new(moved, problems)
-    # A person has chosen to keep these originals, so another move must leave them alone.
-    accepted_names = back.keys() - {change.original.name for change in unsettled}
-    options = "".join(_exclude_option(back[name]) for name in sorted(accepted_names))
-    findings += _drift_findings(unsettled, stored, options)
-    if with_advice and done:
+    search = _search_drifts(done, drift.changes_of, drift.misread_lines)
+    findings += search.errors
+    watchers = [(original, original.watcher) for original in done]
+    stored = drift.read_jobs([*watchers, *_jobs_to_read(search.drifts)])
+    findings += _drift_findings(search.drifts, stored)
+    if done:
         findings += _unwatched(done, stored)
-    return findings or [Finding(OK, "move", "no moved crontab line or timer needs attention")]
+    return findings or [_ALL_FINE]
 
 
-def _exclude_option(original: Original) -> str:
-    name = original.path or Path(original.timer).name
-    return f" --exclude {shlex.quote(name)}"
+def check_for_alerts(moved: Sequence[Original]) -> list[Finding]:
+    """Return the findings that deserve an alert, and let alerts report those that are new."""
+    findings = []
+    interruption = record.unfinished(moved)
+    if interruption and not record.is_locked():  # a move that holds the lock is still running
+        findings.append(Finding(BAD, "move", interruption.message, interruption.hint))
+    done = [original for original in moved if original.is_done]
+    search = _search_drifts(done, drift.changes_of)
+    findings += search.errors
+    stored = drift.read_jobs(_jobs_to_read(search.drifts))
+    problems = {finding.found for finding in findings}
+    # Drifts count by job. The text of their finding would also change when one job is settled.
+    for change in _unsettled(search.drifts, stored):
+        problems.add(f"{change.job.uuid} {change.change}")
+    news.report_again_if_new(moved, problems)
+    findings += _drift_findings(search.drifts, stored)
+    return findings or [_ALL_FINE]
 
 
-def _drift_findings(
-    drifts: Sequence[Drift], stored: drift.Stored, options: str
-) -> Iterator[Finding]:
-    """Yield one finding for all jobs of an original that have the same change."""
+class _DriftSearch(NamedTuple):
+    drifts: list[Drift]
+    errors: list[Finding]
+
+
+def _search_drifts(
+    originals: Sequence[Original], *finders: Callable[[Original], Iterable[Drift]]
+) -> _DriftSearch:
+    search = _DriftSearch(drifts=[], errors=[])
+    for original in originals:
+        try:
+            for find in finders:
+                search.drifts.extend(find(original))
+        except (UserError, OSError) as error:
+            search.errors.append(Finding(BAD, "move", f"can't check {original.name}: {error}"))
+    return search
+
+
+def _unsettled(drifts: Sequence[Drift], stored: drift.Stored) -> list[Drift]:
+    return [change for change in drifts if not change.is_settled(stored)]
+
+
+def _jobs_to_read(drifts: Sequence[Drift]) -> list[tuple[Original, str]]:
+    """Return the jobs of the drifts that this machine's record alone doesn't settle."""
+    return [(change.original, change.job.uuid) for change in _unsettled(drifts, stored={})]
+
+
+def _exclude_options(drifts: Sequence[Drift], unsettled: Sequence[Drift]) -> str:
+    """Return the options that keep another move from originals that a person wants active."""
+    back = {change.original.name: change.original for change in drifts if change.change == "back"}
+    accepted_names = back.keys() - {change.original.name for change in unsettled}
+    options = ""
+    for name in sorted(accepted_names):
+        source = back[name].path or Path(back[name].timer).name
+        options += f" --exclude {shlex.quote(source)}"
+    return options
+
+
+def _drift_findings(drifts: Sequence[Drift], stored: drift.Stored) -> Iterator[Finding]:
+    """Yield one finding for all jobs of an original that have the same unsettled drift."""
+    unsettled = _unsettled(drifts, stored)
+    options = _exclude_options(drifts, unsettled)
     groups: dict[tuple[str, ...], list[Drift]] = {}
-    for change in drifts:
+    for change in unsettled:
         groups.setdefault((change.original.name, change.change, change.why), []).append(change)
     # The last line becomes the cause in `status`, and work that runs twice is the worst.
     for group in sorted(groups.values(), key=lambda group: group[0].change == "back"):
@@ -78,6 +115,7 @@ def _drift_findings(
 
 
 def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, str]:
+    """Return the text and the hint for a drift of the jobs with these names."""
     original = change.original
     jobs = some(names)
     job = shlex.quote(names[0]) if len(names) == 1 else "JOB"
@@ -108,6 +146,7 @@ def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, s
 
 
 def _unwatched(done: Sequence[Original], stored: drift.Stored) -> Iterator[Finding]:
+    """Yield a finding if there is no watcher. One that can't be read is assumed to exist."""
     if not any(original.watcher and stored.get(original.watcher, True) for original in done):
         text = "no job checks whether the moved crontab lines and timers are back or gone"
         yield Finding(WARN, "move", text, plain(f"`{done[-1].command}` adds one"))

@@ -18,7 +18,7 @@ from everbell.cli.connection import connect
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.moving import drift, notices, originals, record, rewritten, sources
 from everbell.cli.importing.moving import move as moves
-from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.plan import MovePlan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.importing.moving.watcher import Watcher
 from everbell.cli.messages import (
@@ -144,7 +144,7 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
         return EXIT_USAGE
     inventory.stays |= dict.fromkeys(sorted(bad), "can't be imported")
     policies = Choices(overlap=options["overlap"], misfire=options["misfire"])
-    plan = Plan(api, inventory, timers, host, options["project"], policies)
+    plan = MovePlan(api, inventory, timers, host, options["project"], policies)
     if options["move"]:
         rewritten.refuse_stopped_lines(plan, inventory)
     answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
@@ -196,7 +196,7 @@ def _warn_about_resource_limits() -> None:
         say("  hint: put `ulimit` in front of a command that depends on one")
 
 
-def _warn_about_holds(api: Api, plan: Plan, project: str) -> None:
+def _warn_about_holds(api: Api, plan: MovePlan, project: str) -> None:
     if not plan.batches:
         return
     for hold in api.call("holds_list")["data"]:
@@ -236,7 +236,7 @@ def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
 
 def _move(
     api: Api,
-    plan: Plan,
+    plan: MovePlan,
     inventory: Sources,
     host: str,
     options: Mapping[str, Any],
@@ -325,7 +325,7 @@ def _command(options: Mapping[str, Any]) -> str:
     return shlex.join(words)
 
 
-def _rows(plan: Plan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
+def _rows(plan: MovePlan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
     changes = {step["job"]: step["what"] for step in answer["data"]["steps"]}
     return [
         {
@@ -349,7 +349,7 @@ def _show(rows: Sequence[dict[str, str]], inventory: Sources, answer: dict[str, 
     importing.show_changes(answer, fields=True)
 
 
-def _say_how_to_switch_off(plan: Plan, inventory: Sources, options: Mapping[str, Any]) -> None:
+def _say_how_to_switch_off(plan: MovePlan, inventory: Sources, options: Mapping[str, Any]) -> None:
     say(f"next: switch the originals off, or they run twice. `{_command(options)}` does it, or:")
     paths = {original.path for batch in plan.batches for original in batch.originals}
     for path, _, crontab in inventory.tables:

@@ -1,8 +1,8 @@
 """Finds the slot of a needed job that counts at some time, and returns its state as a ``Need``.
 
-``needed`` calls this module for each job that a run waits for. The rule is simple: the job's latest
-slot up to that time counts. Finding that slot is harder, because not every slot has its own row in
-the ledger:
+``needed.py`` calls this module for each job that a run waits for. The job's latest slot up to that
+time counts: a report at 06:00 that needs an export at 02:00 depends on that day's export. Finding
+that slot takes several steps, because not every slot has its own row in the ledger:
 
 - A job's cursor, ``next_slot_us``, is its first slot that no node has decided. Slots from there on
   have no row yet.
@@ -13,7 +13,7 @@ Another run can also take the place of the slot's own. Under the misfire policy 
 slot runs in place of a missed one. And with ``run-instead``, a person skips a slot and runs its
 work at another time (``with_replacements`` adds those runs).
 
-``rows`` is always what ``store.slot_runs`` has returned for the job and the time: the runs of the
+``latest_rows`` is the result of ``store.slot_runs`` for the job and the time: the runs of the
 latest planned slot, and of the latest backfilled one. All functions raise StoreError.
 """
 
@@ -42,85 +42,88 @@ DETAIL_MAX = 300
 """How many characters of a run's error a need shows."""
 
 
-async def need_of_job(store: Store, job: Job, rows: list[Run], at_us: int) -> Need:
+async def need_of_job(store: Store, job: Job, latest_rows: list[Run], at_us: int) -> Need:
     """Return the slot that counts: the latest up to ``at_us``, or the one that replaced it."""
-    need = await need_of_latest_slot(store, job, rows, at_us)
+    need = await need_of_latest_slot(store, job, latest_rows, at_us)
     # A missed slot is replaced by the latest slot up to the time when it was recorded as missed.
     # That slot may have been missed too, so repeat.
     while need.run is not None:
-        recorded_us = replaced_until_us(need.run, job.definition) or 0
-        if recorded_us <= at_us:
+        missed_at_us = replaced_until_us(need.run, job.definition)
+        if missed_at_us is None or missed_at_us <= at_us:
             break
-        at_us = recorded_us
-        [rows] = await store.slot_runs([(job.id, at_us)])
-        slot_us = latest_slot(rows)
+        at_us = missed_at_us
+        [latest_rows] = await store.slot_runs([(job.id, at_us)])
+        slot_us = latest_slot(latest_rows)
         if slot_us is not None and slot_us > (need.slot_us or 0):
-            need = await _need_of_slot(store, job, rows, slot_us)
+            need = await _need_of_slot(store, job, latest_rows, slot_us)
     return need
 
 
 async def need_of_copy(
-    store: Store, original: Job, copy: Job, rows: list[Run], at_us: int
+    store: Store, original: Job, copy: Job, latest_rows: list[Run], at_us: int
 ) -> Need | None:
     """Return the slot that counts for one machine's copy of a job with ``on_each``.
 
     Return None if that machine has nothing to finish.
     """
     if not copy.enabled:
-        return await _need_of_removed_machine(store, original, copy, rows, at_us)
-    need = await need_of_job(store, copy, rows, at_us)
+        return await _need_of_removed_machine(store, original, copy, latest_rows, at_us)
+    need = await need_of_job(store, copy, latest_rows, at_us)
     if need.state != "no_run":
         return need
-    # A machine that joined after the slot doesn't owe it.
-    if need.slot_us is None or original.created_us < need.slot_us <= copy.created_us:
+    if need.slot_us is None:
         return None
-    return need
+    has_joined_after_slot = original.created_us < need.slot_us <= copy.created_us
+    return None if has_joined_after_slot else need
 
 
-async def need_of_latest_slot(store: Store, job: Job, rows: list[Run], at_us: int) -> Need:
+async def need_of_latest_slot(store: Store, job: Job, latest_rows: list[Run], at_us: int) -> Need:
     """Return the state of a job's latest slot up to ``at_us``, even if a later one replaced it."""
-    row_slot_us = latest_slot(rows)
-    if row_slot_us == at_us:
+    recorded_slot_us = latest_slot(latest_rows)
+    if recorded_slot_us == at_us:
         # A run of the very same slot counts, whatever has happened to the job since.
-        return await _need_of_slot(store, job, rows, row_slot_us)
+        return await _need_of_slot(store, job, latest_rows, recorded_slot_us)
     if not job.enabled:
         return Need(job=job.name, state="disabled", job_id=job.id)
 
     has_undecided_slots = job.next_slot_us is not None and job.next_slot_us <= at_us
     if has_undecided_slots:
         slot_us = _scheduled_slot_us(job, at_us)
-        if slot_us is None or slot_us != row_slot_us:
+        if slot_us is None or slot_us != recorded_slot_us:
             return Need(job=job.name, state="undecided", job_id=job.id, slot_us=slot_us)
-        return await _need_of_slot(store, job, rows, slot_us)
+        # The slot has a row ahead of the cursor, for example because a person has skipped it.
+        return await _need_of_slot(store, job, latest_rows, slot_us)
 
     if job.definition.active_schedule is None and not job.quarantined:
         return Need(job=job.name, state="no_schedule", job_id=job.id)
-    slot_us = await _decided_slot_us(store, job, rows, at_us)
-    return await _need_of_slot(store, job, rows, slot_us)
+    slot_us = await _decided_slot_us(store, job, latest_rows, at_us)
+    return await _need_of_slot(store, job, latest_rows, slot_us)
 
 
 async def _need_of_removed_machine(
-    store: Store, original: Job, copy: Job, rows: list[Run], at_us: int
+    store: Store, original: Job, copy: Job, latest_rows: list[Run], at_us: int
 ) -> Need | None:
     """Return the job's latest slot if the machine has left it undone, and otherwise None."""
-    slot_us = latest_slot(rows)
+    slot_us = latest_slot(latest_rows)
     if slot_us is None or not original.enabled:
         return None
-    # The latest slot is that of the original's current schedule.
+    # The disabled copy may have an outdated schedule, so use that of the original.
     current = replace(original.definition, run_on=copy.definition.run_on)
     scheduled_us = _scheduled_slot_us(replace(copy, definition=current), at_us)
     if slot_us < (scheduled_us or 0):
-        return None
-    runs = await with_replacements(store, _runs_of_slot(rows, slot_us))
+        return None  # the job has had a newer slot, which this machine doesn't owe
+    runs = await with_replacements(store, _runs_of_slot(latest_rows, slot_us))
     if not is_left_undone(runs):
         return None
-    need = await _need_of_slot(store, copy, rows, slot_us)
+    need = await _need_of_slot(store, copy, latest_rows, slot_us)
     return replace(need, detail=f"{need.detail} (its machine was removed)".lstrip())
 
 
-async def _need_of_slot(store: Store, job: Job, rows: list[Run], slot_us: int | None) -> Need:
+async def _need_of_slot(
+    store: Store, job: Job, latest_rows: list[Run], slot_us: int | None
+) -> Need:
     """Return the state of a slot that has been chosen; None = the job has no such slot."""
-    runs = _runs_of_slot(rows, slot_us)
+    runs = _runs_of_slot(latest_rows, slot_us)
     if not runs:
         return Need(job=job.name, state="no_run", job_id=job.id, slot_us=slot_us)
     run = deciding_run(await with_replacements(store, runs))
@@ -133,42 +136,55 @@ async def _need_of_slot(store: Store, job: Job, rows: list[Run], slot_us: int | 
     return Need(job=job.name, state=state, job_id=job.id, slot_us=slot_us, run=run, detail=detail)
 
 
-def _runs_of_slot(rows: list[Run], slot_us: int | None) -> list[Run]:
+def _runs_of_slot(latest_rows: list[Run], slot_us: int | None) -> list[Run]:
     """Return the runs of a slot, or else the range that it is in."""
     if slot_us is None:
         return []
-    runs = [run for run in rows if run.key.slot_us == slot_us and is_of_slot(run.key)]
-    return runs or [run for run in rows if (run.until_us or 0) >= slot_us]
+    runs = [run for run in latest_rows if run.key.slot_us == slot_us and is_of_slot(run.key)]
+    return runs or [run for run in latest_rows if (run.until_us or 0) >= slot_us]
 
 
-async def _decided_slot_us(store: Store, job: Job, rows: list[Run], at_us: int) -> int | None:
+async def _decided_slot_us(
+    store: Store, job: Job, latest_rows: list[Run], at_us: int
+) -> int | None:
     """Return the latest slot up to ``at_us`` of a job whose cursor is past it."""
-    # 1. Take the latest slot that the ledger shows, in its own row or in a range.
-    slot_us = latest_slot(rows)
-    for row in rows:
+    recorded_us = _latest_recorded_slot_us(job, latest_rows, at_us)
+    if recorded_us is not None and job.updated_us <= recorded_us:
+        return recorded_us  # the job hasn't changed since, so a later slot would have a row
+    scheduled_us = _scheduled_slot_us(job, at_us)
+    if scheduled_us is None or scheduled_us <= (recorded_us or 0):
+        return recorded_us
+
+    # The current schedule has a later slot without a row. That slot counts if the job didn't exist
+    # then, or was disabled. It doesn't count if the job merely had another schedule.
+    if scheduled_us <= job.created_us:
+        return scheduled_us
+    if _is_only_backfilled(_runs_of_slot(latest_rows, recorded_us)):
+        return scheduled_us  # a backfill follows the current schedule
+    was_disabled = await _was_disabled(store, job, scheduled_us)
+    return scheduled_us if was_disabled else recorded_us
+
+
+def _latest_recorded_slot_us(job: Job, latest_rows: list[Run], at_us: int) -> int | None:
+    """Return the latest slot up to ``at_us`` that has its own row, or is in a range."""
+    slot_us = latest_slot(latest_rows)
+    for row in latest_rows:
         if row.until_us is not None:
+            # A range stores only its ends, so a slot inside it comes from the schedule.
             last_us = row.until_us if row.until_us <= at_us else _scheduled_slot_us(job, at_us)
             slot_us = max(slot_us or 0, last_us or 0)
-    if slot_us is not None and job.updated_us <= slot_us:
-        return slot_us
+    return slot_us
 
-    # 2. The job has no row, or has changed since that slot. Its schedule may have a later slot.
-    later_us = _scheduled_slot_us(job, at_us)
-    if later_us is None or later_us <= (slot_us or 0):
-        return slot_us
 
-    # 3. That slot counts if it was never planned, because the job didn't exist or was disabled.
-    if later_us <= job.created_us:
-        return later_us
-    # A planned run has an empty ``trigger_id``. If all runs of the ledger's slot have one, they are
-    # backfills or their retries, and a backfill follows the current schedule.
-    runs = _runs_of_slot(rows, slot_us)
-    if runs and all(run.key.trigger_id for run in runs):
-        return later_us
+def _is_only_backfilled(slot_runs: list[Run]) -> bool:
+    """Return whether a slot has runs, but no planned one, whose ``trigger_id`` would be empty."""
+    return bool(slot_runs) and all(run.key.trigger_id for run in slot_runs)
+
+
+async def _was_disabled(store: Store, job: Job, at_us: int) -> bool:
     versions = await store.job_versions(job.id)
-    versions_before = [version for version in versions if version.since_us < later_us]
-    was_disabled = bool(versions_before) and not versions_before[-1].enabled
-    return later_us if was_disabled else slot_us
+    versions_before = [version for version in versions if version.since_us < at_us]
+    return bool(versions_before) and not versions_before[-1].enabled
 
 
 def _scheduled_slot_us(job: Job, at_us: int) -> int | None:

@@ -4,6 +4,15 @@ A job is healthy only if nothing is overdue, and its latest finished work succee
 do, or was skipped or stopped as a person chose. Only a success or a person ends a failure, so the
 runs that show it are remembered beyond their history. The rule lists what is fine, so a state or a
 reason that it doesn't know needs attention.
+
+``problems`` reports a *failure* if the latest work has failed, and a *stall* if work is overdue.
+``to_remember`` chooses the runs to keep. Both use these words for runs without a result:
+
+- *intended*: it had nothing to do, or a person chose that it doesn't run.
+- *dropped*: it was skipped, missed or cancelled, and that wasn't intended.
+- *replaced*: a newer slot cancelled it, under the overlap policy ``replace``.
+- *abandoned*: a slot was skipped for a manual run, which a person then cancelled.
+- *displaced*: a slot was skipped for a run with other input, which did other work.
 """
 
 from __future__ import annotations
@@ -34,13 +43,14 @@ OVERDUE_US = 600 * US
 """Work is overdue when it has been due for this long."""
 INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""
-PILE = 3
+PILED_UP_RUNS = 3
 """This many runs that don't end are a problem, even if the job allows them to overlap."""
 USUAL_RUNS = 10
 """How many successful runs tell a job's usual duration."""
 REMEMBERED_FAILURES = 10
-REMEMBERED_ERROR = 500
-"""A job's record has this many failed runs that the job doesn't count, and characters of errors."""
+"""The most failed runs that a record keeps of those that ``job.failures`` doesn't count."""
+REMEMBERED_ERROR_CHARS = 500
+"""A record keeps this much of each run's error."""
 SETTLED_US = 10 * US
 """What was noted less than this long ago may be about a change that isn't stored yet."""
 
@@ -120,43 +130,45 @@ class HealthRecord(Record, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class Facts(Record, frozen=True):
-    """What the rule knows about a job.
-
-    ``results``: its latest runs that succeeded or failed. ``passed``: those since then that were
-    skipped, missed or cancelled. ``is_cut``: there are more of these, or more unfinished ones.
-    ``returned_us``: when runs came back to the queue. ``silent_us``: when the machines of active
-    runs were last heard. ``undecided_us``: the first slot without a row. ``is_paused``: a person
-    holds the job, or drains its machines. ``no_machine``: why nothing can take its runs.
-    ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
-    ``wait_text``: the full limit that its runs wait for. ``threads``: those past their timeout.
-    ``remembered``: the runs that are only known from ``record``; ``deleted``: those of them that
-    are known to have left the history. ``with_input``: the requested runs that have an input, as
-    far as that matters for a skipped slot. ``released_us``: when its last hold ended, if it has old
-    unfinished work.
-    """
+    """What the rule knows about a job."""
 
     job: Job
     record: HealthRecord = HealthRecord()
     remembered: frozenset[RunKey] = frozenset()
+    """The runs that are only known from ``record``."""
     deleted: frozenset[RunKey] = frozenset()
+    """The remembered runs that are known to have left the history."""
     results: Sequence[Run] = ()
+    """The latest runs that succeeded or failed."""
     passed: Sequence[Run] = ()
+    """The runs since then that were skipped, missed or cancelled."""
     unfinished: Sequence[Run] = ()
     is_cut: bool = False
+    """Whether ``passed`` or ``unfinished`` is incomplete, because there are too many."""
     returned_us: Mapping[RunKey, int] = {}
+    """When runs came back to the queue."""
     silent_us: Mapping[str, int] = {}
+    """When the machines of active runs were last heard, by node id."""
     undecided_us: int | None = None
+    """The first slot without a row."""
     is_paused: bool = False
+    """Whether a person holds the job, or drains its machines."""
     no_machine: str = ""
+    """Why no machine can take the job's runs."""
     has_busy_limit: bool = False
+    """Whether a run within its usual duration uses one of the job's shared limits."""
     wait_text: str = ""
+    """The full limit that the job's runs wait for."""
     threads: Sequence[Lingering] = ()
+    """The threads that are still running after their timeout."""
     with_input: frozenset[RunKey] = frozenset()
+    """The requested runs that have an input, as far as that matters for a skipped slot."""
     released_us: int = 0
+    """When the job's last hold ended, if it has old unfinished work."""
 
 
-class _Displaced(Record, frozen=True):
-    """A slot that was skipped behind a run with other input, which has ended since."""
+class _SkippedSlot(Record, frozen=True):
+    """A slot that was skipped because the run ``behind`` was active, which has ended since."""
 
     slot: Run
     behind: Run
@@ -167,14 +179,14 @@ def problems(facts: Facts, now_us: int) -> list[Problem]:
 
     A disabled job only needs attention for work that it still owes, or if no person disabled it.
     """
-    stall = min(_stalls(facts, now_us), key=_rank, default=None)
+    stall = min(_stalls(facts, now_us), key=_stall_priority, default=None)
     failure = _failure(facts) if facts.job.enabled else None
     if stall is not None and failure is not None:
         return [replace(stall, failures=failure.failures), failure]
     return [problem for problem in (stall, failure) if problem is not None]
 
 
-def _rank(stall: Problem) -> tuple[bool, int]:
+def _stall_priority(stall: Problem) -> tuple[bool, int]:
     """Return what sorts a machine without contact first, and then the oldest stall."""
     return stall.code != "no_contact", stall.since_us
 
@@ -188,21 +200,23 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
     record = facts.record
     failed = [] if job.definition.on_each else failed_runs(job, facts.results, record.resolved_us)
     uncounted = [run for run in failed if not is_counted(run)][:REMEMBERED_FAILURES]
-    replaced = _replaced(facts)
-    dropped = _dropped(facts, replaced, now_us) if _expects_slots(job) else []
+    replaced = _replaced_keys(facts)
+    dropped = _dropped_runs(facts, replaced, now_us) if _expects_slots(job) else []
     dropped = [replace(run, reason="replaced") if run.key in replaced else run for run in dropped]
     success = None if job.definition.on_each else last_success(facts.results)
     # The ends of a series show since when it lasts, and its latest cause.
+    # It takes two dropped runs to show that runs keep replacing each other.
     runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:]]
     if success is not None:
         runs.append(success)
-    if dropped:
-        runs += _abandoned(facts, replaced, now_us)
-    displaced = _displaced(facts, replaced, now_us)
+    abandoned = _abandoned_slot(facts, replaced, now_us) if dropped else None
+    if abandoned is not None:
+        runs += [abandoned.slot, abandoned.behind]
+    displaced = _displaced_slot(facts, replaced, now_us)
     if displaced is not None:
         runs += [displaced.slot, displaced.behind]
-    snapshots = {run.key: replace(run, error=run.error[:REMEMBERED_ERROR]) for run in runs}
-    is_gone = _is_gone(facts) or record.gone_us > now_us - SETTLED_US
+    snapshots = {run.key: replace(run, error=run.error[:REMEMBERED_ERROR_CHARS]) for run in runs}
+    is_gone = _is_container_gone(facts) or record.gone_us > now_us - SETTLED_US
     next_record = replace(
         record,
         runs=tuple(snapshots.values()),
@@ -210,23 +224,28 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
         has_unreported=record.has_unreported and bool(dropped),
         with_input=tuple(key for key in snapshots if key in facts.with_input),
     )
-    is_pending = bool(failed or displaced or record.noted or (dropped and record.runs)) or is_gone
-    # The latest rows alone may show a problem that an old slot's success or a person has ended.
-    latest = replace(
-        facts,
-        record=HealthRecord(),
-        results=[run for run in facts.results if run.key not in facts.remembered],
-    )
-    is_ended_here = bool(_failure(latest) or problems(latest, now_us))
-    if is_reported or is_pending or is_ended_here or problems(facts, now_us):
+    may_become_problem = failed or displaced or record.noted or (dropped and record.runs) or is_gone
+    if is_reported or may_become_problem:
+        return next_record
+    if _seems_unhealthy_without_record(facts, now_us) or problems(facts, now_us):
         return next_record
     return None
+
+
+def _seems_unhealthy_without_record(facts: Facts, now_us: int) -> bool:
+    """Return whether the latest rows alone show a problem.
+
+    Only the record may know that a person, or the success of an old slot, has ended that problem.
+    """
+    results = [run for run in facts.results if run.key not in facts.remembered]
+    without_record = replace(facts, record=HealthRecord(), results=results)
+    return bool(_failure(without_record) or problems(without_record, now_us))
 
 
 def acted_us(facts: Facts) -> int:
     """Return when a person last resolved or changed a job, or skipped or cancelled its work."""
     job = facts.job
-    replaced = _replaced(facts)
+    replaced = _replaced_keys(facts)
     ends_us = (_end_us(run) for run in facts.passed if _is_intended(run, replaced))
     changed_us = 0 if job.parked else job.updated_us
     return max(facts.record.resolved_us, changed_us, *ends_us)
@@ -266,6 +285,7 @@ def last_success(results: Iterable[Run]) -> Run | None:
 
 
 def _failure(facts: Facts) -> Problem | None:
+    """Return the problem of a job whose latest runs failed, or that is parked or quarantined."""
     job = facts.job
     resolved_us = facts.record.resolved_us
     failed = failed_runs(job, facts.results, resolved_us)
@@ -284,7 +304,7 @@ def _failure(facts: Facts) -> Problem | None:
         run=None if last is None or last.key in facts.deleted else last,
     )
     if job.parked or job.quarantined:
-        return _stopped(problem)
+        return _as_parked_or_quarantined(problem)
     if last is None:
         return problem
     if last.key in facts.deleted:
@@ -300,7 +320,7 @@ def _failure(facts: Facts) -> Problem | None:
     return replace(problem, code="gave_up", cause=f"its last run {reason_text(last)}")
 
 
-def _stopped(problem: Problem) -> Problem:
+def _as_parked_or_quarantined(problem: Problem) -> Problem:
     """Return a problem of a job that is parked or quarantined, with that as its cause."""
     job = problem.job
     cause = blocked_text(replace(job, enabled=True), ())
@@ -329,7 +349,7 @@ def _durations_s(results: Iterable[Run]) -> list[float]:
 def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
     """Yield each kind of work that is overdue."""
     job = facts.job
-    if _is_gone(facts):
+    if _is_container_gone(facts):
         action = job.definition.action
         name = "?"
         if isinstance(action, ContainerAction):
@@ -339,20 +359,20 @@ def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
         yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
     if kind_of(job.definition.action).runs_elsewhere:
         return  # its runs wait for a report, and fail without one
-    candidates = [*_silent(facts)]
+    candidates = [*_no_contact_stalls(facts)]
     if not facts.is_paused:
-        candidates += _undone(facts, now_us)
+        candidates += _undone_work_stalls(facts, now_us)
     for stall in candidates:
         if stall.since_us <= now_us - OVERDUE_US:
-            yield _stopped(stall) if job.parked or job.quarantined else stall
+            yield _as_parked_or_quarantined(stall) if job.parked or job.quarantined else stall
 
 
-def _is_gone(facts: Facts) -> bool:
+def _is_container_gone(facts: Facts) -> bool:
     job = facts.job
     return bool(facts.record.gone_us) and not job.enabled and GONE_TAG in job.definition.tags
 
 
-def _silent(facts: Facts) -> Iterator[Problem]:
+def _no_contact_stalls(facts: Facts) -> Iterator[Problem]:
     for run in facts.unfinished:
         if run.state in ACTIVE and run.node in facts.silent_us:
             heard_us = facts.silent_us[run.node]
@@ -360,50 +380,44 @@ def _silent(facts: Facts) -> Iterator[Problem]:
             yield _stall(facts.job, "no_contact", max(heard_us, run.due_us), cause, run)
 
 
-def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
-    """Yield the work that is due and not done. Each run has its own clock."""
+def _undone_work_stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
+    """Yield a stall for all work that is due and not done. The caller drops the recent ones."""
     job = facts.job
     if job.enabled:
-        yield from _undone_while_enabled(facts)
+        yield from _enabled_job_stalls(facts)
     if job.definition.on_each:
-        return
-    replaced = _replaced(facts)
-    done_us = _done_us(facts, replaced, now_us)
-    dropped = _dropped(facts, replaced, now_us)
+        return  # only its copies run
+    replaced = _replaced_keys(facts)
+    done_us = _last_done_us(facts, replaced, now_us)
+    dropped = _dropped_runs(facts, replaced, now_us)
     interrupted = [run for run in dropped if run.key in replaced and run.started_us is not None]
     if job.enabled and len(interrupted) > 1:
         cause = f"its last {len(interrupted)} runs were replaced before they ended"
-        since_us = _begin_us(facts, _end_us(interrupted[0]), done_us)
+        since_us = _series_start_us(facts, _end_us(interrupted[0]), done_us)
         yield _stall(job, "replaced", since_us, cause, interrupted[-1])
 
     running = sorted((run for run in facts.unfinished if run.started_us), key=_start_us)
     if running and not is_usual(running[:1], facts.results, now_us):
-        yield from _hanging(job, running)
+        yield from _hanging_stalls(job, running)
 
-    displaced = _displaced(facts, replaced, now_us)
+    displaced = _displaced_slot(facts, replaced, now_us)
     is_being_done = any(run.key not in facts.with_input for run in running)
     if displaced is not None and not is_being_done:
         yield _displaced_stall(job, displaced)
 
-    waiting = _waiting_since(facts, replaced)
-    if facts.wait_text and waiting:
+    wait_starts_us = _wait_starts_us(facts, replaced)
+    if facts.wait_text and wait_starts_us:
         # Attempts that fail and queue up again keep a full limit busy, and never give a result.
-        running = [run for run in running if _start_us(run) < min(waiting) + OVERDUE_US]
+        running = [run for run in running if _start_us(run) < min(wait_starts_us) + OVERDUE_US]
     if is_usual(running, facts.results, now_us) or (facts.has_busy_limit and not running):
-        return
-    if _expects_slots(job) and dropped:
-        first = dropped[0]
-        dropped_us = _end_us(first) if first.started_us else first.key.slot_us
-        waiting[max(dropped_us, done_us)] = first
-    if waiting:
-        oldest_us = min(waiting)
-        since_us = _begin_us(facts, oldest_us, done_us)
-        if facts.unfinished:
-            since_us = _after_release_us(facts, since_us)
-        yield _explained(facts, since_us, waiting[oldest_us], dropped, running, now_us=now_us)
+        return  # it is normal to wait for a run that is within its usual duration
+    if stall := _backlog_stall(
+        facts, wait_starts_us, dropped, running, done_us=done_us, now_us=now_us
+    ):
+        yield stall
 
 
-def _undone_while_enabled(facts: Facts) -> Iterator[Problem]:
+def _enabled_job_stalls(facts: Facts) -> Iterator[Problem]:
     """Yield an unplanned slot, a thread past its timeout, and runs that can never start."""
     job = facts.job
     if facts.undecided_us is not None:
@@ -420,30 +434,30 @@ def _undone_while_enabled(facts: Facts) -> Iterator[Problem]:
             yield replace(stall, hint=f"everbell run cancel {run.id}")
 
 
-def _hanging(job: Job, running: Sequence[Run]) -> Iterator[Problem]:
+def _hanging_stalls(job: Job, running: Sequence[Run]) -> Iterator[Problem]:
     """Yield the stalls of started runs, of which the first and oldest takes longer than usual."""
     oldest = running[0]
-    # Nothing restarts the clock of a run that has started.
+    # A single run is reported after `WITHOUT_HISTORY_S`, so its stall begins `OVERDUE_US` earlier.
     overdue_at_us = _start_us(oldest) + int(WITHOUT_HISTORY_S * US)
-    yield _blocked(job, overdue_at_us - OVERDUE_US, oldest)
-    if len(running) >= PILE:
+    yield _stall_behind(job, overdue_at_us - OVERDUE_US, oldest)
+    if len(running) >= PILED_UP_RUNS:
         suffix = f", and {len(running) - 1} more since then"
-        yield _blocked(job, _start_us(running[PILE - 1]), oldest, suffix)
+        yield _stall_behind(job, _start_us(running[PILED_UP_RUNS - 1]), oldest, suffix)
 
 
-def _waiting_since(facts: Facts, replaced: Collection[RunKey]) -> dict[int, Run]:
-    """Return the runs that wait for their start, by the time from which their wait counts."""
+def _wait_starts_us(facts: Facts, replaced: Collection[RunKey]) -> list[int]:
+    """Return for each run that hasn't started the time from which its wait counts."""
     # A waiting run moves up only when one ends that had started.
     ended = [*facts.results, *(run for run in facts.passed if run.key not in replaced)]
     moved_us = max((_end_us(run) for run in ended if run.started_us), default=0)
-    waiting = {}
+    wait_starts_us = []
     for run in facts.unfinished:
         # A run that was requested for a later time is meant to wait while its job is disabled.
         if run.started_us is None and (facts.job.enabled or not has_chosen_time(run.key)):
             due_us = run.due_us or run.key.slot_us
             returned_us = facts.returned_us.get(run.key, 0)
-            waiting[max(due_us, returned_us, moved_us)] = run
-    return waiting
+            wait_starts_us.append(max(due_us, returned_us, moved_us))
+    return wait_starts_us
 
 
 def _after_release_us(facts: Facts, since_us: int) -> int:
@@ -458,27 +472,28 @@ def _expects_slots(job: Job) -> bool:
     return job.enabled and job.definition.active_schedule is not None
 
 
-def _done_us(facts: Facts, replaced: Collection[RunKey], now_us: int) -> int:
+def _last_done_us(facts: Facts, replaced: Collection[RunKey], now_us: int) -> int:
     """Return when a job last had a result, or a person chose to do without one."""
     ended = [*facts.results, *(run for run in facts.passed if _is_intended(run, replaced))]
     ends_us = [end_us for end_us in map(_end_us, ended) if end_us <= now_us]
     return max([facts.record.resolved_us, *ends_us])
 
 
-def _dropped(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
-    """Return the runs that were given up since ``_done_us``, the first one first."""
-    done_us = _done_us(facts, replaced, now_us)
+def _dropped_runs(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
+    """Return the runs that were dropped since ``_last_done_us``, the oldest first."""
+    done_us = _last_done_us(facts, replaced, now_us)
     dropped = [
         run for run in facts.passed if not _is_intended(run, replaced) and _end_us(run) > done_us
     ]
     if not facts.unfinished:
         # The run that was in the way has ended later, even if it has left the history since.
         dropped = [run for run in dropped if run.reason != "overlap"]
-    abandoned_slots = _abandoned(facts, replaced, now_us)[:1]
-    return sorted([*abandoned_slots, *dropped], key=_end_us)
+    if abandoned := _abandoned_slot(facts, replaced, now_us):
+        dropped.insert(0, abandoned.slot)
+    return sorted(dropped, key=_end_us)
 
 
-def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
+def _abandoned_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> _SkippedSlot | None:
     """Return the latest slot and the manual run that it gave way to, if a person cancelled that.
 
     The person chose to do without the manual run, which says nothing about the slot.
@@ -486,15 +501,15 @@ def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[
     cancelled = (run for run in facts.passed if run.state == "cancelled" and run.started_us)
     manual = max(cancelled, key=_end_us, default=None)
     if manual is None or is_of_slot(manual.key) or manual.key in replaced:
-        return []
+        return None
     others = replace(facts, passed=[run for run in facts.passed if run is not manual])
     slot = max((run for run in others.passed if gave_way(run, manual)), key=_end_us, default=None)
-    if slot is None or _end_us(slot) <= _done_us(others, replaced, now_us):
-        return []
-    return [slot, manual]
+    if slot is None or _end_us(slot) <= _last_done_us(others, replaced, now_us):
+        return None
+    return _SkippedSlot(slot=slot, behind=manual)
 
 
-def _displaced(facts: Facts, replaced: Collection[RunKey], now_us: int) -> _Displaced | None:
+def _displaced_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> _SkippedSlot | None:
     """Return the first slot that gave way to a run with input, if its work is still not done."""
     if not facts.with_input or not _expects_slots(facts.job):
         return None
@@ -503,17 +518,17 @@ def _displaced(facts: Facts, replaced: Collection[RunKey], now_us: int) -> _Disp
         results=[run for run in facts.results if run.key not in facts.with_input],
         passed=[run for run in facts.passed if run.key not in facts.with_input],
     )
-    done_us = _done_us(without_input, replaced, now_us)
+    done_us = _last_done_us(without_input, replaced, now_us)
     skipped = [run for run in facts.passed if is_skipped_for_others(run) and _end_us(run) > done_us]
     others = [run for run in (*facts.results, *facts.passed) if run.key in facts.with_input]
     for slot in sorted(skipped, key=_end_us):
         for other in others:
             if other.key.slot_us <= slot.key.slot_us <= _end_us(other):
-                return _Displaced(slot=slot, behind=other)
+                return _SkippedSlot(slot=slot, behind=other)
     return None
 
 
-def _displaced_stall(job: Job, displaced: _Displaced) -> Problem:
+def _displaced_stall(job: Job, displaced: _SkippedSlot) -> Problem:
     cause = (
         f"its run for {time_text(displaced.slot.key.slot_us)} was skipped because of run"
         f" {displaced.behind.id}, which had other input"
@@ -522,29 +537,39 @@ def _displaced_stall(job: Job, displaced: _Displaced) -> Problem:
     return replace(stall, hint=f"everbell job run {quote(job.name)}")
 
 
-def _explained(
+def _backlog_stall(
     facts: Facts,
-    since_us: int,
-    first: Run,
+    wait_starts_us: Sequence[int],
     dropped: Sequence[Run],
     running: Sequence[Run],
     *,
+    done_us: int,
     now_us: int,
-) -> Problem:
-    """Return the stall of a job whose runs from ``first`` on wait or were dropped."""
+) -> Problem | None:
+    """Return the stall that began with the oldest waiting or dropped run, if there is one."""
     job = facts.job
+    owed_since_us = list(wait_starts_us)
+    if _expects_slots(job) and dropped:
+        first = dropped[0]
+        dropped_us = _end_us(first) if first.started_us else first.key.slot_us
+        owed_since_us.append(max(dropped_us, done_us))
+    if not owed_since_us:
+        return None
+    since_us = _series_start_us(facts, min(owed_since_us), done_us)
+
+    if not facts.unfinished:
+        last = dropped[-1]
+        cause = f"its latest run was {last.state}: {reason_text(last)}"
+        stall = _stall(job, "missed", since_us, cause, last)
+        return replace(stall, hint=f"everbell job run {quote(job.name)}")
+    since_us = _after_release_us(facts, since_us)
     if running:
-        return _blocked(job, since_us, running[0])
-    if facts.unfinished:
-        first_due = min(facts.unfinished, key=lambda run: run.due_us)
-        return _unstarted(facts, since_us, first_due, now_us)
-    last = dropped[-1] if dropped else first
-    cause = f"its latest run was {last.state}: {reason_text(last)}"
-    stall = _stall(job, "missed", since_us, cause, last)
-    return replace(stall, hint=f"everbell job run {quote(job.name)}")
+        return _stall_behind(job, since_us, running[0])
+    first_due = min(facts.unfinished, key=lambda run: run.due_us)
+    return _unstarted_stall(facts, since_us, first_due, now_us)
 
 
-def _unstarted(facts: Facts, since_us: int, run: Run, now_us: int) -> Problem:
+def _unstarted_stall(facts: Facts, since_us: int, run: Run, now_us: int) -> Problem:
     """Return the stall of a job whose run waits in the queue, on a node, or for its retry."""
     job = facts.job
     if not awaits_retry(run, now_us) and (run.state == "queued" or facts.wait_text):
@@ -575,14 +600,14 @@ def _waiting_code(facts: Facts) -> Code:
     return "no_machine" if facts.no_machine else "waiting"
 
 
-def _begin_us(facts: Facts, first_known_us: int, done_us: int) -> int:
+def _series_start_us(facts: Facts, first_known_us: int, done_us: int) -> int:
     """Return when a series of runs began. Of a very long one, only the end is known."""
     if facts.is_cut:
         return min(first_known_us, done_us or facts.job.created_us)
     return first_known_us
 
 
-def _replaced(facts: Facts) -> set[RunKey]:
+def _replaced_keys(facts: Facts) -> set[RunKey]:
     """Return the cancelled runs that a newer slot replaced. Not all nodes store that reason."""
     replaces = facts.job.definition.overlap == "replace"
     replaced = set()
@@ -619,7 +644,7 @@ def _stall(job: Job, code: Code, since_us: int, cause: str, run: Run | None = No
     return Problem(job=job, code=code, since_us=since_us, cause=cause, hint=hint, run=run)
 
 
-def _blocked(job: Job, since_us: int, run: Run, suffix: str = "") -> Problem:
+def _stall_behind(job: Job, since_us: int, run: Run, suffix: str = "") -> Problem:
     cause = f"run {run.id} has been running since {time_text(run.started_us or 0)}{suffix}"
     stall = _stall(job, "hanging", since_us, cause, run)
     return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")

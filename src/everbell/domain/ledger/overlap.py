@@ -1,4 +1,9 @@
-"""The overlap rule: whether a slot that should run is claimed, queued or skipped. Pure."""
+"""The overlap rule: whether a slot that should run is claimed, queued or skipped. Pure.
+
+A slot is claimed unless it has an obstacle. The job's *own* obstacles are its other runs. *Outside*
+obstacles are needed jobs, shared limits, and a node that can't start the run. A slot with an
+obstacle is queued, or skipped if the overlap policy says so or the job's queue is full.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ QUEUE_MAX = 1000
 """Maximum queued runs of one job; further slots are skipped."""
 
 
-class Fire(Struct, frozen=True):
+class SlotToRun(Struct, frozen=True):
     """A slot that should run.
 
     ``is_latest_missed``: the misfire policy ``latest`` has chosen it. ``follows_catch_ups``: it is
@@ -42,97 +47,97 @@ class OverlapRule:
         self._job = job
         self._schedule = schedule
         self._now_us = now_us
-        self._limit = None if job.overlap == "allow" else max(job.max_running, 1)
-        # Why the job's runs go through the queue, even if it has no other runs.
-        self._wait = node_wait
+        self._max_active = None if job.overlap == "allow" else max(job.max_running, 1)
+        self._outside_obstacle = node_wait
         if job.needs:
-            self._wait = Wait.NEEDED_JOBS
+            self._outside_obstacle = Wait.NEEDED_JOBS
         elif job.limits:
-            self._wait = Wait.SHARED_LIMIT
-        self._active = due.active
-        self._queued = due.queued
+            self._outside_obstacle = Wait.SHARED_LIMIT
+        self._active_count = due.active
+        self._queued_count = due.queued
         self.claims: list[Claim] = []
         self.marks: list[SlotDecision] = []
         self.replaces = False
 
-    def decide(self, fire: Fire) -> bool:
+    def decide(self, slot: SlotToRun) -> bool:
         """Decide one slot; return False if it can't be decided before its time."""
-        own_wait = self._wait_for_own_runs()
-        if own_wait is None and self._wait is None:
-            self._claim(fire)
+        own_obstacle = self._own_obstacle()
+        if own_obstacle is None and self._outside_obstacle is None:
+            self._claim(slot)
             return True
         # Like a claim, a slot that waits for other jobs is stored ahead if nothing is in its way.
-        is_stored_ahead = self._job.needs is not None and own_wait is None and not self._queued
-        if fire.slot_us > self._now_us and not is_stored_ahead:
+        is_next_in_line = own_obstacle is None and not self._queued_count
+        is_stored_ahead = self._job.needs is not None and is_next_in_line
+        if slot.slot_us > self._now_us and not is_stored_ahead:
             return False  # what is in its way may still end in time
 
-        if self._may_skip(fire) and self._is_full():
-            is_running = self._active > self._due.waiting
-            self._skip(fire, "overlap" if is_running else "backlog")
-        elif self._queued >= QUEUE_MAX:
-            self._skip(fire, "queue_full")
+        if self._may_skip(slot) and self._is_full():
+            # If the active runs only wait for room on this node, the job itself isn't too slow.
+            is_running = self._active_count > self._due.waiting
+            self._skip(slot, "overlap" if is_running else "backlog")
+        elif self._queued_count >= QUEUE_MAX:
+            self._skip(slot, "queue_full")
         else:
-            self._queue(fire, own_wait)
+            self._queue(slot, own_obstacle)
         return True
 
-    def _wait_for_own_runs(self) -> Wait | None:
+    def _own_obstacle(self) -> Wait | None:
         """Return how the job's other runs are in the way of a new one; None = they aren't."""
-        if self._limit is not None and self._active >= self._limit:
+        if self._max_active is not None and self._active_count >= self._max_active:
             return Wait.OVERLAP
-        if self._queued and self._job.overlap in {"queue", "replace"}:
+        if self._queued_count and self._job.overlap in {"queue", "replace"}:
             return Wait.QUEUE
         return None
 
-    def _follows_catch_ups(self, fire: Fire) -> bool:
-        is_next_slot = fire.slot_us == self._due.next_slot_us
-        return fire.follows_catch_ups or (is_next_slot and self._due.follows_catch_ups)
+    def _follows_catch_ups(self, slot: SlotToRun) -> bool:
+        is_next_slot = slot.slot_us == self._due.next_slot_us
+        return slot.follows_catch_ups or (is_next_slot and self._due.follows_catch_ups)
 
-    def _may_skip(self, fire: Fire) -> bool:
+    def _may_skip(self, slot: SlotToRun) -> bool:
         """Return whether the slot is skipped, instead of queued, if the job is full."""
-        if self._job.overlap != "skip" or self._follows_catch_ups(fire):
+        if self._job.overlap != "skip" or self._follows_catch_ups(slot):
             return False
         # Slots that catch up wait for their turn, but `latest` asks for only one of them.
-        is_surplus = fire.is_latest_missed and self._due.has_late_run
-        return fire.trigger == "schedule" or is_surplus
+        is_surplus = slot.is_latest_missed and self._due.has_late_run
+        return slot.trigger == "schedule" or is_surplus
 
     def _is_full(self) -> bool:
-        # A stranded run had no node during an outage, so it wasn't running.
-        unfinished = self._active + self._queued - self._due.stranded
-        return self._limit is not None and unfinished >= self._limit
+        # Runs that only lacked a node during an outage (`stranded`) must not cost the job a slot.
+        unfinished = self._active_count + self._queued_count - self._due.stranded
+        return self._max_active is not None and unfinished >= self._max_active
 
-    def _claim(self, fire: Fire) -> None:
-        due_us = max(fire.slot_us, 0)
-        self.claims.append(
-            Claim(slot_us=fire.slot_us, due_us=due_us, trigger=fire.trigger, max_active=self._limit)
-        )
-        self._active += 1
+    def _claim(self, slot: SlotToRun) -> None:
+        due_us = max(slot.slot_us, 0)
+        self.claims.append(Claim(slot.slot_us, due_us, slot.trigger, self._max_active))
+        self._active_count += 1
 
-    def _skip(self, fire: Fire, reason: str) -> None:
+    def _skip(self, slot: SlotToRun, reason: str) -> None:
         self.marks.append(
-            SlotDecision(slot_us=fire.slot_us, state="skipped", reason=reason, trigger=fire.trigger)
+            SlotDecision(slot_us=slot.slot_us, state="skipped", reason=reason, trigger=slot.trigger)
         )
 
-    def _queue(self, fire: Fire, own_wait: Wait | None) -> None:
-        if own_wait and self._job.overlap == "replace" and not self._follows_catch_ups(fire):
+    def _queue(self, slot: SlotToRun, own_obstacle: Wait | None) -> None:
+        if own_obstacle and self._job.overlap == "replace" and not self._follows_catch_ups(slot):
             self.replaces = True
-        wait = own_wait or self._wait
-        assert wait is not None  # otherwise the slot was claimed
+        obstacle = own_obstacle or self._outside_obstacle
+        assert obstacle is not None  # otherwise the slot was claimed
         due_us = None
         if self._job.needs is not None:
             # Such a run is due when it gives up waiting. The jobs that it needs make it due sooner.
-            wait = Wait.NEEDED_JOBS
-            next_us = self._schedule.next_us(fire.slot_us)
-            longest_us = wait_us(self._job.needs, fire.slot_us, next_us)
-            due_us = max(fire.slot_us, self._now_us) + longest_us
-        is_named_by_reason = WAIT_BY_REASON[wait.reason] is wait
+            obstacle = Wait.NEEDED_JOBS
+            next_us = self._schedule.next_us(slot.slot_us)
+            longest_us = wait_us(self._job.needs, slot.slot_us, next_us)
+            due_us = max(slot.slot_us, self._now_us) + longest_us
+        # Several obstacles share a reason. `waited_for` is stored only to tell those apart.
+        is_named_by_reason = WAIT_BY_REASON[obstacle.reason] is obstacle
         self.marks.append(
             SlotDecision(
-                slot_us=fire.slot_us,
+                slot_us=slot.slot_us,
                 state="queued",
-                reason=wait.reason,
-                trigger=fire.trigger,
+                reason=obstacle.reason,
+                trigger=slot.trigger,
                 due_us=due_us,
-                waited_for=None if is_named_by_reason else wait.code,
+                waited_for=None if is_named_by_reason else obstacle.code,
             )
         )
-        self._queued += 1
+        self._queued_count += 1

@@ -15,13 +15,15 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US, Definition, Misfire
 from everbell.domain.ledger.decision import EarlierSlots, Release
-from everbell.domain.ledger.overlap import QUEUE_MAX, Fire
+from everbell.domain.ledger.overlap import QUEUE_MAX, SlotToRun
 from everbell.domain.records import Hold, ReleaseChoice
 
 RESTORE_REASON = "restored from a backup"
 """How the reason of the hold of ``restore`` begins, in every version."""
 
 Decider = Release | Literal["policy", "missed"]
+"""What decides a slot: a release's choice, or the misfire policy. "missed" is for slots before a
+hold whose release lets nothing catch up (``earlier_slots``)."""
 
 
 class Fate(NamedTuple):
@@ -44,15 +46,15 @@ class Stretch(Struct, frozen=True):
             return Fate("missed", "misfire")
         if self.decider == "missed":
             return Fate("missed", "held")
-        if self.decider.choice == "each":
+        if self.decider.choice == "each":  # all should run, so only a lack of room drops one
             return Fate("missed", "queue_full")
         return Fate("skipped", "held")
 
 
-class Choice(NamedTuple):
+class ChosenSlots(NamedTuple):
     """The slots that run, and those that don't, each in the order of time."""
 
-    fires: list[Fire]
+    to_run: list[SlotToRun]
     dropped: list[Stretch]
 
 
@@ -89,50 +91,55 @@ def stretches(slots: list[int], releases: Iterable[Release]) -> list[Stretch]:
         if part:
             latest_first.append(Stretch(decider, part))
 
-    outside: Decider = "policy"
+    # Go back in time, because a release can also decide the unheld slots before its period.
+    unheld_decider: Decider = "policy"
     remaining = len(slots)
     for period in reversed(periods(releases)):
         end = bisect_left(slots, period.until_us, hi=remaining)
         begin = bisect_left(slots, period.from_us, hi=end)
-        prepend(outside, slots[end:remaining])
+        prepend(unheld_decider, slots[end:remaining])
         prepend(period, slots[begin:end])
         remaining = begin
         if period.earlier == "choice":
-            outside = period
+            unheld_decider = period
         elif period.earlier == "missed":
-            outside = "missed"
-    prepend(outside, slots[:remaining])
+            unheld_decider = "missed"
+    prepend(unheld_decider, slots[:remaining])
     return latest_first[::-1]
 
 
-def choose(parts: Sequence[Stretch], job: Definition, now_us: int, grace_us: int) -> Choice:
+def choose(
+    all_stretches: Sequence[Stretch], job: Definition, now_us: int, grace_us: int
+) -> ChosenSlots:
     """Return which slots run. A slot is on time for ``grace_us``."""
     slots_by_decider: dict[Decider, list[int]] = {}
-    for part in parts:
-        slots_by_decider.setdefault(part.decider, []).extend(part.slots)
+    for stretch in all_stretches:
+        slots_by_decider.setdefault(stretch.decider, []).extend(stretch.slots)
 
-    fires: list[Fire] = []
+    to_run: list[SlotToRun] = []
     for decider, slots in slots_by_decider.items():
         if isinstance(decider, Release):
-            fires += [Fire(slot, "catch_up") for slot in released_slots(decider.choice, slots, job)]
-    last_released_us = max((fire.slot_us for fire in fires), default=None)
+            released = released_slots(decider.choice, slots, job)
+            to_run += [SlotToRun(slot, "catch_up") for slot in released]
+    last_released_us = max((chosen.slot_us for chosen in to_run), default=None)
     unheld = slots_by_decider.get("policy", [])
-    fires += _by_policy(job.misfire, unheld, last_released_us, now_us, grace_us)
+    to_run += _by_policy(job.misfire, unheld, last_released_us, now_us, grace_us)
 
-    running = {fire.slot_us for fire in fires}
+    chosen_us = {chosen.slot_us for chosen in to_run}
     dropped = [
-        Stretch(part.decider, [slot for slot in part.slots if slot not in running])
-        for part in parts
+        Stretch(stretch.decider, [slot for slot in stretch.slots if slot not in chosen_us])
+        for stretch in all_stretches
     ]
-    return Choice(sorted(fires, key=lambda fire: fire.slot_us), dropped)
+    return ChosenSlots(sorted(to_run, key=lambda chosen: chosen.slot_us), dropped)
 
 
 def _by_policy(
     misfire: Misfire, slots: list[int], last_released_us: int | None, now_us: int, grace_us: int
-) -> list[Fire]:
+) -> list[SlotToRun]:
     """Return the unheld slots that run. ``last_released_us`` is the last held slot that does."""
     overdue = slots[: bisect_left(slots, now_us - grace_us)]
     on_time = slots[len(overdue) :]
+    # `latest` catches up nothing if a newer slot runs now anyway: on time, or by a release.
     is_superseded = bool(on_time) and on_time[0] <= now_us
     first_after_hold_us = None
     if last_released_us is not None:
@@ -140,13 +147,11 @@ def _by_policy(
         first_after_hold_us = next((slot for slot in slots if slot > last_released_us), None)
     late = caught_up_slots(misfire, overdue, now_us, superseded=is_superseded)
     is_latest = misfire.policy == "latest"
-    return [
-        *(Fire(slot, "catch_up", is_latest_missed=is_latest) for slot in late),
-        *(
-            Fire(slot, "schedule", follows_catch_ups=slot == first_after_hold_us)
-            for slot in on_time
-        ),
-    ]
+    to_run = [SlotToRun(slot, "catch_up", is_latest_missed=is_latest) for slot in late]
+    for slot in on_time:
+        is_first_after_hold = slot == first_after_hold_us
+        to_run.append(SlotToRun(slot, "schedule", follows_catch_ups=is_first_after_hold))
+    return to_run
 
 
 def released_slots(choice: ReleaseChoice, held: list[int], job: Definition) -> list[int]:

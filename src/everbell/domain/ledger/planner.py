@@ -1,11 +1,14 @@
 """Decides the slots of a due job from its definition, its cursor and the time. Pure.
 
 ``passed_slots`` chooses the slots that should run, and ``overlap`` claims, queues or skips those.
+
+The *cursor* is the job's first undecided slot. A *claim* is a slot that this node will run. A
+*mark* is the row of any other slot: queued, skipped or missed. A *range* is one mark for many.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_right
 from typing import Literal
 
 from msgspec import Struct
@@ -13,13 +16,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Definition, Misfire, Record
-from everbell.domain.ledger.decision import (
-    Claim,
-    Decision,
-    DueJob,
-    SlotDecision,
-)
-from everbell.domain.ledger.overlap import QUEUE_MAX, Fire, OverlapRule
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision
+from everbell.domain.ledger.overlap import QUEUE_MAX, OverlapRule, SlotToRun
 from everbell.domain.ledger.passed_slots import Stretch, choose, stretches
 from everbell.domain.run import UNDECIDED_MAX
 from everbell.domain.runs.waiting import Wait
@@ -39,11 +37,10 @@ PLANNING_ERRORS = (ValueError, OverflowError, ArithmeticError)
 class PlannerOptions(Record, frozen=True):
     """How far ahead slots are claimed, and how late they may be before the misfire policy decides.
 
-    ``ranges`` False = one row for each slot, because the store has rows within a range. ``waits``:
-    why the node can't start the runs itself; slots are then queued when they are due, for any node
-    that can. None = they are claimed ahead. ``up_since_us``: from when
-    ``STALL_US`` applies; None = the user has chosen the grace. ``held_from_us``: the start of a
-    planned hold; slots from then on stay undecided, for its release.
+    ``ranges``: whether slots may share a row. They can't if one of them already has its own.
+    ``waits``: why this node can't start the runs. If set, due slots are queued for other nodes.
+    ``up_since_us``: from when ``STALL_US`` applies. It is None if the user has chosen the grace.
+    ``held_from_us``: the start of a planned hold, whose release will decide the later slots.
     """
 
     look_ahead_us: int
@@ -60,7 +57,7 @@ class PlannerOptions(Record, frozen=True):
         return replace(self, up_since_us=max(self.up_since_us, since_us))
 
 
-class Plan(Struct, frozen=True):
+class SlotPlan(Struct, frozen=True):
     """A decision, and when to plan again.
 
     ``wait_until_us``: the time of the next slot, which can't be decided earlier because a run is
@@ -85,68 +82,72 @@ def plan(
     definition: Definition,
     schedule: Schedule | None,
     now_us: int,
-    limits: PlannerOptions,
-) -> Plan:
+    options: PlannerOptions,
+) -> SlotPlan:
     """Decide every slot of ``due`` from its cursor up to the look-ahead.
 
     Marks are sorted by time. The cursor never moves past an undecided slot.
     """
     if schedule is None:
-        return Plan(_decision(due, None, [], []))
+        return SlotPlan(_decision(due, None, [], []))
     # If new rules of the time zone have moved the slot later, it must not run at both times. A slot
     # that has moved earlier runs at its stored time, because the new one has passed.
     shift_us = zone_shift_us(schedule, due.next_slot_us)
     if shift_us > 0:
-        return Plan(_decision(due, due.next_slot_us + shift_us, [], []))
+        return SlotPlan(_decision(due, due.next_slot_us + shift_us, [], []))
     if due.releases:
         releases = [release.seen_at(now_us) for release in due.releases]
         releases.sort(key=lambda release: release.until_us)
         due = replace(due, releases=tuple(releases))
-    horizon_us = now_us + limits.look_ahead_us
-    if limits.held_from_us is not None:
-        if due.next_slot_us >= limits.held_from_us:
-            return Plan(None, due.next_slot_us)
-        horizon_us = min(horizon_us, limits.held_from_us - 1)
-    slots = _slots(due.next_slot_us, schedule, horizon_us)
+    horizon_us = now_us + options.look_ahead_us
+    if options.held_from_us is not None:
+        if due.next_slot_us >= options.held_from_us:
+            return SlotPlan(None, wait_until_us=due.next_slot_us)
+        horizon_us = min(horizon_us, options.held_from_us - 1)
+    slots = _undecided_slots(due.next_slot_us, schedule, horizon_us)
     if len(slots) > SLOTS_MAX:
+        # Too many for one pass, so take only the oldest slots that the same rule decides.
         oldest = stretches(slots, due.releases)[0]
         slots = oldest.slots
         if len(slots) > SLOTS_MAX:
             return _drop_backlog(
-                due, definition.misfire, oldest, schedule, now_us, ranges=limits.ranges
+                due, definition.misfire, oldest, schedule, now_us, ranges=options.ranges
             )
-    if definition.misfire.policy == "skip" and slots[0] < now_us - limits.grace_us:
-        passed_count = bisect_left(slots, now_us + 1)
-        limits = _after_stall(slots[passed_count - 1], schedule, now_us, limits)
-    fires, marks = _fires_and_marks(due, definition, slots, now_us, limits)
+    if definition.misfire.policy == "skip" and slots[0] < now_us - options.grace_us:
+        passed_count = bisect_right(slots, now_us)
+        options = _with_grace_for_stall(slots[passed_count - 1], schedule, now_us, options)
+    to_run, marks = _choose_slots(due, definition, slots, now_us, options)
 
-    overlap = OverlapRule(due, definition, schedule, now_us, limits.waits)
+    overlap = OverlapRule(due, definition, schedule, now_us, options.waits)
     wait_until_us = None
-    for fire in fires:
-        if not overlap.decide(fire):
-            wait_until_us = fire.slot_us
-            marks = [mark for mark in marks if mark.slot_us < fire.slot_us]
+    for slot in to_run:
+        if not overlap.decide(slot):
+            # The cursor stops here, so later slots must not get a mark yet.
+            wait_until_us = slot.slot_us
+            marks = [mark for mark in marks if mark.slot_us < slot.slot_us]
             break
     if wait_until_us == due.next_slot_us:
-        return Plan(None, wait_until_us)
+        return SlotPlan(None, wait_until_us)
     marks = sorted([*marks, *overlap.marks], key=lambda mark: mark.slot_us)
     cursor_us = wait_until_us if wait_until_us is not None else schedule.next_us(slots[-1])
-    return Plan(_decision(due, cursor_us, overlap.claims, marks), wait_until_us, overlap.replaces)
+    decision = _decision(due, cursor_us, overlap.claims, marks)
+    return SlotPlan(decision, wait_until_us, overlap.replaces)
 
 
-def _after_stall(
-    slot_us: int, schedule: Schedule, now_us: int, limits: PlannerOptions
+def _with_grace_for_stall(
+    slot_us: int, schedule: Schedule, now_us: int, options: PlannerOptions
 ) -> PlannerOptions:
     """Extend the grace to the latest passed slot, unless the next slot is nearer."""
     late_us = now_us - slot_us
     next_us = schedule.next_us(slot_us)
-    was_up = limits.up_since_us is not None and limits.up_since_us <= slot_us
+    was_up = options.up_since_us is not None and options.up_since_us <= slot_us
     if was_up and late_us <= STALL_US and (next_us is None or late_us <= next_us - now_us):
-        return replace(limits, grace_us=max(late_us, limits.grace_us))
-    return limits
+        return replace(options, grace_us=max(late_us, options.grace_us))
+    return options
 
 
-def _slots(cursor_us: int, schedule: Schedule, until_us: int) -> list[int]:
+def _undecided_slots(cursor_us: int, schedule: Schedule, until_us: int) -> list[int]:
+    """Return up to ``SLOTS_MAX`` + 1 slots. The extra one shows that there are too many."""
     return [cursor_us, *schedule.slots_us(cursor_us, SLOTS_MAX, until_us)]
 
 
@@ -158,36 +159,36 @@ def _drop_backlog(
     now_us: int,
     *,
     ranges: bool,
-) -> Plan:
+) -> SlotPlan:
     """Give up the oldest part of a backlog that is too long for one pass.
 
     The newest slots, which may still run, are decided in the next pass.
     """
-    wanted = max(misfire.max_catch_up, 1) if backlog.decider == "policy" else QUEUE_MAX
-    keep = min(wanted, SLOTS_MAX // 2)
-    dropped = [slot for slot in backlog.slots[:-keep] if slot <= now_us]
+    may_run_count = max(misfire.max_catch_up, 1) if backlog.decider == "policy" else QUEUE_MAX
+    kept_count = min(may_run_count, SLOTS_MAX // 2)  # so that each pass makes progress
+    dropped = [slot for slot in backlog.slots[:-kept_count] if slot <= now_us]
     if not dropped:
-        return Plan(None, backlog.slots[0])
+        return SlotPlan(None, wait_until_us=backlog.slots[0])
     marks = _marks(dropped, *backlog.fate, ranges=ranges)
-    return Plan(_decision(due, schedule.next_us(dropped[-1]), [], marks))
+    return SlotPlan(_decision(due, schedule.next_us(dropped[-1]), [], marks))
 
 
-def _fires_and_marks(
-    due: DueJob, job: Definition, slots: list[int], now_us: int, limits: PlannerOptions
-) -> tuple[list[Fire], list[SlotDecision]]:
+def _choose_slots(
+    due: DueJob, job: Definition, slots: list[int], now_us: int, options: PlannerOptions
+) -> tuple[list[SlotToRun], list[SlotDecision]]:
     """Return the slots that should run, and the rows of the others."""
-    if not due.releases and slots[0] >= now_us - limits.grace_us:  # the usual case
-        return [Fire(slot, "schedule") for slot in slots], []
-    choice = choose(stretches(slots, due.releases), job, now_us, limits.grace_us)
+    if not due.releases and slots[0] >= now_us - options.grace_us:  # the usual case
+        return [SlotToRun(slot, "schedule") for slot in slots], []
+    choice = choose(stretches(slots, due.releases), job, now_us, options.grace_us)
     marks: list[SlotDecision] = []
     for stretch in choice.dropped:
-        marks += _marks(stretch.slots, *stretch.fate, ranges=limits.ranges)
-    return choice.fires, marks
+        marks += _marks(stretch.slots, *stretch.fate, ranges=options.ranges)
+    return choice.to_run, marks
 
 
-def quarantine(due: DueJob, reason: str) -> Plan:
+def quarantine(due: DueJob, reason: str) -> SlotPlan:
     """Return the plan for a job whose slots can't be computed."""
-    return Plan(replace(_decision(due, None, [], []), quarantine=reason))
+    return SlotPlan(replace(_decision(due, None, [], []), quarantine=reason))
 
 
 def due_slots(

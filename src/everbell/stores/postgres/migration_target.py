@@ -1,4 +1,9 @@
-"""The target of a migration: an empty database, filled in one transaction."""
+"""The target of ``everbell migrate``: an empty PostgreSQL database, filled in one transaction.
+
+``fill`` copies a snapshot of the source, and compares the digests (checksums) of each table on both
+sides. ``commit`` ends the transaction. A ``Shape`` is a table with its columns, and the *mark* is
+the stored record of how far a move has come.
+"""
 
 from __future__ import annotations
 
@@ -30,19 +35,50 @@ from everbell.stores.postgres.schema import migrations, prepare
 # the default partition, which is read completely, under a lock, whenever a day is added.
 _ADD_OLDEST_PARTITIONS = """
 DO $$
-DECLARE whole regclass; child text;
+DECLARE
+    first_day_us CONSTANT bigint := {first_day_us};
+    lowest_bigint CONSTANT bigint := -9223372036854775808;
+    parent_table regclass;
+    child text;
 BEGIN
-    FOREACH whole IN ARRAY ARRAY['ended_runs', 'attempts', 'output']::regclass[] LOOP
-        CONTINUE WHEN EXISTS (SELECT FROM partitions WHERE parent = whole::text AND from_us < {0});
-        child := whole || '_before';
-        EXECUTE format('CREATE TABLE %I PARTITION OF %s FOR VALUES FROM (MINVALUE) TO ({0})',
-            child, whole);
+    FOREACH parent_table IN ARRAY ARRAY['ended_runs', 'attempts', 'output']::regclass[] LOOP
+        -- A new partition must not overlap one that exists.
+        CONTINUE WHEN EXISTS (
+            SELECT FROM partitions WHERE parent = parent_table::text AND from_us < first_day_us
+        );
+        child := parent_table || '_before';
+        EXECUTE format('CREATE TABLE %I PARTITION OF %s FOR VALUES FROM (MINVALUE) TO (%s)',
+            child, parent_table, first_day_us);
         EXECUTE format('ALTER TABLE %I OWNER TO %s', child,
-            (SELECT relowner::regrole FROM pg_class WHERE oid = whole));
-        INSERT INTO partitions VALUES (child, whole::text, -9223372036854775808, {0});
+            (SELECT relowner::regrole FROM pg_class WHERE oid = parent_table));
+        INSERT INTO partitions VALUES (child, parent_table::text, lowest_bigint, first_day_us);
     END LOOP;
 END $$
 """
+
+
+class _TableReader:
+    """Reads a table of the source in batches, converted for PostgreSQL.
+
+    ``digest`` covers the rows read so far. ``replaced_count`` counts their strings that had
+    characters which PostgreSQL can't store.
+    """
+
+    def __init__(self, snapshot: Snapshot, shape: Shape) -> None:
+        self.shape = shape
+        self.row_count = snapshot.count(shape)
+        self.digest = Digest()
+        self.replaced_count = 0
+        self._batches = snapshot.rows(shape)
+        self._convert = fitting(shape)
+        self._add_to_digest = digester(shape)
+
+    def next_batch(self) -> Sequence[Row]:
+        """Return the next rows, or none at the end. This blocks, so call it in a thread."""
+        rows, replaced_count = self._convert(next(self._batches, ()))
+        self.digest = self._add_to_digest(self.digest, rows)
+        self.replaced_count += replaced_count
+        return rows
 
 
 class PostgresMigrationTarget(MigrationSession):
@@ -57,12 +93,12 @@ class PostgresMigrationTarget(MigrationSession):
             return TargetState(
                 schema=schema,
                 newest=migrations()[-1][0],
-                rows=await self._filled(await self.columns()),
+                rows=await self._row_counts(await self.columns()),
                 move=await read_mark(self._con) if schema else None,
             )
 
-    async def _filled(self, tables: Iterable[str]) -> dict[str, int]:
-        """Return how many rows there are, at most 1000 by table; {} = nothing but initial rows."""
+    async def _row_counts(self, tables: Iterable[str]) -> dict[str, int]:
+        """Count up to 1,000 rows of each table. Return {} if the database is as good as new."""
         row_counts: dict[str, int] = {}
         for name in sorted(set(tables) - CARRIED_INTO - RECREATED):
             query = f'SELECT count(*) FROM (SELECT 1 FROM {SCHEMA}."{name}" LIMIT 1000) AS few'
@@ -73,15 +109,19 @@ class PostgresMigrationTarget(MigrationSession):
         """See MigrationTarget."""
         await self.begin(move, snapshot.days(move.at_us))
         shapes = require_shapes(snapshot.columns(), await self.columns())
-        read: dict[str, Digest] = {}
-        replaced = 0
+        source_digests: dict[str, Digest] = {}
+        replaced_count = 0
         for shape in shapes:
-            read[shape.part.name], count = await self._copy(snapshot, shape, progress)
-            replaced += count
-        await self.carry(snapshot.numbers())
-        stored = {shape.part.name: await self.digest(shape, shape.part.name) for shape in shapes}
-        compare(read, stored, self.where)
-        return Copied(tables=read, replaced=replaced)
+            reader = _TableReader(snapshot, shape)
+            await self._copy_table(reader, progress)
+            source_digests[shape.part.name] = reader.digest
+            replaced_count += reader.replaced_count
+        await self._continue_sequences(snapshot.numbers())
+        target_digests = {
+            shape.part.name: await self.digest(shape, shape.part.name) for shape in shapes
+        }
+        compare(source_digests, target_digests, self.where)
+        return Copied(tables=source_digests, replaced=replaced_count)
 
     async def begin(self, move: Move, days: Sequence[int]) -> None:
         """Create, lock and empty the tables. Runs get partitions for ``days`` (since the epoch)."""
@@ -90,49 +130,36 @@ class PostgresMigrationTarget(MigrationSession):
             for day in days:
                 await self._con.execute(f"SELECT {SCHEMA}.make_day_2($1)", day)
             if days:
-                await self._con.execute(_ADD_OLDEST_PARTITIONS.format(min(days) * DAY_US))
+                first_day_us = min(days) * DAY_US
+                await self._con.execute(_ADD_OLDEST_PARTITIONS.format(first_day_us=first_day_us))
             tables = await self._lock()
-            # Check again, now that no other process can write to it.
-            mark = await read_mark(self._con)
-            is_own_copy = mark is not None and mark.state == "copied" and mark.id == move.id
-            filled = {} if is_own_copy else await self._filled(tables)
-            if filled:
-                message = f"{self.where} was filled meanwhile: {min(filled)} is not empty"
-                raise ConflictError(message, hint="stop what uses it, or name another database")
-            moved = ", ".join(f'{SCHEMA}."{part.name}"' for part in PARTS)
-            await self._con.execute(f"TRUNCATE {moved} CASCADE")
+            # The caller has checked this too, but only the lock keeps other writers out.
+            await self._require_empty(tables, move)
+            copied_tables = ", ".join(f'{SCHEMA}."{part.name}"' for part in PARTS)
+            await self._con.execute(f"TRUNCATE {copied_tables} CASCADE")
 
-    async def _copy(
-        self, snapshot: Snapshot, shape: Shape, progress: Progress
-    ) -> tuple[Digest, int]:
-        """Copy a table; return its digest, and in how many texts characters were replaced."""
-        add = digester(shape)
-        fit = fitting(shape)
-        digest = Digest()
-        replaced = 0
-        stored = 0
-        total = snapshot.count(shape)
-        parts = snapshot.rows(shape)
+    async def _require_empty(self, tables: Iterable[str], move: Move) -> None:
+        """Raise ConflictError if there is data, unless an earlier try of this move copied it."""
+        mark = await read_mark(self._con)
+        if mark is not None and mark.state == "copied" and mark.id == move.id:
+            return
+        if filled_tables := await self._row_counts(tables):
+            message = f"{self.where} was filled meanwhile: {min(filled_tables)} is not empty"
+            raise ConflictError(message, hint="stop what uses it, or name another database")
 
-        def read() -> Sequence[Row]:
-            nonlocal digest, replaced
-            rows, count = fit(next(parts, ()))
-            digest = add(digest, rows)
-            replaced += count
-            return rows
-
-        rows = await asyncio.to_thread(read)
+    async def _copy_table(self, reader: _TableReader, progress: Progress) -> None:
+        stored_count = 0
+        rows = await asyncio.to_thread(reader.next_batch)
         while rows:
-            # Read the next part while the server stores this one; this saves half the time.
-            reading = asyncio.ensure_future(asyncio.to_thread(read))
+            # Read the next batch while the server stores this one; this saves half the time.
+            reading = asyncio.ensure_future(asyncio.to_thread(reader.next_batch))
             try:
-                await self.put(shape, rows)
+                await self.put(reader.shape, rows)
             finally:
-                await asyncio.wait({reading})
-            stored += len(rows)
-            progress(shape.part.name, stored, total)
+                await asyncio.wait({reading})  # the thread must not outlive the snapshot
+            stored_count += len(rows)
+            progress(reader.shape.part.name, stored_count, reader.row_count)
             rows = reading.result()
-        return digest, replaced
 
     async def put(self, shape: Shape, rows: Sequence[Row]) -> None:
         """Store rows."""
@@ -145,21 +172,21 @@ class PostgresMigrationTarget(MigrationSession):
                 timeout=STEP_S,
             )
 
-    async def carry(self, numbers: Sequences) -> None:
+    async def _continue_sequences(self, numbers: Sequences) -> None:
         """Continue ids and fencing tokens after those of the source."""
         async with self._translated():
             if numbers.token:
                 await self._con.execute(f"SELECT setval('{SCHEMA}.fence', {numbers.token})")
-            for name, last in numbers.ids.items():
-                if name == "audit":
+            for name, last_id in numbers.ids.items():
+                if name == "audit":  # the only ids that come from a sequence, not from `counters`
                     sequence = f"pg_get_serial_sequence('{SCHEMA}.audit', 'id')"
-                    if last:
-                        await self._con.execute(f"SELECT setval({sequence}, {last})")
+                    if last_id:
+                        await self._con.execute(f"SELECT setval({sequence}, {last_id})")
                     continue
-                done = await self._con.execute(
-                    f"UPDATE {SCHEMA}.counters SET value = $2 WHERE name = $1", name, last
+                status = await self._con.execute(
+                    f"UPDATE {SCHEMA}.counters SET value = $2 WHERE name = $1", name, last_id
                 )
-                if done != "UPDATE 1":
+                if status != "UPDATE 1":
                     message = f"{self.where} has no counter {name}"
                     raise StoreCorrupt(message, hint="was it changed by hand? name an empty one")
 
@@ -168,7 +195,7 @@ class PostgresMigrationTarget(MigrationSession):
         await self._commit(move)
         async with self._translated():
             await self._con.execute("SET statement_timeout = 0")
-            # The planner uses these statistics for the first batches.
+            # Without statistics, PostgreSQL would plan the nodes' first queries badly.
             for part in PARTS:
                 await self._con.execute(f"ANALYZE {SCHEMA}.{part.name}", timeout=STEP_S)
 

@@ -13,7 +13,7 @@ from everbell.domain.errors import LimitError
 from everbell.domain.job import US, CommandAction, Definition, Misfire
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX
-from everbell.domain.ledger.planner import Plan, PlannerOptions, due_slots, plan, skip_marks
+from everbell.domain.ledger.planner import PlannerOptions, SlotPlan, due_slots, plan, skip_marks
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
@@ -33,7 +33,7 @@ def due(cursor_us: int = T0, **changes) -> DueJob:
     return DueJob(id=1, version=1, project_id=1, next_slot_us=cursor_us, **changes)
 
 
-def decide(now_s: float, job: Definition | None = None, schedule=EVERY_S, **of_due) -> Plan:
+def decide(now_s: float, job: Definition | None = None, schedule=EVERY_S, **of_due) -> SlotPlan:
     now = T0 + round(now_s * US)
     return plan(due(**of_due), job or definition(), schedule, now, LIMITS)
 
@@ -50,12 +50,12 @@ def released(*holds) -> tuple[Release, ...]:
     )
 
 
-def claims(made: Plan) -> list[float]:
+def claims(made: SlotPlan) -> list[float]:
     assert made.decision is not None
     return seconds(one.slot_us for one in made.decision.claims)
 
 
-def marks(made: Plan) -> list[tuple[float, str, str]]:
+def marks(made: SlotPlan) -> list[tuple[float, str, str]]:
     assert made.decision is not None
     return [((one.slot_us - T0) / US, one.state, one.reason) for one in made.decision.marks]
 
@@ -262,7 +262,7 @@ def test_a_slot_is_skipped_as_backlog_while_the_run_before_it_has_not_started():
     assert marks(decide(0, two, active=2, waiting=1)) == [(0, "skipped", "overlap")]
 
 
-def hand_on(now_s: float, job: Definition | None = None, **of_due) -> Plan:
+def hand_on(now_s: float, job: Definition | None = None, **of_due) -> SlotPlan:
     limits = replace(LIMITS, waits=Wait.NODE)
     return plan(due(**of_due), job or definition(), EVERY_S, T0 + round(now_s * US), limits)
 

@@ -1,4 +1,8 @@
-"""Turns a file of jobs into the body of a request: checks its keys and fills in its defaults."""
+"""Turns a file of jobs into the body of a request: checks its keys and fills in its defaults.
+
+The server validates the jobs. So a job may have any type here, and what isn't a table (a dict) is
+passed on unchanged. ``Keys`` is the path to a value, such as ``("jobs", "0", "action")``.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +25,14 @@ from everbell.domain.job import Action
 
 KEYS = ("format_version", "project", "owner", "defaults", "jobs")
 EXAMPLE = 'begin with owner = "shop", then add [[jobs]] with name, schedule and action'
-_ACTIONS = ("action", "check")
-_TEXT_TABLES = ("env", "headers")
-_KIND_FIELDS: dict[str, set[str]] = {
+_ACTION_KEYS = ("action", "check")
+"""The fields of a job that contain an action."""
+_STRING_TABLES = ("env", "headers")
+"""The fields of an action whose values must all be strings."""
+_FIELDS_BY_KIND: dict[str, set[str]] = {
     kind.__struct_config__.tag: set(kind.__struct_encode_fields__) for kind in get_args(Action)
 }
-_ACTION_FIELDS = {name for names in _KIND_FIELDS.values() for name in names}
+_ACTION_FIELDS = {name for names in _FIELDS_BY_KIND.values() for name in names}
 
 
 class JobFile(NamedTuple):
@@ -49,14 +55,19 @@ class JobFile(NamedTuple):
         """Return the file, the line closest to a field of a job, and the job's name."""
         job = self.body["jobs"][index]
         name = job.get("name") if isinstance(job, dict) else None
-        job_keys = ("jobs", str(index)) if ("jobs",) in self.lines else (str(index),)
-        near = (
-            (*table, *field[:length])
-            for length in range(len(field), 0, -1)
-            for table in (job_keys, ("defaults",))
-        )
-        where = self.where(*next((keys for keys in near if keys in self.lines), job_keys))
-        return f"{where}: job " + (f"`{name}`" if isinstance(name, str) else str(index + 1))
+        label = f"`{name}`" if isinstance(name, str) else str(index + 1)
+        return f"{self.where(*self._closest_keys(index, field))}: job {label}"
+
+    def _closest_keys(self, index: int, field: Keys) -> Keys:
+        """Return where the field or its nearest parent is written: in the job, or as a default."""
+        is_bare_list = ("jobs",) not in self.lines
+        job_keys = (str(index),) if is_bare_list else ("jobs", str(index))
+        for length in range(len(field), 0, -1):
+            for table in (job_keys, ("defaults",)):
+                keys = (*table, *field[:length])
+                if keys in self.lines:
+                    return keys
+        return job_keys
 
 
 def read_job_file(file: str) -> JobFile:
@@ -67,48 +78,68 @@ def read_job_file(file: str) -> JobFile:
         tree = {"jobs": tree}
     if not isinstance(tree, dict) or not tree:
         raise UsageError(f"{name} contains no jobs", hint=EXAMPLE)
-    read = JobFile(name, tree, lines, warnings, "format_version" in tree)
-    _check(read)
-    defaults = _in_full(tree.pop("defaults", None) or {})
-    if tree.get("format_version") == FILE_FORMAT:
-        del tree["format_version"]  # older servers don't know the field
-        defaults = {"timezone": "UTC", **defaults}  # what an export omits, on every server
-    tree["jobs"] = [_with_defaults(_in_full(job), defaults) for job in tree["jobs"]]
-    if _has_args(defaults) and not any(_has_args(job) for job in tree["jobs"]):
-        where = read.where("defaults", "action", "args")
-        warnings.append(f"{where}: no job gets the default `args`; a command has them in `argv`")
-    read = read._replace(body=_json_value(tree))
-    try:
-        msgspec.json.encode(read.body)
-    except UnicodeEncodeError:
-        message = f"{name} has an escape for half a character, such as \\ud83d"
-        raise UsageError(message, hint="write the character itself") from None
+    job_file = JobFile(name, tree, lines, warnings, is_export="format_version" in tree)
+    _check_top_level(job_file)
+    _move_defaults_into_jobs(job_file)
+    job_file = job_file._replace(body=_json_value(job_file.body))
+    _check_unicode(job_file)
     calendars = CalendarFiles(Path(file).parent)
-    for index, job in enumerate(read.body["jobs"]):
+    for index, job in enumerate(job_file.body["jobs"]):
         calendars.fill(job)
-        if field := next(non_finite_places(job), ()):
-            message = f"{read.place(index, field)}: {'.'.join(field)} must be a finite number"
-            raise UsageError(message, hint="NaN and infinity can't be stored; write a number")
-        if field := _not_text(job):
-            message = f"{read.place(index, field)}: {'.'.join(field)} must be text or a number"
-            raise UsageError(message, hint='put it in quotes; an empty value is ""')
-    return read
+        _check_values(job_file, index, job)
+    return job_file
 
 
-def _not_text(job: Any) -> Keys:
-    """Return the first variable or header that isn't text, which the server would not name."""
-    for name, key in product(_ACTIONS, _TEXT_TABLES):
-        action = job.get(name) if isinstance(job, dict) else None
-        table = action.get(key) if isinstance(action, dict) else None
-        if not isinstance(table, dict):
-            continue
-        for inner, value in table.items():
+def _move_defaults_into_jobs(file: JobFile) -> None:
+    """Change the file's body in place, and add a warning for default ``args`` that no job gets."""
+    body = file.body
+    defaults = _expand_shorthands(body.pop("defaults", None) or {})
+    if body.get("format_version") == FILE_FORMAT:
+        del body["format_version"]  # older servers don't know the field
+        # An export omits the time zone if it is UTC, whatever the server's default is.
+        defaults = {"timezone": "UTC", **defaults}
+    body["jobs"] = [_with_defaults(_expand_shorthands(job), defaults) for job in body["jobs"]]
+    if _has_args(defaults) and not any(_has_args(job) for job in body["jobs"]):
+        where = file.where("defaults", "action", "args")
+        warning = f"{where}: no job gets the default `args`; a command has them in `argv`"
+        file.warnings.append(warning)
+
+
+def _check_unicode(file: JobFile) -> None:
+    try:
+        msgspec.json.encode(file.body)
+    except UnicodeEncodeError:
+        message = f"{file.name} has an escape for half a character, such as \\ud83d"
+        raise UsageError(message, hint="write the character itself") from None
+
+
+def _check_values(file: JobFile, index: int, job: Any) -> None:
+    """Refuse values that JSON can't carry, or whose place the server's error wouldn't name."""
+    if field := next(non_finite_places(job), ()):
+        message = f"{file.place(index, field)}: {'.'.join(field)} must be a finite number"
+        raise UsageError(message, hint="NaN and infinity can't be stored; write a number")
+    if field := _first_non_string(job):
+        message = f"{file.place(index, field)}: {'.'.join(field)} must be text or a number"
+        raise UsageError(message, hint='put it in quotes; an empty value is ""')
+
+
+def _first_non_string(job: Any) -> Keys:
+    """Return the path of the first variable or header that isn't a string, or ()."""
+    for action_key, table_key in product(_ACTION_KEYS, _STRING_TABLES):
+        action = _table_in(job, action_key)
+        for name, value in _table_in(action, table_key).items():
             if not isinstance(value, str):
-                return (name, key, inner)
+                return (action_key, table_key, name)
     return ()
 
 
-def _check(file: JobFile) -> None:
+def _table_in(parent: Any, key: str) -> dict[str, Any]:
+    """Return ``parent[key]`` if both are tables, and otherwise an empty table."""
+    value = parent.get(key) if isinstance(parent, dict) else None
+    return value if isinstance(value, dict) else {}
+
+
+def _check_top_level(file: JobFile) -> None:
     tree = file.body
     version = tree.get("format_version", FILE_FORMAT)
     if type(version) is not int or not 0 <= version <= FILE_FORMAT:
@@ -142,61 +173,61 @@ def _key_hint(name: str) -> str:
     return f"did you mean `{near[0]}`?" if near else f"known keys: {', '.join(KEYS)}"
 
 
-def _in_full(job: Any) -> Any:
+def _expand_shorthands(job: Any) -> Any:
     """Return a job with ``retry = 3`` as a table, and with numbers as text where it needs text."""
     if not isinstance(job, dict):
         return job
-    full = dict(job)
+    expanded = dict(job)
     retry = job.get("retry")
     if type(retry) in {int, str} and re.fullmatch(r"-?\d{1,9}", str(retry)):
-        full["retry"] = {"max": int(str(retry))}
-    for name in _ACTIONS:
-        if isinstance(action := job.get(name), dict):
-            texts = {key: _as_text(action[key]) for key in action.keys() & _TEXT_TABLES}
-            full[name] = action | texts
-    return full
+        expanded["retry"] = {"max": int(str(retry))}
+    for action_key, table_key in product(_ACTION_KEYS, _STRING_TABLES):
+        action = _table_in(expanded, action_key)
+        if table := _table_in(action, table_key):
+            strings = {name: _as_string(value) for name, value in table.items()}
+            expanded[action_key] = action | {table_key: strings}
+    return expanded
 
 
-def _as_text(table: Any) -> Any:
-    def text(value: Any) -> Any:
-        if isinstance(value, Fraction):
-            return value.typed
-        return str(value).lower() if isinstance(value, int) else value
-
-    return {key: text(value) for key, value in table.items()} if isinstance(table, dict) else table
+def _as_string(value: Any) -> Any:
+    """Return a number or a boolean as a string, and any other value unchanged."""
+    if isinstance(value, Fraction):
+        return value.typed  # as in the file: 1.10 must not become "1.1"
+    return str(value).lower() if isinstance(value, bool | int) else value
 
 
 def _with_defaults(job: Any, defaults: dict[str, Any]) -> Any:
+    """Return a job merged with the defaults that apply to it."""
     if not isinstance(job, dict):
         return job
-    fitting = dict(defaults)
+    applicable = dict(defaults)
     if "data" in job:
-        fitting.pop("data", None)
-    for name in _ACTIONS:
+        applicable.pop("data", None)  # a job's payload replaces the default, even if it is null
+    for name in _ACTION_KEYS:
         default = defaults.get(name)
         action = job.get(name)
         if isinstance(default, dict) and isinstance(action, dict):
-            fitting[name] = _for_kind(default, str(action.get("kind", default.get("kind"))))
+            kind = str(action.get("kind", default.get("kind")))
+            applicable[name] = _defaults_for_kind(default, kind)
         elif isinstance(default, dict) and "kind" not in default:
-            del fitting[name]
-    return _merged(fitting, job)
+            del applicable[name]  # without a kind, a default can only add to the job's own action
+    return _merged(applicable, job)
 
 
 def _has_args(job: Any) -> bool:
-    action = job.get("action") if isinstance(job, dict) else None
-    return isinstance(action, dict) and "args" in action
+    return "args" in _table_in(job, "action")
 
 
-def _for_kind(default: dict[str, Any], kind: str) -> dict[str, Any]:
+def _defaults_for_kind(default: dict[str, Any], kind: str) -> dict[str, Any]:
     """Return the defaults that an action of this kind has. Unknown keys stay, to be reported."""
-    foreign = _ACTION_FIELDS - _KIND_FIELDS.get(kind, _ACTION_FIELDS)
+    of_other_kinds = _ACTION_FIELDS - _FIELDS_BY_KIND.get(kind, _ACTION_FIELDS)
     if default.get("kind", kind) != kind:
         return {}
-    return {key: value for key, value in default.items() if key not in foreign}
+    return {key: value for key, value in default.items() if key not in of_other_kinds}
 
 
 def _merged(defaults: dict[str, Any], values: dict[str, Any]) -> dict[str, Any]:
-    """Merge tables key by key. A null removes the default."""
+    """Merge tables key by key. A null removes the default, and ``data`` is never merged."""
     merged = defaults | values
     for key in defaults.keys() & values.keys():
         if values[key] is None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from everbell.cli.importing.crontab_steps import finding, say_remarks
 from everbell.cli.importing.moving import rewritten
-from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.plan import MovePlan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.messages import note, plain
 from everbell.cli.output import some
@@ -30,7 +30,7 @@ _TESTS = frozenset({"test", "[", "[[", "pgrep", "pidof", "mountpoint", "grep"})
 
 
 def show(
-    plan: Plan, sources: Sources, policies: Choices, job_warnings: Sequence[str]
+    plan: MovePlan, sources: Sources, policies: Choices, job_warnings: Sequence[str]
 ) -> list[dict[str, Any]]:
     """Print each kind of notice once, warnings first. ``job_warnings`` come from the server.
 
@@ -55,7 +55,7 @@ def show(
     return [finding(no_file, notice) for notice in notices]
 
 
-def _of_single_lines(plan: Plan, sources: Sources) -> Iterator[Finding]:
+def _of_single_lines(plan: MovePlan, sources: Sources) -> Iterator[Finding]:
     """Yield each kind of finding about lines once, with the jobs of all crontabs that have it."""
     job_names = {
         place: body["name"]
@@ -76,7 +76,7 @@ def _of_single_lines(plan: Plan, sources: Sources) -> Iterator[Finding]:
         yield replace(kind, message=f"{', '.join(names)}: {kind.message}")
 
 
-def _of_plan(plan: Plan, sources: Sources, policies: Choices) -> Iterator[Finding]:
+def _of_plan(plan: MovePlan, sources: Sources, policies: Choices) -> Iterator[Finding]:
     """Yield how the jobs will differ from cron, and which originals another program owns."""
     batches = (batch for batch in plan.batches if batch.originals[0].path)
     if lines := [body for batch in batches for body in batch.bodies]:
@@ -150,7 +150,7 @@ def _note(code: str, message: str, hint: str) -> Finding:
     return Finding(level="note", code=code, message=message, hint=hint)
 
 
-def _texts(plan: Plan, sources: Sources) -> Iterator[tuple[str, str]]:
+def _texts(plan: MovePlan, sources: Sources) -> Iterator[tuple[str, str]]:
     """Yield each file of the plan, with the name that excludes it."""
     planned = [original for batch in plan.batches for original in batch.originals]
     paths = {original.path for original in planned if original.jobs}

@@ -38,7 +38,7 @@ class Batch(NamedTuple):
     take_over: bool = False
 
 
-class Plan:
+class MovePlan:
     """One batch for each owner. No two jobs have the same name.
 
     Sources whose jobs are in another project are added to ``inventory.stays``.

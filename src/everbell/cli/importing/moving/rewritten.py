@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator
 
 from everbell.cli.importing.moving import places
-from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.plan import MovePlan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.output import some
 from everbell.compat.crontab import Finding, daemons, files, moved
@@ -15,7 +15,7 @@ from everbell.domain.errors import ConflictError
 _STOPS_LINES = "stops_lines"
 
 
-def problems(plan: Plan, sources: Sources) -> Iterator[Finding]:
+def problems(plan: MovePlan, sources: Sources) -> Iterator[Finding]:
     """Yield a warning for each crontab that cron would no longer read to its end."""
     originals = {original.path: original for batch in plan.batches for original in batch.originals}
     cron = sources.cron
@@ -47,7 +47,7 @@ def problems(plan: Plan, sources: Sources) -> Iterator[Finding]:
             )
 
 
-def refuse_stopped_lines(plan: Plan, sources: Sources) -> None:
+def refuse_stopped_lines(plan: MovePlan, sources: Sources) -> None:
     """Raise ConflictError if a move would stop lines that stay in a crontab."""
     for problem in problems(plan, sources):
         if problem.code == _STOPS_LINES:
