@@ -19,7 +19,7 @@ from everbell.shapes.times import iso, iso_in
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from everbell.domain.schedule import Schedule
     from everbell.domain.schedule.explain import Explanation, Slot
@@ -28,6 +28,13 @@ if TYPE_CHECKING:
 @click.group(cls=LazyGroup)
 def schedule() -> None:
     """Explain and check schedules, without a server."""
+
+
+def _count_option(allowed: click.IntRange) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    text = "Number of times to show."
+    return click.option(
+        "-n", "--n", "count", metavar="N", type=allowed, default=5, show_default=True, help=text
+    )
 
 
 def _options(function: Any) -> Any:
@@ -144,16 +151,7 @@ def _changes(explanation: Explanation, tz: str) -> list[dict[str, Any]]:
 
 @schedule.command(layout=_layout("explain"))
 @_options
-@click.option(
-    "-n",
-    "--n",
-    "count",
-    metavar="N",
-    type=click.IntRange(0, 1000),
-    default=5,
-    show_default=True,
-    help="Number of times to show.",
-)
+@_count_option(click.IntRange(0, 1000))
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
 def explain(text: str, count: int, after: str | None, **options: Any) -> None:
     """Explain a schedule: in words, with its next times and the effect of clock changes."""
@@ -194,16 +192,7 @@ def explain(text: str, count: int, after: str | None, **options: Any) -> None:
 
 @schedule.command("next", layout=_layout("next"))
 @_options
-@click.option(
-    "-n",
-    "--n",
-    "count",
-    metavar="N",
-    type=click.IntRange(1, 100_000),
-    default=5,
-    show_default=True,
-    help="Number of times to show.",
-)
+@_count_option(click.IntRange(1, 100_000))
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
 def next_(text: str, count: int, after: str | None, **options: Any) -> None:
     """Print the next times of a schedule."""

@@ -9,9 +9,8 @@ from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun
 from everbell.stores import conditions, places, rows
+from everbell.stores.selection import ORDER
 from everbell.stores.sql import Parameters, Sql
-
-_ORDER = "due_us, slot_us, job_id, trigger_id"
 
 
 async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
@@ -41,9 +40,9 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
         ),
         -- Their runs that can start, numbered for each job; its retries are numbered separately.
         of_job AS (
-            SELECT {_ORDER}, jobs.project_id, jobs.version, run_on,
+            SELECT {ORDER}, jobs.project_id, jobs.version, run_on,
                 CASE WHEN attempt > 1 THEN room_for_retries ELSE room END AS room,
-                row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {_ORDER}) AS place
+                row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {ORDER}) AS place
             FROM bound CROSS JOIN jobs CROSS JOIN runs
             WHERE (room > 0 OR room_for_retries > 0)
             AND id = job AND job_id = job AND state = 'queued'
@@ -51,12 +50,12 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
         ),
         -- For each label and project, the jobs take turns.
         of_label AS (
-            SELECT {_ORDER}, project_id, version, run_on,
-                row_number() OVER (PARTITION BY run_on, project_id ORDER BY place, {_ORDER}) AS turn
+            SELECT {ORDER}, project_id, version, run_on,
+                row_number() OVER (PARTITION BY run_on, project_id ORDER BY place, {ORDER}) AS turn
             FROM of_job WHERE place <= room
         )
         SELECT {rows.KEY}, project_id, version, run_on FROM of_label
-        WHERE turn <= {BOUND_MAX} ORDER BY {_ORDER}
+        WHERE turn <= {BOUND_MAX} ORDER BY {ORDER}
     """
     return [
         BoundRun(key=rows.key(row), project_id=row[3], version=row[4], run_on=row[5])

@@ -6,7 +6,7 @@ which each selected run takes its share. ``stores.places`` says when a job or li
 ``stores.waiting`` defines lanes and lingering work.
 
 Each database reads a project's candidates in *pages*. The first page is usually the only one, so
-it is read in the cheapest way, and ``Selection`` passes over its blocked runs. The query of a later
+it is read in the cheapest way, and ``SelectedRuns`` skips its blocked runs. The query of a later
 page leaves these runs out. So the runs after them are found, and blocked runs are never sent to the
 node in large numbers.
 """
@@ -109,7 +109,7 @@ def room_or_unlimited(room: Capacity | None) -> Capacity:
     return Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
 
 
-class Selection:
+class SelectedRuns:
     """Selects candidates one by one, and counts what they take; use one object per transaction.
 
     ``room`` None = the node has no limits.
@@ -126,7 +126,7 @@ class Selection:
         self._retries = Tally()
         self._full_lanes: set[Lane] = set()
 
-    def trial(self) -> Selection:
+    def trial(self) -> SelectedRuns:
         """Return a copy to take from without changing this one. What either loads, both know."""
         trial = copy(self)
         trial.room = self.room.copy()

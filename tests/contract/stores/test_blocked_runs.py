@@ -15,7 +15,7 @@ from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import BOUND_MAX, Store
 from everbell.stores.postgres import PostgresStore, turns
-from everbell.stores.selection import Selection
+from everbell.stores.selection import SelectedRuns
 from everbell.stores.sqlite import queue
 from support.contracts.making import NOW, SEC, add_jobs, hold, new_job, new_run, node, project
 from support.effort import EFFORT
@@ -236,8 +236,8 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
             expected.append(job.id)
 
     examined = set()
-    take = Selection.take
-    monkeypatch.setattr(Selection, "take", lambda *both: examined.add(both[1]) or take(*both))
+    take = SelectedRuns.take
+    monkeypatch.setattr(SelectedRuns, "take", lambda *both: examined.add(both[1]) or take(*both))
     taken = []
     for _ in range(math.ceil(run_count / queue.SCAN_MAX)):
         taken += await store.take_queued("n1", NOW, 50, room=room, labels=("host=here",))

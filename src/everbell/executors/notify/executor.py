@@ -15,12 +15,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
-from everbell.core.alerts.receipts import (
-    Receipts,
-    note_received,
-    note_refused,
-    read_receipts,
-)
+from everbell.core.alerts.receipts import Receipts, note_received, note_refused, read_receipts
 from everbell.core.attempts.outcomes import refused
 from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.core.runs import read_work, work_key

@@ -22,7 +22,7 @@ from everbell.stores.conditions import MAX_ACTIVE, TAKEABLE
 from everbell.stores.postgres import arrays, queue
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
-from everbell.stores.selection import Candidate, Selection
+from everbell.stores.selection import Candidate, SelectedRuns
 from everbell.stores.sql import named
 from everbell.stores.waiting import FEW_DUE
 
@@ -229,7 +229,7 @@ class QueueClaimer:
 
     async def _choose(self, sql: PostgresSql, limit: int) -> dict[RunKey, Lane]:
         """Return runs to claim, in order. They aren't locked, so another node may be faster."""
-        selected = Selection(self._room, self._now_us)
+        selected = SelectedRuns(self._room, self._now_us)
         first_pages = await self._read_first_pages(sql, limit)
         await selected.load(sql, first_pages)
         of_project: dict[int, list[Candidate]] = {}
@@ -254,7 +254,7 @@ class QueueClaimer:
         return await self._read(sql, _WITH_KEYS, slots=slots, jobs=jobs, triggers=triggers)
 
     async def _read_later_pages(
-        self, sql: PostgresSql, selected: Selection, first_page: list[Candidate], limit: int
+        self, sql: PostgresSql, selected: SelectedRuns, first_page: list[Candidate], limit: int
     ) -> list[Candidate]:
         """Return the candidates after a project's first page, until ``limit`` runs can start."""
         project_id = first_page[0].project_id

@@ -15,8 +15,8 @@ from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
 from everbell.stores.rows import window
 from everbell.stores.sqlite.connection import insert_rows
+from everbell.stores.sqlite.ledger import HAS_KEY
 
-_KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 # `column2` is SQLite's name for the second of the values: the job, which may have been deleted.
 _APPEND = """
     INSERT INTO output (slot_us, job_id, trigger_id, attempt, start, stream, at_us, data)
@@ -42,18 +42,18 @@ def read_output(
     attempt_key = (key.slot_us, key.job_id, key.trigger_id, attempt)
     if offset < 0:  # counted from the end
         end = sql.execute(
-            f"SELECT start + length(data) FROM output WHERE {_KEY} AND attempt = ?"
+            f"SELECT start + length(data) FROM output WHERE {HAS_KEY} AND attempt = ?"
             " ORDER BY start DESC LIMIT 1",
             attempt_key,
         ).get
         offset = max((end or 0) + offset, 0)
     # The offset may be within a chunk, so reading begins at the start of that chunk.
     first = sql.execute(
-        f"SELECT max(start) FROM output WHERE {_KEY} AND attempt = ? AND start <= ?",
+        f"SELECT max(start) FROM output WHERE {HAS_KEY} AND attempt = ? AND start <= ?",
         (*attempt_key, offset),
     ).get
     chunk_rows = sql.execute(
-        f"SELECT start, stream, at_us, data FROM output WHERE {_KEY} AND attempt = ?"
+        f"SELECT start, stream, at_us, data FROM output WHERE {HAS_KEY} AND attempt = ?"
         " AND start >= ? ORDER BY start",
         (*attempt_key, offset if first is None else first),
     )

@@ -18,7 +18,7 @@ from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores import conditions, places, rows, selection, waiting
-from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, Selection
+from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, SelectedRuns
 from everbell.stores.sql import named
 from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
 from everbell.stores.sqlite.shared import execute, run_shared
@@ -168,7 +168,7 @@ class RunSelector:
     ) -> None:
         self._sql = sql.connection.cursor()
         self._now_us = now_us
-        self._selection = Selection(room, now_us)
+        self._selection = SelectedRuns(room, now_us)
         self.traversal = traversal
         self._positions: dict[int, Position] = {}
         self._labels_json = optional_json(labels)

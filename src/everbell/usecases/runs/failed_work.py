@@ -23,13 +23,7 @@ from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import FINAL, NewRun, Run, RunKey
 from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
-from everbell.domain.runs.work import (
-    FailedCount,
-    FailedWork,
-    Obstacle,
-    listing_of,
-    obstacles,
-)
+from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import Place, WorkFilter
