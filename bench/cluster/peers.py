@@ -170,7 +170,7 @@ def _celery() -> Any:
 
 def celery(count: int, broker_url: str) -> dict[str, Any]:
     """Beat, and a prefork worker with two children, over Redis."""
-    due = int(time.time()) + 8.0
+    due = int(time.time()) + 20.0  # if beat starts after this time, it runs nothing
     with tempfile.TemporaryDirectory() as place:
         log = Path(place) / "starts"
         log.touch()

@@ -38,7 +38,7 @@ async def burst(mode: str, count: int) -> dict[str, Any]:
     settings = {"engine.max_queue": 2 * count}
     with tempfile.TemporaryDirectory() as place, contextlib.chdir(place):
         app = Everbell("bench", database="sqlite:///bench.db", settings=settings)
-        due_s = int(time.time()) + 3 + count // 1000
+        due_s = int(time.time()) + 5 + count // 500  # time to store the jobs
         when = at(datetime.fromtimestamp(due_s, UTC))
         for number in range(count):
             function = astart if mode == "async" else start
@@ -47,6 +47,7 @@ async def burst(mode: str, count: int) -> dict[str, Any]:
         async with app.running():
             sync_s = time.monotonic() - begun
             await store_alert(app.services.store, project_id=1)
+            assert time.time() < due_s, "storing the jobs took too long; is the machine busy?"
             gc.freeze()
             cpu_s = time.process_time()
             while len(starts) < count and time.time() < due_s + 60:

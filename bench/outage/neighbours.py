@@ -23,6 +23,8 @@ CUSTOMERS = 100
 HANGING = 30
 DUE_FOR_EACH = 500
 SLOT_EVERY_S = 20
+SET_UP_SLOTS = 4
+"""Leaves about a minute to store the projects, jobs and runs."""
 WATCHED_S = 60
 """Two timeouts of the calls that hang, and three slots of each customer."""
 CALLS = 900
@@ -72,7 +74,7 @@ async def beside_hanging(
             late_s[request.path, slot_s(request)] = time.time() - slot_s(request)
         return web.Response()
 
-    first_slot_s = (int(time.time()) // SLOT_EVERY_S + (3 if one_time else 2)) * SLOT_EVERY_S
+    first_slot_s = (int(time.time()) // SLOT_EVERY_S + SET_UP_SLOTS) * SLOT_EVERY_S
     due_s = first_slot_s - 5
     schedule = {
         "schedule": f"*/{SLOT_EVERY_S} * * * * *",

@@ -12,8 +12,6 @@ from typing import Any
 
 from aiohttp import web
 
-from support.free_ports import free_port
-
 Handler = Callable[[web.BaseRequest], Awaitable[web.Response]]
 
 
@@ -24,10 +22,10 @@ async def destinations(
     """Listen on this many ports, and yield them."""
     protocol = web.Server(handler, handler_cancellation=True, access_log=None)
     listen = asyncio.get_running_loop().create_server
-    ports = [free_port() for _ in range(count)]  # port 0 could get the one that the node will use
-    servers = [await listen(protocol, "127.0.0.1", port, backlog=4096, ssl=tls) for port in ports]
+    # The system chooses the ports: `free_port` has fewer than some benchmarks need.
+    servers = [await listen(protocol, "127.0.0.1", 0, backlog=4096, ssl=tls) for _ in range(count)]
     try:
-        yield ports
+        yield [server.sockets[0].getsockname()[1] for server in servers]
     finally:
         for server in servers:
             server.close()

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +21,7 @@ from typing import Any
 import psutil
 
 from bench.shared.figures import own_cpu_s
+from support.free_ports import free_port
 
 PROGRAM = (sys.executable, "-m", "everbell")
 BATCH = 1000
@@ -32,8 +32,7 @@ class Installation:
 
     def __init__(self, place: Path, **settings: object) -> None:
         self.place = place
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port = probe.getsockname()[1]
+        self.port = free_port()
         settings |= {"server_port": self.port}
         self.env = os.environ | {f"EVERBELL_{k.upper()}": str(v) for k, v in settings.items()}
         self.command("init")

@@ -85,6 +85,7 @@ def target() -> Iterator[tuple[str, Connection]]:
 def _figures(pipe: Connection, slots: range, used_s: float) -> dict[str, Any]:
     pipe.send(slots)
     late_s = pipe.recv()
+    assert late_s, "no callback arrived; is the machine busy?"
     return {
         "p99_ms": round(late_s[int(len(late_s) * 0.99)] * 1000, 1),
         "cpu_us_per_run": round(used_s / len(slots) / JOBS * 1e6, 1),
