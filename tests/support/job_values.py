@@ -1,4 +1,7 @@
-"""Awkward values for each field of a job, and random jobs and changes that are made of them.
+"""The values with which tests try each field of a job, and the jobs and changes made of them.
+
+A new field needs a row in ``VALUES``, and its default in ``STORED_DEFAULTS``. The first value of a
+row is the field's example, and must differ from the default. Further values should be awkward.
 
 Fields have the dotted names of ``support.life.tables.fields``: those of an action begin with its
 kind. A value in ``VALUES`` is valid alone, but not beside every other.
@@ -7,6 +10,8 @@ kind. A value in ``VALUES`` is valid alone, but not beside every other.
 from __future__ import annotations
 
 from typing import Any, NamedTuple
+
+from everbell.domain import job
 
 URL = "https://example.com/hook"
 REQUIRED = {
@@ -132,6 +137,52 @@ EXCUSES = {
     " python.own_kwargs",
 }
 """Why the other fields have no values."""
+EXAMPLES = {field: values[0] for field, values in VALUES.items()}
+EXAMPLES |= {"owner": "jobs.toml", "start_url_number": 2}
+"""One value for each field, including two that random changes must leave alone."""
+
+_PROCESS_DEFAULTS = {"cwd": None, "env": {}, "user": None, "umask": None, "keep_background": False}
+# What an omitted field means in every database. Add new fields; never change a value.
+STORED_DEFAULTS = {
+    job.Definition: {
+        "description": "", "schedule": None, "override": None, "exclude": (), "timezone": "UTC",
+        "start_us": None, "end_us": None, "anchor_us": None, "repeat": True, "jitter_s": 0,
+        "dst": job.Dst(), "week_start": "monday", "misfire": job.Misfire(), "overlap": "skip",
+        "max_running": 1, "retry": None, "timeout_s": None, "on_failure": job.OnFailure(),
+        "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
+        "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
+        "start_url_number": 1, "then_rights": {}, "leftovers": None,
+        "on_day_off": None, "expect": None, "pins": (), "first_day": None,
+    },
+    job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
+    job.HttpAction: {
+        "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
+        "format": "everbell", "body": None,
+    },
+    job.CommandAction: _PROCESS_DEFAULTS,
+    job.ScriptAction: {"interpreter": "", "args": (), **_PROCESS_DEFAULTS},
+    job.ContainerAction: {
+        "container": "", "service": "", "argv": (), "cwd": None, "env": {}, "user": None,
+    },
+    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""}
+    | {"of": "", "own_kwargs": ()},
+    job.QueueAction: {"data": None, "max_length": None},
+    job.ExternalAction: {"grace_s": 3600, "url_number": 1},
+    job.NotifyAction: {
+        "on": ("failure", "recovered", "parked", "missed", "late", "long"), "after": 1,
+        "jobs": (), "tags": (), "per_hour": 30, "quiet": "",
+    },
+    job.Misfire: {"policy": "latest", "window_s": 604_800, "max_catch_up": 100},
+    job.Retry: {
+        "max": 0, "delay_s": 1, "multiplier": 1, "cap_s": 3600, "jitter": 0,
+        "on": ("failed", "timed_out"),
+    },
+    job.Dst: {"gap": "run_after", "overlap": "first"},
+    job.OnFailure: {"park_after": 0},
+    job.Then: {"on": "success", "delay_s": 0},
+    job.Expect: {"codes": None, "min_duration_s": None, "text": None, "no_text": None},
+    job.Needs: {"wait_s": 21_600},
+}  # fmt: skip
 
 
 class Change(NamedTuple):
@@ -159,6 +210,18 @@ def fields_of(kind: str) -> list[str]:
 
 
 COMMON_FIELDS = [field for field in VALUES if field.partition(".")[0] not in REQUIRED]
+
+
+def optional_settings() -> dict[str, Any]:
+    """Return an example of each top-level field of a job, except its name, project and action.
+
+    The example of a record, such as ``retry``, has all of its fields.
+    """
+    settings: dict[str, Any] = {}
+    for field, value in EXAMPLES.items():
+        settings = Change(field, value).applied_to(settings)
+    del settings["action"]
+    return settings
 
 
 def smallest_job(kind: str, name: str = "j") -> dict[str, Any]:

@@ -22,19 +22,8 @@ import pytest
 
 from everbell.client import errors, records
 from everbell.client.operations import OPERATIONS
-from everbell.client.records import (
-    CommandAction,
-    Dst,
-    Expect,
-    HttpAction,
-    JobIn,
-    JobPatch,
-    Misfire,
-    Needs,
-    OnFailure,
-    Retry,
-    Then,
-)
+from everbell.client.records import Dst, HttpAction, JobIn, JobPatch
+from support.job_values import optional_settings
 
 ROOT = Path(__file__).resolve().parents[3]
 SPEC = json.loads((ROOT / "docs/reference/openapi.json").read_text())
@@ -45,45 +34,17 @@ PATH = "/api/v1"
 FILTERS = {"kind": "http", "run_on": "a", "owner": "b", "uses_limit": "c", "without_copies": True}
 FAILED = {"job": "a", "project": "ops", "start": NOON, "end": NOON}
 HOLD = {"reason": "x", "until": NOON, "then": "skip", "pause_retries": True}
-POLICIES = {
-    "description": "all that can be said",
-    "schedule": "0 5 * * *",
-    "timezone": "Europe/Berlin",
-    "start_at": NOON,
-    "end_at": NOON,
-    "anchor_at": NOON,
-    "override": "@daily",
-    "exclude": ["--12-25"],
-    "repeat": True,
-    "jitter": 1.5,
+SETTINGS = optional_settings() | {
+    # The client must also convert its own records and times to JSON.
     "dst": Dst(),
-    "week_start": "monday",
-    "misfire": Misfire(),
-    "overlap": "skip",
-    "max_running": 2,
-    "retry": Retry(max=2),
-    "timeout": 30.0,
-    "on_failure": OnFailure(park_after=3),
-    "delivery": "at_least_once",
-    "data": {"any": ["thing"]},
-    "check": CommandAction(argv=("true",)),
-    "then": [Then(job="next")],
-    "limits": ["database"],
-    "owner": "jobs.toml",
-    "run_on": "host=web1",
-    "start_by_url": True,
-    "start_url_number": 2,
-    "leftovers": "stop",
-    "on_day_off": "next",
-    "needs": Needs(jobs=("first",), wait=60),
-    "expect": Expect(codes=(0, 24), min_duration=5, text=("done",), no_text=("ERROR",)),
-    "tags": ["night"],
-    "enabled": False,
+    "start_at": NOON,
+    "then": [records.Then(job="next")],
+    "retry": records.Retry(max=2),
+    "needs": records.Needs(jobs=("first",), wait=60),
+    "expect": records.Expect(codes=(0, 24), min_duration=5, text=("done",), no_text=("ERROR",)),
 }
-# What a checkout's description does not have yet is not sent in it.
-KNOWN = {k: v for k, v in POLICIES.items() if k in SCHEMAS["JobIn"]["properties"]}
-JOB = JobIn(name="nightly", project="ops", action=HttpAction(url="http://x.example/"), **KNOWN)
-PATCH = JobPatch(name="nightly", action=HttpAction(url="http://x.example/"), **KNOWN)
+JOB = JobIn(name="nightly", project="ops", action=HttpAction(url="http://x.example/"), **SETTINGS)
+PATCH = JobPatch(name="nightly", action=HttpAction(url="http://x.example/"), **SETTINGS)
 WHOLE = {"project": "ops", "if_match": '"3"'}
 
 # method of the client: the operation that it asks for, and a call with all that can be given.

@@ -16,59 +16,17 @@ from everbell.domain.errors import ConflictError
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.compact import compact, spare_bytes
 from support.contracts.making import NOW, add_job, add_jobs, definition, new_job
-
-_PROCESS = {"cwd": None, "env": {}, "user": None, "umask": None, "keep_background": False}
-# What an omitted field means in every database. Add new fields; never change a value.
-DEFAULTS = {
-    job.Definition: {
-        "description": "", "schedule": None, "override": None, "exclude": (), "timezone": "UTC",
-        "start_us": None, "end_us": None, "anchor_us": None, "repeat": True, "jitter_s": 0,
-        "dst": job.Dst(), "week_start": "monday", "misfire": job.Misfire(), "overlap": "skip",
-        "max_running": 1, "retry": None, "timeout_s": None, "on_failure": job.OnFailure(),
-        "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
-        "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
-        "start_url_number": 1, "then_rights": {}, "leftovers": None,
-        "on_day_off": None, "expect": None, "pins": (), "first_day": None,
-    },
-    job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
-    job.HttpAction: {
-        "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
-        "format": "everbell", "body": None,
-    },
-    job.CommandAction: _PROCESS,
-    job.ScriptAction: {"interpreter": "", "args": (), **_PROCESS},
-    job.ContainerAction: {
-        "container": "", "service": "", "argv": (), "cwd": None, "env": {}, "user": None,
-    },
-    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""}
-    | {"of": "", "own_kwargs": ()},
-    job.QueueAction: {"data": None, "max_length": None},
-    job.ExternalAction: {"grace_s": 3600, "url_number": 1},
-    job.NotifyAction: {
-        "on": ("failure", "recovered", "parked", "missed", "late", "long"), "after": 1,
-        "jobs": (), "tags": (), "per_hour": 30, "quiet": "",
-    },
-    job.Misfire: {"policy": "latest", "window_s": 604_800, "max_catch_up": 100},
-    job.Retry: {
-        "max": 0, "delay_s": 1, "multiplier": 1, "cap_s": 3600, "jitter": 0,
-        "on": ("failed", "timed_out"),
-    },
-    job.Dst: {"gap": "run_after", "overlap": "first"},
-    job.OnFailure: {"park_after": 0},
-    job.Then: {"on": "success", "delay_s": 0},
-    job.Expect: {"codes": None, "min_duration_s": None, "text": None, "no_text": None},
-    job.Needs: {"wait_s": 21_600},
-}  # fmt: skip
+from support.job_values import STORED_DEFAULTS
 
 
-@pytest.mark.parametrize("kind", list(dict.fromkeys([*DEFAULTS, *get_args(job.Action)])))
+@pytest.mark.parametrize("kind", list(dict.fromkeys([*STORED_DEFAULTS, *get_args(job.Action)])))
 def test_no_default_has_changed(kind):
     found = {
         it.name: it.default_factory() if callable(it.default_factory) else it.default
         for it in msgspec.structs.fields(kind)
         if not it.required
     }
-    assert found == DEFAULTS[kind]
+    assert found == STORED_DEFAULTS[kind]
 
 
 @pytest.mark.parametrize("data", [0, False, "", [], {}, {"kind": None}, [[1], {"a": []}]])

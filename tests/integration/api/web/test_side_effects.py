@@ -4,59 +4,40 @@ The command line sends PATCH; ``test_same_jobs.py`` repeats each of its options.
 """
 
 import itertools
+import shlex
 
 import msgspec
 import pytest
 
 from everbell.domain.jobs.tags import LOSSES
 from everbell.domain.ledger.decision import SlotDecision
-from everbell.shapes.job import JobIn, as_body
+from everbell.shapes.job import JobIn, as_body, to_draft
 from everbell.usecases.machines import machines
+from everbell.web.job_fields import FIELDS, texts_of
 from support.contracts import making
 from support.effort import EFFORT
+from support.job_values import optional_settings, smallest_job
 from support.visitor import Visitor
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US
 ACTION = {"kind": "command", "argv": ["true"]}
-# For each field, a new value, and the same in the form; None = the form doesn't have it.
-EDITS = {
-    "name": ("renamed", {"name": "renamed"}),
-    "action": (ACTION | {"argv": ["false"]}, {"argv": "false"}),
-    "description": ("x", {"description": "x"}),
-    "schedule": ("0 15 4 * *", {"when": "cron", "cron": "0 15 4 * *"}),
-    "override": ("0 15 4 * *", None),
-    "exclude": (["2026-02-02", "--12-24"], {"exclude": "2026-02-02\n--12-24"}),
-    "timezone": ("America/New_York", {"timezone": "America/New_York"}),
-    "start_at": ("2026-02-03T00:00:00Z", {"start": "2026-02-03T00:00:00Z"}),
-    "end_at": ("2030-01-01T00:00:00Z", {"end": "2030-01-01T00:00:00Z"}),
-    "anchor_at": ("2026-01-01T00:00:00Z", {"anchor": "2026-01-01T00:00:00Z"}),
-    "repeat": (True, {"repeat": ""}),
-    "jitter": (80_000, {"jitter": "80000s"}),
-    "dst": ({"gap": "skip"}, {"gap": "skip"}),
-    "week_start": ("sunday", {"week_start": "sunday"}),
-    "on_day_off": ("next", {"on_day_off": "next"}),
-    "misfire": ({"policy": "all"}, {"misfire": "all"}),
-    "overlap": ("queue", {"overlap": "queue"}),
-    "max_running": (2, {"max_running": "2"}),
-    "retry": ({"max": 2}, {"retries": "2"}),
-    "timeout": (5, {"timeout": "5s"}),
-    "on_failure": ({"park_after": 2}, {"park_after": "2"}),
-    "delivery": ("at_most_once", {"delivery": "at_most_once"}),
-    "data": (1, {"data": "1"}),
-    "check": (ACTION, {"check": "true"}),
-    "then": ([{"job": "other"}], {"then": "other"}),
-    "needs": ({"jobs": ["other"]}, {"needs": "other"}),
-    "limits": (["db"], {"limits": "db"}),
-    "tags": (["prod"], {"tags": "prod"}),
-    "run_on": ("host=web1", {"run_on": "host=web1"}),
-    "start_by_url": (True, None),
-    "start_url_number": (2, None),
-    "leftovers": ("stop", {"leftovers": "stop"}),
-    "expect": ({"codes": [0, 3]}, {"codes": "0, 3"}),
-    "enabled": (False, {"enabled": "no"}),
-    "owner": ("file", None),
+EDITS = optional_settings() | {
+    "name": "renamed",
+    "action": ACTION | {"argv": ["false"]},
+    # These values must fit the jobs and dates of `prepare`.
+    "schedule": "0 15 4 * *",
+    "override": "0 15 4 * *",
+    "exclude": ["2026-02-02", "--12-24"],
+    "timezone": "America/New_York",
+    "start_at": "2026-02-03T00:00:00Z",
+    "anchor_at": "2026-01-01T00:00:00Z",
+    "repeat": True,
+    "jitter": 80_000,
+    "then": [{"job": "other"}],
+    "needs": {"jobs": ["other"]},
 }
+"""A new value for each field."""
 WAYS = ("PATCH", "PUT", "apply", "form")
 
 
@@ -99,9 +80,22 @@ async def behaviour(world, job_id):
     return (job.next_slot_us or 2**62) < world.clock.us + 7 * DAY_US, False
 
 
+def typed_in_form(field, value):
+    """Return the inputs that give a field this value; none if the form doesn't have the field."""
+    if field == "schedule":
+        return {"when": "cron", "cron": value}
+    if field == "action":
+        return {"argv": shlex.join(value["argv"])}
+    draft, _ = to_draft(smallest_job("command") | {"schedule": "0 9 4 * *", field: value})
+    texts = texts_of(as_body(draft))
+    names = [name for name, entry in FIELDS.items() if entry.path.split("/")[0] == field]
+    return {name: texts[name] for name in names}
+
+
 async def send(world, site, way, job_id, body, field):
     """Change one field. Return all that the interface has said; None = it has refused."""
-    value, typed = EDITS[field]
+    value = EDITS[field]
+    typed = typed_in_form(field, value)
     whole = {name: it for name, it in (body | {field: value}).items() if it is not None}
     if way == "form" and typed:
         admin = await Visitor(site).sign_in(world.services)

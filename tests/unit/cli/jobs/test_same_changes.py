@@ -32,7 +32,6 @@ from support.job_values import (
     fields_of,
     smallest_job,
 )
-from support.life import tables
 
 pytestmark = pytest.mark.slow
 ENTRANCES = ("api", "file", "command", "form")
@@ -57,11 +56,6 @@ del OPTIONS["start_by_url"]  # a flag without a value
 ALERT_OPTIONS = {"notify.jobs": "job", "notify.tags": "tag", "notify.quiet": "quiet-hours"}
 ALERT_OPTIONS |= {"notify.to": "to", "notify.on": "on", "notify.after": "after"}
 ALERT_OPTIONS |= {"notify.per_hour": "per-hour", "timezone": "tz"}
-
-
-def test_each_field_has_values_or_a_reason():
-    excused = {name for names in job_values.EXCUSES.values() for name in names.split()}
-    assert tables.fields() - VALUES.keys() == excused
 
 
 @pytest.fixture

@@ -1,6 +1,8 @@
 """`job create`, `apply`, the API and the form give the same jobs, errors and warnings.
 
-A new field of a job needs a case in ``GOOD``, or a reason in ``LACKING``.
+A new field of a job is tried with its example from ``support.job_values``, if that is a string or a
+number, and the option and the input are named like the field. Any other field needs a case in
+``GOOD``, or a reason in ``LACKING``.
 """
 
 import json
@@ -14,6 +16,7 @@ import pytest
 from everbell.domain.run_input import RunInput, input_problems
 from everbell.shapes.job import JobIn, as_body
 from support.interfaces import Interfaces, plain, warnings_in
+from support.job_values import optional_settings
 
 pytestmark = pytest.mark.slow
 TRUE = {"kind": "command", "argv": ["true"]}
@@ -127,10 +130,8 @@ GOOD = {
         on_failure={"park_after": 3},
     ),
     "labels": command(
-        "--description 'é <b>' --tag a --tag b --limit db --data '{\"a\": 1}' --check 'test -d /'",
-        {"description": "é <b>", "tags": "a, b", "limits": "db", "data": '{"a": 1}'}
-        | {"check": "test -d /"},
-        description="é <b>",
+        "--tag a --tag b --limit db --data '{\"a\": 1}' --check 'test -d /'",
+        {"tags": "a, b", "limits": "db", "data": '{"a": 1}'} | {"check": "test -d /"},
         tags=["a", "b"],
         limits=["db"],
         data={"a": 1},
@@ -232,7 +233,6 @@ BAD = {
         argv=["echo", "${secret.none}"],
     ),
 }
-CASES = GOOD | WARNED
 BOTH = ("job create", "form")
 LACKING = {
     "rare, so only in files and the API": (
@@ -288,6 +288,21 @@ def values_of(body):
             prefix = inner.get("kind", name)
             found |= {f"{prefix}.{key}": json.loads(json.dumps(inner[key])) for key in inner}
     return found
+
+
+def cases_from_examples():
+    """Return a case for each simple field that the tables above don't mention."""
+    mentioned = {field for case in (GOOD | WARNED).values() for field in case.body}
+    mentioned |= {field for _, fields in LACKING.values() for field in fields.split()}
+    cases = {}
+    for field, value in optional_settings().items():
+        if field not in mentioned and type(value) in {str, int, float}:
+            option = shlex.join([f"--{field.replace('_', '-')}", str(value)])
+            cases[field] = command(option, {field: str(value)}, **{field: value})
+    return cases
+
+
+CASES = GOOD | WARNED | cases_from_examples()
 
 
 @pytest.mark.parametrize(("interface", "way"), [("job create", "options"), ("form", "form")])
