@@ -15,7 +15,7 @@ from everbell.shapes.job import JobIn, as_body, to_draft
 from everbell.usecases.machines import machines
 from everbell.web.job_fields import FIELDS, texts_of
 from support.contracts import making
-from support.effort import EFFORT
+from support.effort import deep_except
 from support.job_values import optional_settings, smallest_job
 from support.visitor import Visitor
 
@@ -114,7 +114,7 @@ async def send(world, site, way, job_id, body, field):
     return answer.text if answer.status == 200 else None
 
 
-@pytest.mark.parametrize("turn", range(min(EFFORT, len(WAYS))))
+@pytest.mark.parametrize("turn", deep_except([0], among=range(len(WAYS))))
 @pytest.mark.parametrize(("first", "story"), list(enumerate(("finished", "skipped", "at boot"))))
 @pytest.mark.system
 async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(

@@ -20,7 +20,7 @@ from everbell.telemetry.clock import SystemClock
 from everbell.web.job_fields import FIELDS
 from support import job_values
 from support.contracts.making import decision
-from support.effort import EFFORT
+from support.effort import EFFORT, deep_except
 from support.interfaces import Interfaces, plain
 from support.job_values import (
     COMMON_FIELDS,
@@ -319,7 +319,7 @@ USUAL_KIND_CHANGES = [("command", "script"), ("script", "command"), ("container"
 USUAL_KIND_CHANGES += [("command", "http"), ("http", "external"), ("script", "container")]
 
 
-@pytest.mark.parametrize(("old", "new"), KIND_CHANGES if EFFORT > 1 else USUAL_KIND_CHANGES)
+@pytest.mark.parametrize(("old", "new"), deep_except(USUAL_KIND_CHANGES, among=KIND_CHANGES))
 def test_another_kind_keeps_what_processes_share_and_warns_of_a_lost_user(ways, old, new):
     Path("date.sh").write_text(REQUIRED["script"]["text"])
     job = smallest_job(old)
