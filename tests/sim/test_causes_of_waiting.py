@@ -1,6 +1,6 @@
 """Each cause of waiting is named while a run waits for it, and after the run has started late."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 import pytest
@@ -18,10 +18,11 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from everbell.web.rows import run_row
 from support.contracts.making import claimed, node
-from support.receivers import HEALTHY, SICK, THREAD, call, run_with_receivers
+from support.receivers import HEALTHY, SICK, THREAD, call, with_receivers
 
 SLOT = "@at 2027-01-15T08:00:06Z"
-HANGS, OK = call(SICK, "hangs"), call(SICK, "ok")
+HANGS = call(SICK, "hangs")
+OK = call(SICK, "ok")
 
 
 class Case(NamedTuple):
@@ -53,61 +54,84 @@ async def explained(world, job):
     return views.why(await why(world.services, await world.store.get_job(job.id)), job)
 
 
+def each_cause(cases, waits=None):
+    """Parametrize ``wait`` and the node's ``settings`` with these causes, by default all."""
+    parameters = [pytest.param(wait, cases[wait].settings, id=wait.code) for wait in waits or cases]
+    return pytest.mark.parametrize(("wait", "settings"), parameters)
+
+
+async def wait_behind_full_limit(world, case, is_manual):
+    """Fill a limit, and return a job that has waited for it for three seconds."""
+    await projects.create(world.services, LOCAL, "own")
+    if case.has_other_project:
+        await projects.create(world.services, LOCAL, "other")
+        await world.request(await world.job("other", call(HEALTHY, "other"), "other"))
+    filler = await world.job("filler", case.filler, "own", overlap="allow", timeout_s=99)
+    await world.request(filler, case.count)
+    world.load.is_high = True
+
+    job = await world.job("job", case.action, "own", schedule=None if is_manual else SLOT)
+    await world.clock.sleep(6)
+    if is_manual:
+        await world.request(job)
+    await world.clock.sleep(3)
+    return job
+
+
 @pytest.mark.parametrize("is_manual", [False, True], ids=["scheduled", "manual"])
-@pytest.mark.parametrize("wait", LIMITS, ids=lambda wait: wait.code)
-def test_the_setting_is_named_while_a_run_waits_and_after_a_late_start(wait, is_manual):
+@each_cause(LIMITS)
+@with_receivers()
+async def test_the_setting_is_named_while_a_run_waits(world, settings, wait, is_manual):
+    job = await wait_behind_full_limit(world, LIMITS[wait], is_manual)
+
+    answer = await explained(world, job)
+    overview = await status(world.services, LOCAL)
+    facts = await Examiner(world.store, world.clock.now_us()).facts(job)
+
+    assert answer.wait.code == wait.code
+    assert answer.wait.setting == wait.setting
+    assert wait.setting in answer.verdict
+    for run in await world.ledger(job):  # a slot that is still undecided has no run
+        assert run.started_us is None
+        assert run.attempt == 1
+        [shown] = [listed for listed in overview.waiting if listed.id == run.id]
+        assert wait.setting in shown.why
+        assert facts.wait_text == wait.waiting_text
+
+
+@pytest.mark.parametrize("is_manual", [False, True], ids=["scheduled", "manual"])
+@each_cause(LIMITS)
+@with_receivers()
+async def test_the_setting_is_named_after_a_late_start(world, settings, wait, is_manual):
+    job = await wait_behind_full_limit(world, LIMITS[wait], is_manual)
+
+    world.recover()
+    await world.clock.sleep(40)
+
+    answer = await explained(world, job)
+
+    assert answer.state == "succeeded"
+    assert answer.verdict.endswith(f"late ({wait.waited_text})")
+    assert answer.wait.code == wait.code
+    assert answer.slot.run.waited_for == wait.code
+    assert answer.slot.run.reason in {"", wait.reason}
+    [run] = await world.ledger(job)
+    assert wait.waited_text in run_row(run, job, length=None).says
+
+
+@each_cause(LIMITS, [Wait.WORKERS, Wait.RESERVE])
+@with_receivers()
+async def test_a_full_limit_is_not_blamed_if_no_run_waits_for_it(world, settings, wait):
     case = LIMITS[wait]
+    job = await world.job("job", case.filler, overlap="allow")
+    await world.request(job, case.count)
+    await world.clock.sleep(5)
 
-    async def story(world):
-        await projects.create(world.services, LOCAL, "own")
-        if case.has_other_project:
-            await projects.create(world.services, LOCAL, "other")
-            await world.request(await world.job("other", call(HEALTHY, "other"), "other"))
-        filler = await world.job("filler", case.filler, "own", overlap="allow", timeout_s=99)
-        await world.request(filler, case.count)
-        world.load.is_high = True
-        job = await world.job("job", case.action, "own", schedule=None if is_manual else SLOT)
-        await world.clock.sleep(6)
-        if is_manual:
-            await world.request(job)
-        await world.clock.sleep(3)
+    answer = await explained(world, job)
 
-        answer = await explained(world, job)
-        assert (answer.wait.code, answer.wait.setting) == (wait.code, wait.setting)
-        assert wait.setting in answer.verdict
-        for run in await world.ledger(job):
-            assert (run.started_us, run.attempt) == (None, 1)
-            waiting = (await status(world.services, LOCAL)).waiting
-            [shown] = [listed for listed in waiting if listed.id == run.id]
-            assert wait.setting in shown.why
-            facts = await Examiner(world.store, world.clock.now_us()).facts(job)
-            assert facts.wait_text == wait.waiting_text
-
-        world.recover()
-        await world.clock.sleep(40)
-        answer = await explained(world, job)
-        assert answer.state == "succeeded"
-        assert answer.verdict.endswith(f"late ({wait.waited_text})")
-        assert answer.wait.code == answer.slot.run.waited_for == wait.code
-        assert answer.slot.run.reason in {"", wait.reason}
-        [run] = await world.ledger(job)
-        assert wait.waited_text in run_row(run, job, length=None).says
-
-    run_with_receivers(story, case.settings)
-
-
-@pytest.mark.parametrize("limit", [Wait.WORKERS, Wait.RESERVE], ids=lambda wait: wait.code)
-def test_a_full_limit_is_not_blamed_if_no_run_waits_for_it(limit):
-    case = LIMITS[limit]
-
-    async def story(world):
-        job = await world.job("job", case.filler, overlap="allow")
-        await world.request(job, case.count)
-        await world.clock.sleep(5)
-        answer = await explained(world, job)
-        assert (answer.state, answer.blocked, answer.wait) == ("running", "", None)
-
-    run_with_receivers(story, case.settings)
+    assert answer.state == "running"
+    assert answer.blocked == ""
+    assert answer.wait is None
 
 
 async def behind_other_alerts(world):
@@ -185,91 +209,94 @@ async def on_a_node_that_died(world):
     return job
 
 
-class Story(NamedTuple):
+class Cause(NamedTuple):
     """``make_wait`` returns a job whose latest run waits ten seconds later."""
 
     make_wait: Callable
-    settings: dict | None = None
+    settings: Mapping = {}
 
 
 ONLY_SCHEDULES = {"node.roles": ["scheduler"]}
 OTHER_CAUSES = {
-    Wait.ALERT_PLACES: Story(behind_other_alerts),
-    Wait.NODE_QUEUE: Story(beyond_the_queue_of_the_node, {"engine.max_queue": 1}),
-    Wait.MACHINE: Story(bound_to_a_machine_that_is_off),
-    Wait.FUNCTION: Story(without_its_function),
-    Wait.NODE: Story(beside_a_node_that_only_schedules, ONLY_SCHEDULES),
-    Wait.OVERLAP: Story(behind_its_earlier_run),
-    Wait.QUEUE: Story(behind_its_queued_run, ONLY_SCHEDULES),
-    Wait.SHARED_LIMIT: Story(under_a_full_shared_limit),
-    Wait.NEEDED_JOBS: Story(after_a_job_that_hangs),
-    Wait.NODE_DIED: Story(on_a_node_that_died, ONLY_SCHEDULES),
+    Wait.ALERT_PLACES: Cause(behind_other_alerts),
+    Wait.NODE_QUEUE: Cause(beyond_the_queue_of_the_node, {"engine.max_queue": 1}),
+    Wait.MACHINE: Cause(bound_to_a_machine_that_is_off),
+    Wait.FUNCTION: Cause(without_its_function),
+    Wait.NODE: Cause(beside_a_node_that_only_schedules, ONLY_SCHEDULES),
+    Wait.OVERLAP: Cause(behind_its_earlier_run),
+    Wait.QUEUE: Cause(behind_its_queued_run, ONLY_SCHEDULES),
+    Wait.SHARED_LIMIT: Cause(under_a_full_shared_limit),
+    Wait.NEEDED_JOBS: Cause(after_a_job_that_hangs),
+    Wait.NODE_DIED: Cause(on_a_node_that_died, ONLY_SCHEDULES),
 }
 
 
-@pytest.mark.parametrize("wait", OTHER_CAUSES, ids=lambda wait: wait.code)
-def test_each_other_cause_is_named_while_a_run_waits(wait):
-    async def story(world):
-        job = await OTHER_CAUSES[wait].make_wait(world)
-        await world.clock.sleep(10)
-        answer = await explained(world, job)
-        assert (answer.state, answer.wait.code) == ("queued", wait.code)
+@each_cause(OTHER_CAUSES)
+@with_receivers()
+async def test_each_other_cause_is_named_while_a_run_waits(world, settings, wait):
+    job = await OTHER_CAUSES[wait].make_wait(world)
+    await world.clock.sleep(10)
 
-    run_with_receivers(story, OTHER_CAUSES[wait].settings)
+    answer = await explained(world, job)
 
-
-def test_a_run_that_leaves_a_silent_agent_says_so():
-    async def story(world):
-        job = await world.job("job", OK)
-        [run] = await world.request(job)
-        moved = replace(run, attempt=2, crashes=1, reason=Wait.AGENT_SILENT.reason)
-        assert Wait.AGENT_SILENT.waiting_text in summarize(moved, job.definition).text
-
-    run_with_receivers(story)
+    assert answer.state == "queued"
+    assert answer.wait.code == wait.code
 
 
-def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_cause():
-    async def story(world):
-        await projects.create(world.services, LOCAL, "own")
-        await world.request(await world.job("filler", OK, "own"))  # uses up the rate for 20 s
-        job = await world.job("job", OK, "own", schedule=SLOT)
-        await world.clock.sleep(15)
-        [run] = await world.ledger(job)
-        assert run.waited_for == Wait.RATE.code
+@with_receivers()
+async def test_a_run_that_leaves_a_silent_agent_says_so(world):
+    job = await world.job("job", OK)
+    [run] = await world.request(job)
+    moved = replace(run, attempt=2, crashes=1, reason=Wait.AGENT_SILENT.reason)
 
-        world.load.is_high = True
-        await world.clock.sleep(20)
-        world.recover()
-        await world.clock.sleep(10)
-        [run] = await world.ledger(job)
-        assert (run.state, run.waited_for) == ("succeeded", Wait.CPU.code)
+    summary = summarize(moved, job.definition)
 
-    run_with_receivers(story, LIMITS[Wait.RATE].settings | LIMITS[Wait.CPU].settings)
+    assert Wait.AGENT_SILENT.waiting_text in summary.text
+
+
+@with_receivers(LIMITS[Wait.RATE].settings | LIMITS[Wait.CPU].settings)
+async def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_cause(world):
+    await projects.create(world.services, LOCAL, "own")
+    await world.request(await world.job("filler", OK, "own"))  # uses up the rate for 20 s
+    job = await world.job("job", OK, "own", schedule=SLOT)
+    await world.clock.sleep(15)
+    [run] = await world.ledger(job)
+    assert run.waited_for == Wait.RATE.code
+
+    world.load.is_high = True
+    await world.clock.sleep(20)
+    world.recover()
+    await world.clock.sleep(10)
+    [run] = await world.ledger(job)
+
+    assert run.state == "succeeded"
+    assert run.waited_for == Wait.CPU.code
 
 
 def test_every_cause_has_a_test():
     elsewhere = {Wait.RETRY_AFTER}  # in test_same_policies.py
+
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)
 
 
 @pytest.mark.parametrize("is_long", [False, True], ids=["short", "long"])
-def test_only_a_long_run_stores_its_cause_before_its_result(is_long):
-    async def story(world):
-        written = []
-        store_waits = world.store.set_waited_for
+@with_receivers({"callbacks.rate": 2, "callbacks.burst": 1})
+async def test_only_a_long_run_stores_its_cause_before_its_result(world, is_long):
+    written = []
+    store_waits = world.store.set_waited_for
 
-        async def counted(runs):
-            written.extend(runs)
-            await store_waits(runs)
+    async def counted(runs):
+        written.extend(runs)
+        await store_waits(runs)
 
-        world.store.set_waited_for = counted
-        await projects.create(world.services, LOCAL, "own")
-        action = HANGS if is_long else OK
-        others = [await world.job(f"job{n}", action, "own", schedule=SLOT) for n in range(6)]
-        await world.clock.sleep(12)
-        runs = [run for other in others for run in await world.ledger(other)]
-        late = [run for run in runs if run.waited_for == Wait.RATE.code]
-        assert {run.state for run in late} == {"running" if is_long else "succeeded"}
-        assert len(written) == (len(late) if is_long else 0)
+    world.store.set_waited_for = counted
+    await projects.create(world.services, LOCAL, "own")
+    action = HANGS if is_long else OK
 
-    run_with_receivers(story, {"callbacks.rate": 2, "callbacks.burst": 1})
+    others = [await world.job(f"job{n}", action, "own", schedule=SLOT) for n in range(6)]
+    await world.clock.sleep(12)
+
+    runs = [run for other in others for run in await world.ledger(other)]
+    late = [run for run in runs if run.waited_for == Wait.RATE.code]
+    assert {run.state for run in late} == {"running" if is_long else "succeeded"}
+    assert len(written) == (len(late) if is_long else 0)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from typing import NamedTuple
 from unittest.mock import Mock
 
 import pytest
@@ -21,29 +22,34 @@ OTHER_HOST = {"instance": "1" * 8, "start": 5}
 SAME_HOST = {"start": 5, "boot": BOOT}
 
 
-async def sync(site, address, *, number=1, **fields):
+class Instance(NamedTuple):
+    """A process of the agent ``a1``. ``fields`` are those in which its syncs differ."""
+
+    address: str
+    fields: dict
+
+
+ORIGINAL = Instance("10.0.0.1", {})
+
+
+async def sync(site, instance):
     """Send the sync of an agent of version 1.4, and ignore a refusal."""
-    fields = {"protocol": 1, "instance": "0" * 8, "start": 1, "version": "1.4.0", **fields}
+    usual = {"protocol": 1, "instance": "0" * 8, "start": 1, "version": "1.4.0"}
+    message = Sync(workers=1, **(usual | instance.fields))
     with contextlib.suppress(ConflictError, StoreConflict):
-        message = Sync(workers=1, **fields)
-        await site.node.engine.dispatcher.sync(site.fleet.agents[number], message, address)
+        await site.node.engine.dispatcher.sync(site.fleet.agents[1], message, instance.address)
 
 
 async def keep_syncing(site, seconds, *instances):
-    """Sync every ten seconds for each instance, which is an address and the fields of its syncs."""
+    """Sync every ten seconds for each instance."""
     for _ in range(seconds // 10):
-        for address, fields in instances:
-            await sync(site, address, **fields)
+        for instance in instances:
+            await sync(site, instance)
         await asyncio.sleep(10)
 
 
-ORIGINAL = ("10.0.0.1", {})
-
-
-@pytest.mark.parametrize("fields", [OTHER_HOST, SAME_HOST])
-@pytest.mark.parametrize("attempts_s", [10, 1200])
-@with_agent
-async def test_status_doctor_and_an_alert_name_both_addresses_for_a_while(site, fields, attempts_s):
+async def collect_alerts(site):
+    """Add an alert, and return the list that receives its messages about the server."""
     messages = []
 
     async def send_now(_, message):
@@ -53,7 +59,16 @@ async def test_status_doctor_and_an_alert_name_both_addresses_for_a_while(site, 
     await add_job(site.store, "ops", cursor=None, action=NotifyAction(to=("a@example.com",)))
     alerts = OwnAlerts(site.node.engine, site.services, Mock(send_now=send_now))
     site.watch = asyncio.create_task(alerts.watch())
-    await keep_syncing(site, attempts_s, ORIGINAL, ("10.0.0.9", fields))
+    return messages
+
+
+@pytest.mark.parametrize("fields", [OTHER_HOST, SAME_HOST])
+@pytest.mark.parametrize("attempts_s", [10, 1200])
+@with_agent
+async def test_status_doctor_and_an_alert_name_both_addresses_for_a_while(site, fields, attempts_s):
+    messages = await collect_alerts(site)
+
+    await keep_syncing(site, attempts_s, ORIGINAL, Instance("10.0.0.9", fields))
     await keep_syncing(site, 90, ORIGINAL)
 
     [problem] = await server.problems(site.services, LOCAL)
@@ -66,6 +81,7 @@ async def test_status_doctor_and_an_alert_name_both_addresses_for_a_while(site, 
     assert len(messages) == 1
 
     await keep_syncing(site, 900, ORIGINAL)
+
     assert await server.problems(site.services, LOCAL) == []
     assert [message.node.is_over for message in messages] == [False, True]
 
@@ -73,18 +89,23 @@ async def test_status_doctor_and_an_alert_name_both_addresses_for_a_while(site, 
 @pytest.mark.parametrize("fields", [OTHER_HOST, SAME_HOST, {"start": 5}])
 @with_agent
 async def test_a_successor_of_a_crashed_agent_is_no_problem(site, fields):
+    successor = Instance(ORIGINAL.address, fields)
     await keep_syncing(site, 30, ORIGINAL)
-    await sync(site, "10.0.0.1", **fields)
-    await sync(site, "10.0.0.1")  # the last request of the crashed process arrives late
+
+    await sync(site, successor)
+    await sync(site, ORIGINAL)  # the last request of the crashed process arrives late
+
     for _ in range(20):
-        await keep_syncing(site, 10, ("10.0.0.1", fields))
+        await keep_syncing(site, 10, successor)
         assert await server.problems(site.services, LOCAL) == []
 
 
 @with_agent
 async def test_an_original_that_its_clone_has_replaced_is_reported(site):
-    clone = ("10.0.0.9", {"start": 5})
+    clone = Instance("10.0.0.9", {"start": 5})
+
     await keep_syncing(site, 10, ORIGINAL, clone, ORIGINAL)
     await keep_syncing(site, 40, clone)
+
     [problem] = await server.problems(site.services, LOCAL)
     assert problem.detail.startswith("the instance at 10.0.0.9 runs the jobs")

@@ -16,7 +16,9 @@ def assert_promises_kept(seed, result):
 
 def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
     result = live(draw(TOUR))
+
     assert_promises_kept(TOUR, result)
+
     kinds = {name.partition(".")[0] for name in result.used}
     assert {*OPERATIONS, *fields.FIELDS, *tables.OF_THE_WORLD, "rest"} - result.used == set()
     assert fields.ACTIONS.keys() - kinds == set()
@@ -24,18 +26,25 @@ def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_promises_hold_in_random_lives(seed):
-    assert_promises_kept(seed, live(draw(seed)))
+    result = live(draw(seed))
+
+    assert_promises_kept(seed, result)
 
 
 def test_the_seeds_have_every_pace():
     assert {draw(seed).pace for seed in SEEDS} == set(PACES)
 
 
+def replay_two_steps(capsys):
+    assert command.main(["--seed", "3", "--only", "1,3"]) == 0
+    return capsys.readouterr().out
+
+
 def test_some_steps_of_a_seed_can_be_replayed(capsys):
-    stories = []
-    for _ in range(2):
-        assert command.main(["--seed", "3", "--only", "1,3"]) == 0
-        stories.append(capsys.readouterr().out)
-    assert stories[0] == stories[1]
-    assert ["step 2:" in stories[0], "step 3:" in stories[0]] == [False, True]
-    assert 'make sim SEED=3 ARGS="--life --only 1,3"' in stories[0]
+    output = replay_two_steps(capsys)
+    repeated_output = replay_two_steps(capsys)
+
+    assert repeated_output == output
+    assert "step 2:" not in output
+    assert "step 3:" in output
+    assert 'make sim SEED=3 ARGS="--life --only 1,3"' in output

@@ -14,8 +14,9 @@ from support.life.step import paths_of
 
 
 def test_each_route_has_a_generator_or_an_excuse():
-    generated = {route for it in OPERATIONS.values() for route in it.routes} - {"GET"}
+    generated = {route for operation in OPERATIONS.values() for route in operation.routes} - {"GET"}
     covered = [*generated, *tables.READING, *tables.OF_THE_WORLD, *tables.EXCUSES]
+
     assert sorted(covered) == sorted(tables.ROUTES)
 
 
@@ -27,8 +28,10 @@ def test_each_field_has_a_generator_or_an_excuse():
         jobs=list,
     )
     draw = fields.Draw(life, random.Random(1), User("root"), None)
+
     bodies = ({name: value(draw) for name, value in fields.FIELDS.items()} for _ in range(500))
     generated = set().union(*map(paths_of, bodies))
+
     assert sorted([*generated, *fields.EXCUSES]) == sorted(tables.fields())
 
 
@@ -40,8 +43,11 @@ def test_the_checker_imports_nothing_of_everbell():
     imported = set()
     for path in Path(checker.__file__).parent.glob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
-            imported |= {it.name for it in node.names} if isinstance(node, ast.Import) else set()
-            imported |= {node.module} if isinstance(node, ast.ImportFrom) else set()
-    ours = {it for it in imported if it.startswith(("everbell", "support"))}
+            if isinstance(node, ast.Import):
+                imported.update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                imported.add(node.module)
+
+    ours = {module for module in imported if module.startswith(("everbell", "support"))}
     assert ours
-    assert all(it.startswith("support.life.checker") for it in ours)
+    assert all(module.startswith("support.life.checker") for module in ours)

@@ -4,6 +4,7 @@ The cluster has one node for each role, Redis and an agent, and a job for each w
 """
 
 import asyncio
+from contextlib import closing
 from types import SimpleNamespace
 from typing import NamedTuple, get_args
 
@@ -24,6 +25,7 @@ from support.life.observer import noting_store
 from support.life.plan import YEAR_2027
 from support.life.targets import ALERT_URL
 from support.life.world import Agent, Loop, Node, World
+from support.scenarios import as_test
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +51,9 @@ class Functions:
     """The executor of Python jobs, on a node that may lack their code."""
 
     def __init__(self, target):
-        self.check, self.close, self.run = target.check, target.close, target.run
+        self.check = target.check
+        self.close = target.close
+        self.run = target.run
         self.has_code = True
 
     async def can_run(self, job):
@@ -70,12 +74,16 @@ class Cluster:
     """``heard``: the messages of the alert. ``calls_s``: when the monitor was called."""
 
     def __init__(self, monkeypatch):
-        self.world = world = World(1, Record(), *noting_store({}), YEAR_2027, 30)
+        world = World(1, Record(), *noting_store({}), YEAR_2027, 30)
+        self.world = world
         notifications = replace(
             world.settings.notifications, heartbeat_url="https://monitor.example"
         )
         world.settings = replace(world.settings, notifications=notifications)
-        self.heard, self.calls_s, self.ran_s, self.nodes = [], [], {}, {}
+        self.heard = []
+        self.calls_s = []
+        self.ran_s = {}
+        self.nodes = {}
         self.broker = memory_queue.MemoryBroker(SimClock(world.base_us))
         self._perform = world.target.run
         world.target.run = self._receive
@@ -117,7 +125,8 @@ class Cluster:
         for name, fields in JOBS.items():
             await self.post("/jobs", {"name": name, "schedule": f"@every {PERIOD_S}s", **fields})
         await asyncio.sleep(PERIOD_S + 10)
-        assert (set(self.ran_s), self.heard) == (set(JOBS), [])
+        assert set(self.ran_s) == set(JOBS)
+        assert self.heard == []
 
     async def take_away(self, part):
         if part in ROLES:
@@ -138,24 +147,26 @@ class Cluster:
         recent_s = self.world.now() - 2 * PERIOD_S
         return {name for name, at_s in self.ran_s.items() if at_s < recent_s}
 
-    def is_calling(self):
-        return self.calls_s[-1] > self.world.now() - 65
+    def calls_monitor(self):
+        return self.calls_s[-1] > self.world.now() - 65  # the calls come once a minute
 
 
-def play(story, monkeypatch):
-    async def whole():
+def run_with_cluster(scenario, _arguments):
+    async def run(monkeypatch):
         cluster = Cluster(monkeypatch)
         try:
             await cluster.begin()
-            await story(cluster)
+            await scenario(cluster)
         finally:
             await cluster.world.close()
 
-    loop = Loop(1)
-    try:
-        loop.run_until_complete(whole())
-    finally:
-        loop.close()
+    with pytest.MonkeyPatch.context() as monkeypatch, closing(Loop(1)) as loop:
+        loop.run_until_complete(run(monkeypatch))
+
+
+def with_cluster(scenario):
+    """Decorate an async test that takes a ``Cluster`` in which each job has run."""
+    return as_test(scenario, run_with_cluster)
 
 
 @pytest.mark.parametrize(
@@ -167,107 +178,123 @@ def play(story, monkeypatch):
         ("redis", {"message"}),
     ],
 )
-def test_a_message_names_each_job_that_stops_while_the_others_run(part, stopped, monkeypatch):
-    async def story(cluster):
-        await cluster.take_away(part)
-        await asyncio.sleep(PERIOD_S + PROMISED_S)
-        assert cluster.stopped_jobs() == stopped
-        assert {name for message in cluster.heard for name in message.jobs} == stopped
-        assert cluster.is_calling()
+@with_cluster
+async def test_a_message_names_each_job_that_stops_while_the_others_run(cluster, part, stopped):
+    await cluster.take_away(part)
+    await asyncio.sleep(PERIOD_S + PROMISED_S)
 
-    play(story, monkeypatch)
+    assert cluster.stopped_jobs() == stopped
+    assert {name for message in cluster.heard for name in message.jobs} == stopped
+    assert cluster.calls_monitor()
 
 
 @pytest.mark.parametrize("part", [*(role for role in ROLES if role != "api"), "database"])
-def test_when_all_work_stops_a_message_arrives_and_the_calls_stop(part, monkeypatch):
-    async def story(cluster):
-        await cluster.take_away(part)
-        await asyncio.sleep(PERIOD_S + 120)
-        assert "plain" in cluster.stopped_jobs()
-        assert any(part in message.title for message in cluster.heard)
-        assert not cluster.is_calling()
+@with_cluster
+async def test_when_all_work_stops_a_message_arrives_and_the_calls_stop(cluster, part):
+    await cluster.take_away(part)
+    await asyncio.sleep(PERIOD_S + 120)
 
-    play(story, monkeypatch)
+    assert "plain" in cluster.stopped_jobs()
+    assert any(part in message.title for message in cluster.heard)
+    assert not cluster.calls_monitor()
+
+
+async def count_mentions(cluster, role):
+    """Return how often `status` and `doctor` together name a role."""
+    services = cluster.nodes["api"].services
+    overview = await status.status(services, LOCAL)
+    texts = [problem.title for problem in overview.server_problems]
+    texts += [str(finding) for finding in await doctor.examine(services, LOCAL)]
+    return sum(f"the role {role}" in text for text in texts)
 
 
 @pytest.mark.parametrize("role", ["scheduler", "worker"])
-def test_status_and_doctor_name_the_missing_role_until_a_node_has_it(role, monkeypatch):
-    async def story(cluster):
-        services = cluster.nodes["api"].services
+@with_cluster
+async def test_status_and_doctor_name_the_missing_role_until_a_node_has_it(cluster, role):
+    await cluster.take_away(role)
+    await asyncio.sleep(PERIOD_S + 120)
+    assert await count_mentions(cluster, role) == 2
 
-        async def named():
-            problems = (await status.status(services, LOCAL)).server_problems
-            findings = await doctor.examine(services, LOCAL)
-            texts = [problem.title for problem in problems] + list(map(str, findings))
-            return sum(f"the role {role}" in text for text in texts)
+    await cluster.start(role)
+    await asyncio.sleep(70)
 
-        await cluster.take_away(role)
-        await asyncio.sleep(PERIOD_S + 120)
-        assert await named() == 2
-        await cluster.start(role)
-        await asyncio.sleep(70)
-        assert await named() == 0
-        assert f"no longer lacks a {role}" in " ".join(each.title for each in cluster.heard)
-        assert cluster.is_calling()
-
-    play(story, monkeypatch)
+    assert await count_mentions(cluster, role) == 0
+    assert any(f"no longer lacks a {role}" in message.title for message in cluster.heard)
+    assert cluster.calls_monitor()
 
 
 @pytest.mark.parametrize("is_held", [False, True])
-def test_without_a_worker_a_queued_run_stops_the_calls_unless_it_is_held(is_held, monkeypatch):
-    async def story(cluster):
-        for name in JOBS:
-            await cluster.post(f"/jobs/{name}/disable", {})
-        await cluster.take_away("worker")
-        await cluster.post("/jobs/plain/runs", {})
-        if is_held:
-            await cluster.post("/holds", {"scope": "all"})
-        await asyncio.sleep(120)
-        assert (cluster.is_calling(), not cluster.heard) == (is_held, is_held)
+@with_cluster
+async def test_without_a_worker_a_queued_run_stops_the_calls_unless_it_is_held(cluster, is_held):
+    for name in JOBS:
+        await cluster.post(f"/jobs/{name}/disable", {})
+    await cluster.take_away("worker")
 
-    play(story, monkeypatch)
+    await cluster.post("/jobs/plain/runs", {})
+    if is_held:
+        await cluster.post("/holds", {"scope": "all"})
+    await asyncio.sleep(120)
 
-
-def test_why_names_a_drained_scheduler(monkeypatch):
-    async def story(cluster):
-        await cluster.post("/nodes/scheduler/drain", {})
-        await asyncio.sleep(PERIOD_S + 35)
-        root = AsgiClient(cluster.nodes["api"].app, local=True)
-        assert "`scheduler` is drained" in (await root.request("GET", "/jobs/plain/why")).text
-
-    play(story, monkeypatch)
+    assert cluster.calls_monitor() == is_held
+    is_silent = cluster.heard == []
+    assert is_silent == is_held
 
 
-def test_metrics_answer_without_the_database_to_the_keys_that_were_last_accepted(monkeypatch):
-    async def story(cluster):
-        keys = {}
-        for name in ("known", "revoked", "unused"):
-            keys[name] = (
-                await cluster.post("/credentials", {"name": name, "scopes": ["read"]})
-            ).data
+@with_cluster
+async def test_why_names_a_drained_scheduler(cluster):
+    await cluster.post("/nodes/scheduler/drain", {})
+    await asyncio.sleep(PERIOD_S + 35)
+    root = AsgiClient(cluster.nodes["api"].app, local=True)
 
-        async def scrape(name, secret=""):
-            login = f"Bearer {keys[name]['api_key']}:{secret or keys[name]['api_secret']}"
-            client = AsgiClient(cluster.nodes["api"].app, headers={"authorization": login})
-            return await client.request("GET", "/metrics")
+    response = await root.request("GET", "/jobs/plain/why")
 
-        assert "everbell_database_up 1.0" in (await scrape("known")).text
-        assert (await scrape("revoked")).status == 200
-        root = AsgiClient(cluster.world.unstarted.app, local=True)
-        await root.request("DELETE", f"/credentials/{keys['revoked']['id']}")
-        assert (await scrape("revoked")).status == 401
-        await cluster.take_away("database")
-        for _ in range(2):  # before and after a heartbeat has failed
-            text = (await scrape("known")).text
-            assert "everbell_database_up 0.0" in text
-            assert "everbell_lease_age_seconds" in text
-            assert "everbell_jobs_need_attention" not in text
-            refused = [
-                await scrape("known", "wrong"),
-                await scrape("revoked"),
-                await scrape("unused"),
-            ]
-            assert [answer.status for answer in refused] == [503] * 3
-            await asyncio.sleep(20)
+    assert "`scheduler` is drained" in response.text
 
-    play(story, monkeypatch)
+
+async def add_credential(cluster, name):
+    response = await cluster.post("/credentials", {"name": name, "scopes": ["read"]})
+    return response.data
+
+
+async def scrape(cluster, credential):
+    login = f"Bearer {credential['api_key']}:{credential['api_secret']}"
+    client = AsgiClient(cluster.nodes["api"].app, headers={"authorization": login})
+    return await client.request("GET", "/metrics")
+
+
+@with_cluster
+async def test_without_the_database_a_key_that_was_last_accepted_gets_metrics(cluster):
+    known = await add_credential(cluster, "known")
+    response = await scrape(cluster, known)
+    assert "everbell_database_up 1.0" in response.text
+
+    await cluster.take_away("database")
+
+    for _ in range(2):  # before and after a heartbeat has failed
+        response = await scrape(cluster, known)
+        assert "everbell_database_up 0.0" in response.text
+        assert "everbell_lease_age_seconds" in response.text
+        assert "everbell_jobs_need_attention" not in response.text
+        await asyncio.sleep(20)
+
+
+@with_cluster
+async def test_without_the_database_no_other_key_gets_metrics(cluster):
+    known = await add_credential(cluster, "known")
+    revoked = await add_credential(cluster, "revoked")
+    unused = await add_credential(cluster, "unused")
+    wrong_secret = known | {"api_secret": "wrong"}
+    assert (await scrape(cluster, known)).status == 200
+    assert (await scrape(cluster, revoked)).status == 200
+    root = AsgiClient(cluster.world.unstarted.app, local=True)
+    await root.request("DELETE", f"/credentials/{revoked['id']}")
+    assert (await scrape(cluster, revoked)).status == 401
+
+    await cluster.take_away("database")
+
+    for _ in range(2):  # before and after a heartbeat has failed
+        assert (await scrape(cluster, wrong_secret)).status == 503
+        assert (await scrape(cluster, revoked)).status == 503
+        assert (await scrape(cluster, unused)).status == 503
+        assert (await scrape(cluster, known)).status == 200
+        await asyncio.sleep(20)

@@ -31,6 +31,7 @@ def calls(monkeypatch):
 
 
 async def events_after_burst(action):
+    """Let all jobs run the action at once, and return the events that the alert reports."""
     node = DistantNode("mass", Faults(round_trip_s=0.02))
     await node.start()
     alert = await node.add_job("alert", NotifyAction(to=("https://people.test/",)))
@@ -49,20 +50,20 @@ async def events_after_burst(action):
     return events
 
 
-def play(action):
+def simulate_burst(action):
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(0)) as runner:
         return runner.run(events_after_burst(action))
 
 
 def test_each_failure_is_reported_once_with_shared_queries(calls):
-    events = play(call("crowd", "fails"))
+    events = simulate_burst(call("crowd", "fails"))
 
     assert Counter(event.job for event in events) == {f"crowd-{n}": 1 for n in range(JOBS)}
     assert calls.total() < 2 * JOBS, calls
 
 
 def test_successes_share_their_queries_and_report_nothing(calls):
-    events = play(call("crowd"))
+    events = simulate_burst(call("crowd"))
 
     assert events == []
     assert calls.total() < JOBS, calls

@@ -10,6 +10,7 @@ from support.effort import EFFORT
 from support.sim.history import End, Start
 from support.sim.needed import needs_come_first
 from support.sim.scenario import Options, simulate
+from support.sim.tampering import clean_history, events_of
 
 FAULTS = ("crash", "ops", "pause", "unknown", "outage")
 OPTIONS = Options(
@@ -18,31 +19,48 @@ OPTIONS = Options(
 
 
 @pytest.fixture(scope="module")
-def story():
-    result = simulate(OPTIONS)
-    assert result.violations == []
-    return result.history
+def history():
+    return clean_history(OPTIONS)
 
 
 @pytest.mark.parametrize("seed", range(2, 2 + 3 * EFFORT))
 def test_all_promises_hold_in_random_graphs(seed):
-    varied = {"agents": seed % 2, "store": "sqlite" if seed % 3 else "memory"}
-    assert simulate(replace(OPTIONS, seed=seed, **varied)).violations == []
+    store = "sqlite" if seed % 3 else "memory"
+    options = replace(OPTIONS, seed=seed, agents=seed % 2, store=store)
+
+    result = simulate(options)
+
+    assert result.violations == []
 
 
-def test_there_is_something_to_judge(story):
-    ends = {(row.state, row.reason) for row in story.rows}
-    assert {("succeeded", "needs_met"), ("failed", "needs")} <= ends
+def test_there_is_something_to_judge(history):
+    assert "needs_met" in {row.reason for row in history.rows if row.state == "succeeded"}
+    assert "needs" in {row.reason for row in history.rows if row.state == "failed"}
 
 
-def test_a_start_before_the_end_of_a_needed_run_is_caught(story):
-    waited = {row.key for row in story.rows if row.reason == "needs_met"}
-    start = next(it for it in story.events if isinstance(it, Start) and it.key in waited)
-    assert list(needs_come_first(replace(story, events=[start, *story.events])))
-    failing = [replace(it, outcome="failed") if isinstance(it, End) else it for it in story.events]
-    assert list(needs_come_first(replace(story, events=failing)))
+def test_a_start_before_the_end_of_a_needed_run_is_caught(history):
+    waited = {row.key for row in history.rows if row.reason == "needs_met"}
+    start = next(start for start in events_of(history, Start) if start.key in waited)
+
+    forged = replace(history, events=[start, *history.events])
+
+    assert list(needs_come_first(forged))
+
+
+def test_a_start_after_a_needed_run_has_failed_is_caught(history):
+    all_failed = [
+        replace(event, outcome="failed") if isinstance(event, End) else event
+        for event in history.events
+    ]
+
+    forged = replace(history, events=all_failed)
+
+    assert list(needs_come_first(forged))
 
 
 def test_nodes_that_do_not_check_the_rule_before_the_action_are_caught(monkeypatch):
     monkeypatch.setattr(preparation, "refusal", lambda _: None)
-    assert "start before its needs" in {it.kind for it in simulate(OPTIONS).violations}
+
+    result = simulate(OPTIONS)
+
+    assert "start before its needs" in {violation.kind for violation in result.violations}

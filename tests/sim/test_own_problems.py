@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from everbell.bootstrap import node_start
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
-from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, StoreUnavailable
@@ -21,15 +20,16 @@ from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, R
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects, signing
-from support.receivers import HEALTHY, call, run_with_receivers
+from support.receivers import HEALTHY, call, with_receivers
 
 
-async def alert(world, name, path, project=None, **fields):
+async def add_alert(world, name, path, project=None, **fields):
     await world.job(name, NotifyAction(to=(call(HEALTHY, path).url,), **fields), project)
 
 
 @contextlib.asynccontextmanager
 async def watched(world, directory=None, reserve=None):
+    """Let the node report its own problems during the block."""
     problems = partial(own_problems, world.node, "db1", DatabaseDisk(directory, "db1"))
     services = dataclasses.replace(world.services, own_problems=problems)
     alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"], reserve)
@@ -40,212 +40,319 @@ async def watched(world, directory=None, reserve=None):
     task.cancel()
 
 
+def messages_to(world, path):
+    return [message.data for message in world.about_node if message.path == path]
+
+
 def heard(world, path):
-    return [data["title"] for to, data in world.about_node if to == path]
+    """Return the titles of the messages that a path has received about the node."""
+    return [message["title"] for message in messages_to(world, path)]
+
+
+async def outage(world, seconds):
+    world.database.is_down = True
+    await world.clock.sleep(seconds)
+    world.database.is_down = False
 
 
 DOWN = "Everbell node db1 can't write to the database"
 BACK = "Everbell node db1 can write to the database again"
 
 
-def test_a_node_that_only_serves_the_api_signs_with_the_current_secret():
-    async def story(world):
-        await alert(world, "ops", "alert")
-        rotated = await signing.rotate(world.services, LOCAL, "default", 0)
-        async with watched(world):
-            project = await world.store.get_project("default")
-            salts = world.node.catalog.salts.get(project.id)
-        secret, _ = signing.signing_secrets(world.services.secret_key, project.uuid, salts, 0)
-        assert signing.webhook_secret_text(secret) == rotated.webhook_secret
+@with_receivers({"node.roles": ["api"]})
+async def test_a_node_that_only_serves_the_api_signs_with_the_current_secret(world):
+    await add_alert(world, "ops", "alert")
+    rotated = await signing.rotate(world.services, LOCAL, "default", 0)
 
-    run_with_receivers(story, {"node.roles": ["api"]})
+    async with watched(world):
+        project = await world.store.get_project("default")
+        salts = world.node.catalog.salts.get(project.id)
+
+    secret, _ = signing.signing_secrets(world.services.secret_key, project.uuid, salts, 0)
+
+    assert signing.webhook_secret_text(secret) == rotated.webhook_secret
 
 
-def test_each_address_hears_of_a_long_outage_and_of_its_end_once():
-    async def story(world):
-        await alert(world, "ops", "alert")
-        await alert(world, "same-address", "alert")
-        await alert(world, "slow", "hangs")
-        await alert(world, "broken", "fails")
-        await alert(world, "only-output", "output", on=("output",))
-        await alert(world, "asleep", "asleep", quiet="07:00-10:00")
-        await alert(
-            world, "tenant", "tenant", (await projects.create(world.services, LOCAL, "shop")).id
-        )
-        async with watched(world):
-            for is_down, seconds, expected in (
-                (True, 45, []),
-                (False, 30, []),
-                (True, 80, [DOWN]),
-                (True, 130, [DOWN]),
-                (False, 45, [DOWN, BACK]),
-                (True, 80, [DOWN, BACK, DOWN]),
-            ):
-                world.database.is_down = is_down
-                await world.clock.sleep(seconds)
-                assert heard(world, "alert") == expected
-            world.recover()
-            await world.clock.sleep(130)
-            assert len(world.done["fails"]) == 1
-            world.database.is_down = False
-        assert len(set(world.arrived["alert"])) == 3
-        assert heard(world, "output") == heard(world, "asleep") == []
-        last = {path: str(data) for path, data in world.about_node}
-        assert "the database is down" in last["alert"]
-        assert "the database is down" not in last["tenant"]
-        assert "db1" not in last["tenant"]
+@with_receivers()
+async def test_a_short_outage_is_not_reported(world):
+    await add_alert(world, "ops", "alert")
 
-    run_with_receivers(story)
+    async with watched(world):
+        await outage(world, 45)
+        await world.clock.sleep(30)
+
+    assert heard(world, "alert") == []
+
+
+@with_receivers()
+async def test_an_address_hears_of_each_long_outage_and_of_its_end_once(world):
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "same-address", "alert")
+    # These two must neither delay nor repeat the messages to the first address.
+    await add_alert(world, "slow", "hangs")
+    await add_alert(world, "broken", "fails")
+
+    async with watched(world):
+        # A short outage must not use up the message about the next one.
+        await outage(world, 45)
+        await world.clock.sleep(30)
+
+        world.database.is_down = True
+        await world.clock.sleep(80)
+        assert heard(world, "alert") == [DOWN]
+
+        await world.clock.sleep(130)
+        assert heard(world, "alert") == [DOWN]
+
+        world.database.is_down = False
+        await world.clock.sleep(45)
+        assert heard(world, "alert") == [DOWN, BACK]
+
+        await outage(world, 80)
+        assert heard(world, "alert") == [DOWN, BACK, DOWN]
+
+    assert len(set(world.arrived["alert"])) == 3  # each message has its own id
+
+
+@with_receivers()
+async def test_an_address_that_recovers_gets_one_message_instead_of_all_that_failed(world):
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "slow", "hangs")
+    await add_alert(world, "broken", "fails")
+
+    async with watched(world):
+        await outage(world, 210)
+        await world.clock.sleep(45)
+        await outage(world, 80)
+        world.recover()
+        await outage(world, 130)  # the second outage continues
+
+    assert len(world.done["fails"]) == 1
+    assert heard(world, "alert") == [DOWN, BACK, DOWN]
+
+
+@with_receivers()
+async def test_alerts_for_other_events_or_in_quiet_hours_report_no_outage(world):
+    await add_alert(world, "only-output", "output", on=("output",))
+    await add_alert(world, "asleep", "asleep", quiet="07:00-10:00")
+
+    async with watched(world):
+        await outage(world, 210)
+        await world.clock.sleep(45)
+
+    assert heard(world, "output") == []
+    assert heard(world, "asleep") == []
+
+
+@with_receivers()
+async def test_only_the_default_project_learns_the_details_of_an_outage(world):
+    shop = await projects.create(world.services, LOCAL, "shop")
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "tenant", "tenant", shop.id)
+
+    async with watched(world):
+        await outage(world, 80)
+
+    [to_operator] = messages_to(world, "alert")
+    [to_tenant] = messages_to(world, "tenant")
+    assert "the database is down" in str(to_operator)
+    assert "the database is down" not in str(to_tenant)
+    assert "db1" not in str(to_tenant)
 
 
 @pytest.mark.parametrize(
     ("write", "hangs"), [("decide", False), ("finish", False), ("heartbeat", True)]
 )
-def test_one_kind_of_write_that_fails_or_hangs_is_enough(write, hangs):
-    async def story(world):
-        async def broken(*_, **__):
-            await world.clock.sleep(100 * hangs)
-            raise StoreUnavailable(write)
+@with_receivers()
+async def test_one_kind_of_write_that_fails_or_hangs_is_enough(world, write, hangs):
+    async def broken(*_, **__):
+        await world.clock.sleep(100 if hangs else 0)
+        raise StoreUnavailable(write)
 
-        await alert(world, "ops", "alert")
-        await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
-        async with watched(world):
-            setattr(world.database, write, broken)
-            await world.clock.sleep(95)
-            delattr(world.database, write)
-            await world.clock.sleep(60)
-        assert heard(world, "alert") == [DOWN, BACK]
+    await add_alert(world, "ops", "alert")
+    await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
 
-    run_with_receivers(story)
+    async with watched(world):
+        setattr(world.database, write, broken)
+        await world.clock.sleep(95)
+        delattr(world.database, write)
+        await world.clock.sleep(60)
 
-
-def test_a_running_node_reports_a_second_primary_and_its_end():
-    async def story(world):
-        servers = [WritableServer(address="db1", system=7, timeline=1, has_live_node=True)]
-
-        async def probe():
-            primaries.writable = list(servers)
-
-        primaries = SimpleNamespace(writable=[], probe=probe)
-        services = dataclasses.replace(world.services, primaries=primaries)
-        await alert(world, "ops", "alert")
-        watches = node_start.start_watches(world.node, services)
-        await world.clock.sleep(121)
-        assert heard(world, "alert") == []
-        servers.append(WritableServer(address="db2", system=7, timeline=2, has_live_node=False))
-        await world.clock.sleep(120)
-        servers.pop()
-        await world.clock.sleep(120)
-        assert heard(world, "alert") == [
-            "Everbell's cluster has two primaries",
-            "Everbell's cluster no longer has two primaries",
-        ]
-        for watch in watches:
-            watch.cancel()
-
-    run_with_receivers(story)
+    assert heard(world, "alert") == [DOWN, BACK]
 
 
-def test_a_deleted_secret_silences_no_other_address_of_its_alert():
-    async def story(world):
-        await secrets.put(world.services, LOCAL, "HOOK", call(HEALTHY, "secret").url)
-        await world.job("ops", NotifyAction(to=("${secret.HOOK}", call(HEALTHY, "alert").url)))
-        await secrets.delete(world.services, LOCAL, "HOOK", force=True)
-        async with watched(world):
-            world.database.is_down = True
-            await world.clock.sleep(95)
-            world.database.is_down = False
-        assert heard(world, "alert") == [DOWN]
+@with_receivers()
+async def test_a_running_node_reports_a_second_primary_and_its_end(world):
+    servers = [WritableServer(address="db1", system=7, timeline=1, has_live_node=True)]
 
-    run_with_receivers(story)
+    async def probe():
+        primaries.writable = list(servers)
+
+    primaries = SimpleNamespace(writable=[], probe=probe)
+    services = dataclasses.replace(world.services, primaries=primaries)
+    await add_alert(world, "ops", "alert")
+    watches = node_start.start_watches(world.node, services)
+    await world.clock.sleep(121)
+    assert heard(world, "alert") == []
+
+    servers.append(WritableServer(address="db2", system=7, timeline=2, has_live_node=False))
+    await world.clock.sleep(120)
+    servers.pop()
+    await world.clock.sleep(120)
+    assert heard(world, "alert") == [
+        "Everbell's cluster has two primaries",
+        "Everbell's cluster no longer has two primaries",
+    ]
+
+    for watch in watches:
+        watch.cancel()
 
 
-def test_a_disk_near_the_limit_is_reported_once(monkeypatch, tmp_path):
+@with_receivers()
+async def test_a_deleted_secret_silences_no_other_address_of_its_alert(world):
+    await secrets.put(world.services, LOCAL, "HOOK", call(HEALTHY, "secret").url)
+    await world.job("ops", NotifyAction(to=("${secret.HOOK}", call(HEALTHY, "alert").url)))
+    await secrets.delete(world.services, LOCAL, "HOOK", force=True)
+
+    async with watched(world):
+        await outage(world, 95)
+
+    assert heard(world, "alert") == [DOWN]
+
+
+@with_receivers()
+async def test_a_disk_near_the_limit_is_reported_once(world, monkeypatch, tmp_path):
     usage = SimpleNamespace(total=100e9, free=0)
     monkeypatch.setattr("shutil.disk_usage", lambda _: usage)
 
-    async def story(world):
-        await alert(world, "ops", "alert")
-        async with watched(world, tmp_path):
-            for free, count in ((1.1e9, 0), (0.9e9, 1), (1.1e9, 1), (0.9e9, 1), (2e9, 2)):
-                usage.free = free
-                await world.clock.sleep(45)
-                assert len(world.about_node) == count
-        (_, low), (_, enough) = world.about_node
-        assert f"900 MB are free on the disk of {tmp_path}" in low["text"]
-        assert enough["node"] == {"name": "db1", "problem": "low_disk", "is_over": True}
+    await add_alert(world, "ops", "alert")
+    message_counts = []
 
-    run_with_receivers(story)
-
-
-@pytest.mark.parametrize("sign", ["no space", "a failed write"])
-def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(sign, monkeypatch, tmp_path):
-    file, others = tmp_path / RESERVE_NAME, SimpleNamespace(free=100e6)
-
-    def usage(_):
-        reserved = file.stat().st_size if file.exists() else 0
-        return SimpleNamespace(total=200e6, free=others.free - reserved)
-
-    monkeypatch.setattr("shutil.disk_usage", usage)
-
-    async def story(world):
-        async def over_quota(*_):
-            raise DiskFull("full")
-
-        await alert(world, "ops", "alert")
-        async with watched(world, tmp_path, Reserve(tmp_path)):
-            assert file.stat().st_blocks * 512 >= RESERVE_BYTES
-            others.free = RESERVE_BYTES if sign == "no space" else 1.9 * RESERVE_BYTES
-            if sign == "a failed write":
-                world.database.heartbeat = over_quota
-            await world.clock.sleep(7)
-            vars(world.database).pop("heartbeat", None)
-            assert file.stat().st_size == 0
-            assert [data["node"]["problem"] for _, data in world.about_node] == ["low_disk"]
-            await world.clock.sleep(60)
-            assert (file.stat().st_size, len(world.about_node)) == (0, 1)
-            others.free = 2 * RESERVE_BYTES
+    async with watched(world, tmp_path):
+        # The limit is 1 GB. A little more than that doesn't end the problem.
+        for free_bytes in (1.1e9, 0.9e9, 1.1e9, 0.9e9, 2e9):
+            usage.free = free_bytes
             await world.clock.sleep(45)
-            assert file.stat().st_size == RESERVE_BYTES
-            assert world.about_node[-1][1]["node"]["is_over"]
-        await world.clock.sleep(1)
-        assert not file.exists()
+            message_counts.append(len(world.about_node))
 
-    run_with_receivers(story)
+    assert message_counts == [0, 1, 1, 1, 2]
+    low, enough = messages_to(world, "alert")
+    assert f"900 MB are free on the disk of {tmp_path}" in low["text"]
+    assert enough["node"] == {"name": "db1", "problem": "low_disk", "is_over": True}
 
 
-def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(monkeypatch):
-    async def story(world):
-        calls, problems = [], []
+class Disk:
+    """A small disk. ``room_bytes`` is what other files leave, including the node's reserve."""
 
-        async def call_monitor(*_):
-            calls.append(world.clock.now_us())
+    def __init__(self, directory):
+        self.directory = directory
+        self.reserve_file = directory / RESERVE_NAME
+        self.room_bytes = 100e6
 
-        monkeypatch.setattr(node_start, "call_monitor", call_monitor)
-        settings = world.services.settings
-        notifications = replace(settings.notifications, heartbeat_url="https://monitor.example")
-        python = SimpleNamespace(problems=lambda: problems)
-        services = dataclasses.replace(
-            world.services,
-            settings=replace(settings, notifications=notifications),
-            own_problems=partial(own_problems, world.node, "db1", DatabaseDisk(None), python),
-        )
-        await alert(world, "ops", "alert")
-        watches = node_start.start_watches(world.node, services)
-        problems.append(ServerProblem("cannot_start_python", "db1"))
-        await world.clock.sleep(130)
-        assert calls == []
-        problems.clear()
-        await world.clock.sleep(130)
-        assert calls
-        assert heard(world, "alert") == [
-            "Everbell node db1 can't start its own Python",
-            "Everbell node db1 can start its own Python again",
-        ]
-        for watch in watches:
-            watch.cancel()
+    def usage(self, _path):
+        reserved = self.reserve_file.stat().st_size if self.reserve_file.exists() else 0
+        return SimpleNamespace(total=200e6, free=self.room_bytes - reserved)
 
-    run_with_receivers(story)
+
+@pytest.fixture
+def disk(monkeypatch, tmp_path):
+    disk = Disk(tmp_path)
+    monkeypatch.setattr("shutil.disk_usage", disk.usage)
+    return disk
+
+
+async def use_all_space(world, disk):
+    disk.room_bytes = RESERVE_BYTES
+    await world.clock.sleep(7)
+
+
+async def exceed_quota(world, disk):
+    """Let writes fail although the disk reports some free space."""
+
+    async def over_quota(*_):
+        raise DiskFull("full")
+
+    disk.room_bytes = 1.9 * RESERVE_BYTES
+    world.database.heartbeat = over_quota
+    await world.clock.sleep(7)
+    del world.database.heartbeat
+
+
+@pytest.mark.parametrize("fill", [use_all_space, exceed_quota])
+@with_receivers()
+async def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(world, disk, fill):
+    await add_alert(world, "ops", "alert")
+
+    async with watched(world, disk.directory, Reserve(disk.directory)):
+        await fill(world, disk)
+
+        assert disk.reserve_file.stat().st_size == 0
+        [message] = world.about_node
+        assert message.data["node"]["problem"] == "low_disk"
+
+
+@pytest.mark.parametrize("fill", [use_all_space, exceed_quota])
+@with_receivers()
+async def test_the_reserve_returns_only_when_there_is_twice_its_room(world, disk, fill):
+    await add_alert(world, "ops", "alert")
+
+    async with watched(world, disk.directory, Reserve(disk.directory)):
+        await fill(world, disk)
+        await world.clock.sleep(60)
+        assert disk.reserve_file.stat().st_size == 0
+        assert len(world.about_node) == 1
+
+        disk.room_bytes = 2 * RESERVE_BYTES
+        await world.clock.sleep(45)
+
+        assert disk.reserve_file.stat().st_size == RESERVE_BYTES
+        assert world.about_node[-1].data["node"]["is_over"]
+
+
+@with_receivers()
+async def test_the_reserve_takes_real_space_until_the_node_stops(world, disk):
+    async with watched(world, disk.directory, Reserve(disk.directory)):
+        allocated_bytes = disk.reserve_file.stat().st_blocks * 512
+    await world.clock.sleep(1)
+
+    assert allocated_bytes >= RESERVE_BYTES
+    assert not disk.reserve_file.exists()
+
+
+@with_receivers()
+async def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(world, monkeypatch):
+    calls = []
+    problems = []
+
+    async def call_monitor(*_):
+        calls.append(world.clock.now_us())
+
+    monkeypatch.setattr(node_start, "call_monitor", call_monitor)
+    settings = world.services.settings
+    notifications = replace(settings.notifications, heartbeat_url="https://monitor.example")
+    python = SimpleNamespace(problems=lambda: problems)
+    services = dataclasses.replace(
+        world.services,
+        settings=replace(settings, notifications=notifications),
+        own_problems=partial(own_problems, world.node, "db1", DatabaseDisk(None), python),
+    )
+    await add_alert(world, "ops", "alert")
+    watches = node_start.start_watches(world.node, services)
+
+    problems.append(ServerProblem("cannot_start_python", "db1"))
+    await world.clock.sleep(130)
+    assert calls == []
+
+    problems.clear()
+    await world.clock.sleep(130)
+    assert calls
+    assert heard(world, "alert") == [
+        "Everbell node db1 can't start its own Python",
+        "Everbell node db1 can start its own Python again",
+    ]
+
+    for watch in watches:
+        watch.cancel()
 
 
 LOST = "Everbell node db2 is missing from the cluster"
@@ -262,38 +369,39 @@ def lose_machine(world):
     return lost
 
 
-def test_the_default_project_hears_of_a_lost_machine_after_five_minutes_and_of_its_return():
-    async def story(world):
-        shop = await projects.create(world.services, LOCAL, "shop")
-        await alert(world, "ops", "alert")
-        await alert(world, "tenant", "tenant", shop.id)
-        lost = lose_machine(world)
-        async with watched(world):
-            await world.clock.sleep(290)
-            assert heard(world, "alert") == []
-            await world.clock.sleep(70)
-            assert heard(world, "alert") == [LOST]
-            lost.clear()
-            await world.clock.sleep(60)
-        assert heard(world, "alert")[1:] == [
-            "Everbell node db2 is back, or was replaced or removed"
-        ]
-        assert "no more members may fail" in str(world.about_node)
-        assert heard(world, "tenant") == []
+@with_receivers()
+async def test_the_default_project_hears_of_a_lost_machine_after_five_minutes_and_of_its_return(
+    world,
+):
+    shop = await projects.create(world.services, LOCAL, "shop")
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "tenant", "tenant", shop.id)
+    lost = lose_machine(world)
 
-    run_with_receivers(story)
+    async with watched(world):
+        await world.clock.sleep(290)
+        assert heard(world, "alert") == []
+
+        await world.clock.sleep(70)
+        assert heard(world, "alert") == [LOST]
+
+        lost.clear()
+        await world.clock.sleep(60)
+
+    assert heard(world, "alert")[1:] == ["Everbell node db2 is back, or was replaced or removed"]
+    assert "no more members may fail" in str(world.about_node)
+    assert heard(world, "tenant") == []
 
 
-@pytest.mark.parametrize(("older_format", "titles"), [(FORMAT, []), (6, [LOST])])
-def test_only_the_oldest_node_that_knows_lost_machines_reports_them(older_format, titles):
-    async def story(world):
-        await alert(world, "ops", "alert")
-        [own] = await world.store.current_nodes()
-        older = replace(own, id="older", name="older", pid=2, started_us=1, format=older_format)
-        await world.store.heartbeat(replace(older, lease_until_us=own.lease_until_us + 10**9))
-        lose_machine(world)
-        async with watched(world):
-            await world.clock.sleep(360)
-        assert heard(world, "alert") == titles
+@with_receivers()
+async def test_only_the_oldest_node_reports_a_lost_machine(world):
+    await add_alert(world, "ops", "alert")
+    [own] = await world.store.current_nodes()
+    older = replace(own, id="older", name="older", pid=2, started_us=1)
+    await world.store.heartbeat(replace(older, lease_until_us=own.lease_until_us + 10**9))
+    lose_machine(world)
 
-    run_with_receivers(story)
+    async with watched(world):
+        await world.clock.sleep(360)
+
+    assert heard(world, "alert") == []

@@ -106,12 +106,13 @@ async def starved_during(load, node):
     return starved
 
 
-def play(load, seed):
+def simulate_load(load, seed):
+    """Put a new node under a load, and return the names of the jobs that starved."""
     chance = random.Random(f"{load.__name__}/{seed}")
     distance = chance.random() if seed else 1.0  # the first seed tries the worst case
     faults = Faults(round_trip_s=distance * (ROUND_TRIP_MAX_S - 2 * JITTER_S), latency_s=JITTER_S)
 
-    async def story():
+    async def scenario():
         node = DistantNode(str(seed), faults)
         await node.start()
         try:
@@ -124,36 +125,45 @@ def play(load, seed):
             await node.database.close()
 
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(seed)) as runner:
-        return runner.run(story())
+        return runner.run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("load", [burst, mass_failure, backlog, importing, restart])
 def test_each_kind_of_work_makes_progress(load, seed):
-    assert play(load, seed) == []
+    starved_jobs = simulate_load(load, seed)
+
+    assert starved_jobs == []
+
+
+async def request_runs_beside_backlog(count):
+    """Request a run each second from a node that reads jobs slowly. Return those that started."""
+    node = DistantNode("narrow link", Faults(round_trip_s=ROUND_TRIP_MAX_S))
+    get_jobs = node.store.get_jobs
+
+    async def get_jobs_slowly(ids):
+        await node.clock.sleep(len(ids) / 1000)
+        return await get_jobs(ids)
+
+    node.store.get_jobs = get_jobs_slowly
+    await node.start()
+    manual = await node.add_job("manual", call("manual"), overlap="allow")
+    await node.add_crowd(3000, call("crowd", "slow"))
+
+    for _ in range(count):
+        await runs.trigger(node.cli, manual)
+        await node.clock.sleep(1)
+
+    started = list(node.receiver.started[manual.id])
+    await node.engine.stop(0)
+    await node.database.close()
+    return started
 
 
 def test_a_node_returns_a_backlog_that_it_cannot_verify_in_time():
-    async def story():
-        node = DistantNode("narrow link", Faults(round_trip_s=ROUND_TRIP_MAX_S))
-        get_jobs = node.store.get_jobs
-
-        async def get_jobs_slowly(ids):
-            await node.clock.sleep(len(ids) / 1000)
-            return await get_jobs(ids)
-
-        node.store.get_jobs = get_jobs_slowly
-        await node.start()
-        manual = await node.add_job("manual", call("manual"), overlap="allow")
-        await node.add_crowd(3000, call("crowd", "slow"))
-        request_count = 15
-        for _ in range(request_count):
-            await runs.trigger(node.cli, manual)
-            await node.clock.sleep(1)
-        waiting_count = request_count - len(node.receiver.started[manual.id])
-        await node.engine.stop(0)
-        await node.database.close()
-        return waiting_count
+    request_count = 15
 
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(0)) as runner:
-        assert runner.run(story()) == 0
+        started = runner.run(request_runs_beside_backlog(request_count))
+
+    assert len(started) == request_count

@@ -11,7 +11,7 @@ from everbell.usecases.projects import projects
 from support.engine_bench import make_run
 from support.eventually import eventually
 from support.rate_limits import AtATime, Bucket, Window
-from support.receivers import HEALTHY, SICK, call, run_with_receivers
+from support.receivers import HEALTHY, SICK, call, with_receivers
 
 CALLS = 40
 
@@ -24,141 +24,140 @@ async def remind(world, retries, count=CALLS, *, name="remind", project=None):
 
 
 async def delivered(world, within_s):
+    """Wait until the receiver has accepted all calls, and return how many were distinct."""
     await eventually(lambda: len(world.done["limited"]) == CALLS, within_s=within_s, poll_s=0.5)
     return len(set(world.done["limited"]))
 
 
 @pytest.mark.parametrize("sends_retry_after", [True, False])
 @pytest.mark.parametrize("new_limit", [lambda: Bucket(2), lambda: AtATime(3, call_s=1)])
-def test_two_retries_are_enough_for_a_steady_rate(new_limit, sends_retry_after):
-    async def story(world):
-        world.limit = new_limit()
-        world.sends_retry_after = sends_retry_after
+@with_receivers()
+async def test_two_retries_are_enough_for_a_steady_rate(world, new_limit, sends_retry_after):
+    world.limit = new_limit()
+    world.sends_retry_after = sends_retry_after
 
-        await remind(world, retries=2)
+    await remind(world, retries=2)
 
-        assert await delivered(world, within_s=30) == CALLS
-        assert len(world.arrived["limited"]) <= 90
-
-    run_with_receivers(story)
+    assert await delivered(world, within_s=30) == CALLS
+    assert len(world.arrived["limited"]) <= 90
 
 
-def test_without_pacing_most_calls_fail():
-    async def story(world):
-        world.limit = Bucket(2)
+@with_receivers({"callbacks.adapt": False})
+async def test_without_pacing_most_calls_fail(world):
+    world.limit = Bucket(2)
 
-        await remind(world, retries=2)
+    await remind(world, retries=2)
+    await world.clock.sleep(30)
 
-        await world.clock.sleep(30)
-
-        assert len(set(world.done["limited"])) < 10
-
-    run_with_receivers(story, {"callbacks.adapt": False})
+    assert len(set(world.done["limited"])) < 10
 
 
 @pytest.mark.parametrize("sends_retry_after", [True, False])
 @pytest.mark.parametrize(("count", "length_s"), [(10, 5), (20, 60)])
-def test_five_retries_are_enough_for_windows(count, length_s, sends_retry_after):
-    async def story(world):
-        world.limit = Window(count, length_s)
-        world.sends_retry_after = sends_retry_after
+@with_receivers()
+async def test_five_retries_are_enough_for_windows(world, count, length_s, sends_retry_after):
+    world.limit = Window(count, length_s)
+    world.sends_retry_after = sends_retry_after
 
-        await remind(world, retries=5)
+    await remind(world, retries=5)
 
-        assert await delivered(world, within_s=200) == CALLS
-
-    run_with_receivers(story)
+    assert await delivered(world, within_s=200) == CALLS
 
 
-def test_many_urls_share_a_limit():
-    async def story(world):
-        world.limit = Bucket(2)
+@with_receivers()
+async def test_many_urls_share_a_limit(world):
+    world.limit = Bucket(2)
 
-        for number in range(CALLS):
-            await remind(world, retries=5, count=1, name=f"customer{number}")
+    for number in range(CALLS):
+        await remind(world, retries=5, count=1, name=f"customer{number}")
 
-        assert await delivered(world, within_s=200) == CALLS
-
-    run_with_receivers(story)
+    assert await delivered(world, within_s=200) == CALLS
 
 
-def test_two_projects_share_a_limit():
-    async def story(world):
-        world.limit = Bucket(2)
-        shop = await projects.create(world.services, LOCAL, "shop")
+@with_receivers()
+async def test_two_projects_share_a_limit(world):
+    world.limit = Bucket(2)
+    shop = await projects.create(world.services, LOCAL, "shop")
 
-        for project in (None, shop.id):
-            await remind(world, retries=5, count=CALLS // 2, project=project)
+    for project in (None, shop.id):
+        await remind(world, retries=5, count=CALLS // 2, project=project)
 
-        assert await delivered(world, within_s=200) == CALLS
-
-    run_with_receivers(story)
+    assert await delivered(world, within_s=200) == CALLS
 
 
-def test_turns_survive_a_crash():
-    async def story(world):
-        world.limit = Bucket(2)
-        await remind(world, retries=5)
-        await world.clock.sleep(5)
+@with_receivers()
+async def test_turns_survive_a_crash(world):
+    world.limit = Bucket(2)
+    await remind(world, retries=5)
+    await world.clock.sleep(5)
 
-        await world.kill()
+    await world.kill()
 
-        assert await delivered(world, within_s=200) == CALLS
-
-    run_with_receivers(story)
+    assert await delivered(world, within_s=200) == CALLS
 
 
-def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_alert():
-    async def story(world):
-        world.limit = Window(0, 1)
-        await world.job("ops", NotifyAction(to=(call(HEALTHY, "alert").url,)))
+@with_receivers()
+async def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_alert(world):
+    world.limit = Window(0, 1)
+    await world.job("ops", NotifyAction(to=(call(HEALTHY, "alert").url,)))
 
-        job = await remind(world, retries=2)
-        await world.clock.sleep(60)
+    job = await remind(world, retries=2)
+    await world.clock.sleep(60)
 
-        assert [run.state for run in await world.ledger(job)] == ["failed"] * CALLS
-        assert len(world.arrived["limited"]) == 3 * CALLS
-        assert world.arrived["alert"]
-
-    run_with_receivers(story)
+    assert [run.state for run in await world.ledger(job)] == ["failed"] * CALLS
+    assert len(world.arrived["limited"]) == 3 * CALLS
+    assert world.arrived["alert"]
 
 
-def test_a_first_attempt_does_not_wait_behind_the_line():
-    async def story(world):
-        world.limit = Bucket(2)
-        job = await remind(world, retries=2)
-        await world.clock.sleep(3)
+@with_receivers()
+async def test_a_first_attempt_does_not_wait_behind_the_line(world):
+    world.limit = Bucket(2)
+    job = await remind(world, retries=2)
+    await world.clock.sleep(3)
 
-        [run] = await world.request(job)
-        await world.clock.sleep(0.9)
+    [run] = await world.request(job)
+    await world.clock.sleep(0.9)
 
-        assert run.id in world.arrived["limited"]
-
-    run_with_receivers(story)
+    assert run.id in world.arrived["limited"]
 
 
-def test_a_turn_does_not_cost_the_next_slot():
-    async def story(world):
-        world.limit = Window(0, 1)
-        action = call(SICK, "limited?remind")
-        job = await world.job("tick", action, schedule="@every 8s", retry=Retry(max=3))
-        await remind(world, retries=2)
+@with_receivers()
+async def test_a_turn_does_not_cost_the_next_slot(world):
+    world.limit = Window(0, 1)
+    action = call(SICK, "limited?remind")
+    job = await world.job("tick", action, schedule="@every 8s", retry=Retry(max=3))
+    await remind(world, retries=2)
 
-        await world.clock.sleep(60)
+    await world.clock.sleep(60)
 
-        assert "skipped" not in {run.state for run in await world.ledger(job)}
-
-    run_with_receivers(story)
+    assert "skipped" not in {run.state for run in await world.ledger(job)}
 
 
-def test_turns_end_after_long_refusal_and_resume_after_an_accepted_call():
+def take_turn(turns, run, now_s):
+    """Return the seconds that a refused run waits for its turn."""
+    return turns.take(run, "url", 0, math.inf, now_s)
+
+
+def test_turns_end_after_a_long_refusal():
     turns = Turns()
     run = make_run(attempt=3)
 
-    assert turns.take(run, "url", 0, math.inf, 0) > 0
-    assert turns.take(run, "url", 0, math.inf, PATIENCE_S) == 0
+    first_wait_s = take_turn(turns, run, now_s=0)
+    later_wait_s = take_turn(turns, run, now_s=PATIENCE_S)
+
+    assert first_wait_s > 0
+    assert later_wait_s == 0
+
+
+def test_turns_resume_after_an_accepted_call():
+    turns = Turns()
+    run = make_run(attempt=3)
+    take_turn(turns, run, now_s=0)
+    take_turn(turns, run, now_s=PATIENCE_S)
+
     turns.on_accepted(run, "url", PATIENCE_S)
-    assert turns.take(run, "url", 0, math.inf, PATIENCE_S) > 0
+
+    assert take_turn(turns, run, now_s=PATIENCE_S) > 0
 
 
 def test_a_node_remembers_a_limited_number_of_urls():
@@ -173,8 +172,9 @@ def test_a_node_remembers_a_limited_number_of_urls():
 
 def test_a_refusal_of_yesterday_does_not_end_the_turns_of_today():
     turns = Turns()
-    turns.take(make_run(), "url", 0, math.inf, 0)
+    take_turn(turns, make_run(), now_s=0)
 
-    first_s, second_s = (turns.take(make_run(), "url", 0, math.inf, 86_400) for _ in range(2))
+    first_wait_s = take_turn(turns, make_run(), now_s=86_400)
+    second_wait_s = take_turn(turns, make_run(), now_s=86_400)
 
-    assert second_s > first_s
+    assert second_wait_s > first_wait_s

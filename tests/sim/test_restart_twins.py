@@ -1,4 +1,4 @@
-"""The same random story ends the same way with and without restarts, kills and drains.
+"""The same random scenario ends the same way with and without restarts, kills and drains.
 
 They happen only while no action is running or about to start, and take no time.
 """
@@ -6,6 +6,7 @@ They happen only while no action is running or about to start, and take no time.
 import random
 import re
 from collections import defaultdict
+from typing import NamedTuple
 
 import pytest
 
@@ -37,7 +38,18 @@ RETRY = Retry(max=2, delay_s=70.4, multiplier=1, jitter=0)
 are due at the same instant."""
 
 
-class Story:
+class Call(NamedTuple):
+    slot_s: int
+    attempt: int
+
+
+class ListedRun(NamedTuple):
+    slot_s: int
+    attempt: int
+    why: str
+
+
+class Twin:
     """One job with each overlap policy, and two more that share a limit with one of them."""
 
     def __init__(self, small, seed, *, with_restarts):
@@ -99,7 +111,8 @@ class Story:
         how = self.restarts.choice(("stop", "kill", "drain", "not at all"))
         if how == "not at all":
             return
-        self.restarts_beside_retries += any(run.attempt > 1 for run in await self.unfinished())
+        if any(run.attempt > 1 for run in await self.unfinished()):
+            self.restarts_beside_retries += 1
         if how == "drain":
             [node] = [node for node in await self.small.store.list_nodes() if node.state == "up"]
             await nodes.drain(self.services, LOCAL, node.id)
@@ -116,13 +129,14 @@ class Story:
         """Return what the receiver has got, and what a person is told."""
         calls = defaultdict(list)
         for work in self.small.given:
-            calls[work.job_name].append((second_of(work.run), work.run.attempt))
-        told = await status.status(self.services, LOCAL)
-        seen = {"calls": dict(calls), "waiting": told.totals["waiting"]}
+            calls[work.job_name].append(Call(second_of(work.run), work.run.attempt))
+        overview = await status.status(self.services, LOCAL)
+        seen = {"calls": dict(calls), "waiting": overview.totals["waiting"]}
         for job in self.jobs:
             runs = await self.small.rows(job)
             seen[f"runs of {job.name}"] = [
-                (second_of(run), run.attempt, in_steps(views.run(run, job).why)) for run in runs
+                ListedRun(second_of(run), run.attempt, in_steps(views.run(run, job).why))
+                for run in runs
             ]
             seen[f"causes of {job.name}"] = [
                 in_steps(await explain_run.why_run(self.services, run, job))
@@ -130,7 +144,8 @@ class Story:
                 if run.state in UNFINISHED
             ]
             answer = await explain_run.why(self.services, job)
-            seen[f"why {job.name}"] = (in_steps(answer.blocked), answer.wait)
+            seen[f"why {job.name}"] = in_steps(answer.blocked)
+            seen[f"wait of {job.name}"] = answer.wait
         return seen
 
 
@@ -144,20 +159,22 @@ def in_steps(text):
 
 
 def played(seed, *, with_restarts):
-    async def tell(small):
-        twin = Story(small, seed, with_restarts=with_restarts)
+    async def scenario(small):
+        twin = Twin(small, seed, with_restarts=with_restarts)
         seen = await twin.play()
-        assert not with_restarts or twin.restarts_beside_retries > STEPS // 3
+        if with_restarts:
+            assert twin.restarts_beside_retries > STEPS // 3
         return seen
 
-    return run_on_small_cluster(tell)
+    return run_on_small_cluster(scenario)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_restarts_change_neither_the_calls_nor_the_explanations(seed):
     calm = played(seed, with_restarts=False)
     restarted = played(seed, with_restarts=True)
-    assert any(attempt > 1 for calls in calm[-1]["calls"].values() for _, attempt in calls)
+
+    assert any(call.attempt > 1 for calls in calm[-1]["calls"].values() for call in calls)
     assert restarted[-1]["calls"] == calm[-1]["calls"]
     for step, (expected, seen) in enumerate(zip(calm, restarted, strict=True)):
         for subject in expected:

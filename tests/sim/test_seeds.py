@@ -1,3 +1,5 @@
+"""Random clusters with faults keep all promises, and a seed repeats its history exactly."""
+
 from __future__ import annotations
 
 import pytest
@@ -12,27 +14,45 @@ SLOW = (48, 175, 365, 633, 2388, 2867, 2916, 4091, 4100, 5378, 6135, 71059, 7755
 """These found bugs too; `make test-deep` runs them."""
 
 
-@pytest.mark.parametrize("seed", FOUND_BUGS + SLOW if EFFORT > 1 else FOUND_BUGS)
+@pytest.mark.parametrize(
+    "seed", [*FOUND_BUGS, *(pytest.param(seed, marks=pytest.mark.deep) for seed in SLOW)]
+)
 def test_all_promises_hold_in_simulated_clusters(seed):
     broken = simulate(draw(seed, minutes=1.5, agents=0, needs=False)).violations
+
     assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0 --no-needs'"
 
 
-def test_a_seed_is_one_history_with_either_store():
-    """The store is below chance and time: which one it is must not change what happens."""
+def history_digest(seed, store):
+    result = simulate(draw(seed, store=store, minutes=0.25 * EFFORT))
+    return result.history.digest()
 
-    def digest(seed, store):
-        return simulate(draw(seed, store=store, minutes=0.25 * EFFORT)).history.digest()
 
-    first = digest(5, "memory")
-    assert digest(5, "memory") == digest(5, "sqlite") == first
-    assert digest(6, "memory") != first
+@pytest.fixture(scope="module")
+def digest_of_seed_5():
+    return history_digest(5, "memory")
+
+
+@pytest.mark.parametrize("store", ["memory", "sqlite"])
+def test_a_seed_is_one_history_with_either_store(digest_of_seed_5, store):
+    assert history_digest(5, store) == digest_of_seed_5
+
+
+def test_another_seed_is_another_history(digest_of_seed_5):
+    assert history_digest(6, "memory") != digest_of_seed_5
 
 
 def test_the_command_prints_the_verdict_and_how_to_repeat_it(capsys):
-    assert main(["--seed", "7", "--minutes", "0.2"]) == 0
+    exit_code = main(["--seed", "7", "--minutes", "0.2"])
+
+    assert exit_code == 0
     shown = capsys.readouterr().out
     assert "all promises kept" in shown
     assert "make sim SEED=7" in shown
-    assert main(["--seeds", "1-2", "--minutes", "0.2"]) == 0
+
+
+def test_the_command_sums_up_a_range_of_seeds(capsys):
+    exit_code = main(["--seeds", "1-2", "--minutes", "0.2"])
+
+    assert exit_code == 0
     assert "2 seeds, 0 with violations" in capsys.readouterr().out

@@ -9,7 +9,7 @@ from everbell.domain.job import US, Retry
 from everbell.domain.runs.shared_rates import Senders, SharedRate
 from support.eventually import eventually
 from support.rate_limits import Bucket
-from support.receivers import BASE_US, HEALTHY, SICK, call, run_with_receivers
+from support.receivers import BASE_US, HEALTHY, SICK, call, with_receivers
 
 CALLS = 40
 
@@ -19,48 +19,51 @@ def rate_of(rate):
 
 
 async def deliver_all(world, rate):
+    """Send all calls to a receiver that accepts two per second, and return their runs."""
     world.limit = Bucket(2)
     job = await world.job("remind", call(SICK, "limited"), retry=Retry(max=0), overlap="allow")
     await world.request(job, CALLS)
     await eventually(
         lambda: len(world.done["limited"]) == CALLS, within_s=CALLS / rate + 6, poll_s=0.5
     )
-
-    assert len(world.done["limited"]) == len(world.arrived["limited"]) == CALLS
-    assert min(later - earlier for earlier, later in pairwise(world.requests[SICK])) > 0.89 / rate
     return await world.ledger(job)
 
 
-@pytest.mark.parametrize("rate", [2, 0.3])
-def test_one_node_keeps_the_rate_instead_of_the_general_one(rate):
-    run_with_receivers(
-        lambda world: deliver_all(world, rate), rate_of(rate) | {"callbacks.rate": 0.01}
-    )
+def assert_rate_was_kept(world, rate):
+    assert len(world.arrived["limited"]) == CALLS
+    assert len(world.done["limited"]) == CALLS
+    gaps_s = [later - earlier for earlier, later in pairwise(world.requests[SICK])]
+    assert min(gaps_s) > 0.89 / rate
 
 
-def test_two_nodes_take_turns():
-    async def story(world):
-        async with world.second_node():
-            await world.clock.sleep(5)
+@pytest.mark.parametrize(("rate", "settings"), [(2, rate_of(2)), (0.3, rate_of(0.3))])
+@with_receivers({"callbacks.rate": 0.01})
+async def test_one_node_keeps_the_rate_instead_of_the_general_one(world, settings, rate):
+    await deliver_all(world, rate)
 
-            runs = await deliver_all(world, 2)
-
-            assert len({run.node for run in runs}) == 2
-
-    run_with_receivers(story, rate_of(2))
+    assert_rate_was_kept(world, rate)
 
 
-def test_other_destinations_do_not_wait():
-    async def story(world):
-        for port in (SICK, HEALTHY):
-            job = await world.job(f"call{port}", call(port, "ok"), overlap="allow")
-            await world.request(job, CALLS)
+@with_receivers(rate_of(2))
+async def test_two_nodes_take_turns(world):
+    async with world.second_node():
+        await world.clock.sleep(5)
 
-        await world.clock.sleep(0.5)
+        runs = await deliver_all(world, 2)
 
-        assert len(world.requests[HEALTHY]) == CALLS
+        assert_rate_was_kept(world, 2)
+        assert len({run.node for run in runs}) == 2
 
-    run_with_receivers(story, rate_of(2))
+
+@with_receivers(rate_of(2))
+async def test_other_destinations_do_not_wait(world):
+    for port in (SICK, HEALTHY):
+        job = await world.job(f"call{port}", call(port, "ok"), overlap="allow")
+        await world.request(job, CALLS)
+
+    await world.clock.sleep(0.5)
+
+    assert len(world.requests[HEALTHY]) == CALLS
 
 
 def node(name, **fields):

@@ -1,8 +1,9 @@
-"""Nodes that share jobs by shard, in virtual time: even, and on after one is drained or dies."""
+"""Nodes share jobs evenly by shard, and take over those of a node that is drained or dies."""
 
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import closing
 from typing import Any
 from unittest.mock import patch
 
@@ -14,11 +15,13 @@ from everbell.ports.store import NewJob
 from everbell.testing.virtual import VirtualLoop
 from support.contracts.making import project
 from support.memory_store import MemoryStore
+from support.scenarios import as_test
 from support.sim.cluster import Cluster
 from support.sim.history import Start
 
 BASE_US = 1_790_000_000 * US
 JOBS = 60
+ON_TIME_S = 0.05
 SETTLED_S = 30
 """The first assignment may come before any duration is known. Three rebalancings correct it."""
 SETTINGS = Settings(
@@ -84,129 +87,145 @@ class World:
         )
 
 
-def in_world(story: Any) -> None:
-    loop = VirtualLoop(1)
-
-    async def run_story() -> None:
+def run_with_world(scenario, _arguments):
+    async def run(loop):
         world = World(loop)
-        await story(world)
+        await scenario(world)
         await world.cluster.reap()
 
-    try:
-        loop.run_until_complete(run_story())
-    finally:
-        loop.close()
+    with closing(VirtualLoop(1)) as loop:
+        loop.run_until_complete(run(loop))
 
 
-def test_three_nodes_start_about_as_many_runs_each_and_in_time() -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        await world.passes(SETTLED_S)
-        since = world.loop.time()
-        await world.passes(20)
-        counts = world.starts(since)
-        assert sum(counts.values()) == pytest.approx(20 * JOBS, abs=JOBS)
-        assert max(counts.values()) / min(counts.values()) <= 1.3
-        assert world.lateness(since)[-1] < 0.05
+def with_world(scenario):
+    """Decorate an async test that takes a ``World`` whose nodes haven't started."""
+    return as_test(scenario, run_with_world)
 
-    in_world(story)
+
+@with_world
+async def test_three_nodes_start_about_as_many_runs_each_and_in_time(world):
+    await world.start()
+    await world.passes(SETTLED_S)
+    since_s = world.loop.time()
+
+    await world.passes(20)
+
+    counts = world.starts(since_s)
+    assert sum(counts.values()) == pytest.approx(20 * JOBS, abs=JOBS)
+    assert max(counts.values()) / min(counts.values()) <= 1.3
+    assert max(world.lateness(since_s)) < ON_TIME_S
 
 
 @pytest.mark.parametrize("joins_after_s", [0.0, 0.3, 1.0])
-def test_no_run_is_late_while_shards_move_to_a_new_node(joins_after_s: float) -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        await world.passes(joins_after_s)
-        since = world.loop.time()
-        world.cluster.boot(3).executor.brisk = True
-        await world.passes(10)
-        assert world.lateness(since)[-1] < 0.05
-        assert world.starts(since + 7)["n3"] > 3 * JOBS / 8
+@with_world
+async def test_no_run_is_late_while_shards_move_to_a_new_node(world, joins_after_s):
+    await world.start()
+    await world.passes(joins_after_s)
+    since_s = world.loop.time()
 
-    in_world(story)
+    world.cluster.boot(3).executor.brisk = True
+    await world.passes(10)
 
-
-def test_a_drained_node_starts_nothing_and_the_others_all_until_it_is_resumed() -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        await world.passes(SETTLED_S)
-        await world.store.drain("n1", "new kernel", BASE_US)
-        await world.passes(4)
-        since = world.loop.time()
-        await world.passes(10)
-        counts = world.starts(since)
-        assert set(counts) == {"n0", "n2"}
-        assert sum(counts.values()) == pytest.approx(10 * JOBS, abs=JOBS)
-        assert world.lateness(since)[-1] < 0.05
-        life = world.cluster.lives[1]
-        assert life.engine.health()["drained"] == "new kernel"
-        assert not life.engine.parts.inflight.unstarted()
-        await world.store.resume("n1")
-        await world.passes(4)
-        since = world.loop.time()
-        await world.passes(10)
-        assert min(world.starts(since).values()) > 10 * JOBS / 3 / 1.3
-        assert "drained" not in life.engine.health()
-
-    in_world(story)
+    assert max(world.lateness(since_s)) < ON_TIME_S
+    # In the last three seconds, the fourth node has over half of an even share.
+    assert world.starts(since_s + 7)["n3"] > 3 * JOBS / 8
 
 
-def test_what_waits_on_a_drained_node_is_handed_back_in_time() -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        since = world.loop.time()
-        await world.store.drain("n1", "new kernel", BASE_US)
-        await world.passes(8)
-        # Nothing waits for a lease: claims are handed back, slots are taken by others.
-        assert world.lateness(since)[-1] < 1.0
+@with_world
+async def test_a_drained_node_starts_nothing_and_the_others_start_everything(world):
+    await world.start()
+    await world.passes(SETTLED_S)
 
-    in_world(story)
+    await world.store.drain("n1", "new kernel", BASE_US)
+    await world.passes(4)
+    since_s = world.loop.time()
+    await world.passes(10)
 
-
-def test_slots_of_a_node_that_died_or_sleeps_are_a_quarter_of_a_second_late() -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        world.cluster.pause(world.cluster.lives[1])
-        await world.passes(1.0)  # what it had claimed waits for its lease
-        since = world.loop.time()
-        await world.passes(3)
-        late = [seconds for seconds in world.lateness(since) if seconds > 0.05]
-        assert world.starts(since).keys() == {"n0", "n2"}
-        assert late
-        assert all(0.25 <= seconds < 0.45 for seconds in late)
-
-    in_world(story)
+    counts = world.starts(since_s)
+    assert set(counts) == {"n0", "n2"}
+    assert sum(counts.values()) == pytest.approx(10 * JOBS, abs=JOBS)
+    assert max(world.lateness(since_s)) < ON_TIME_S
+    life = world.cluster.lives[1]
+    assert life.engine.health()["drained"] == "new kernel"
+    assert not life.engine.parts.inflight.unstarted()
 
 
-def test_one_node_left_of_three_takes_everything_in_time() -> None:
-    async def story(world: World) -> None:
-        await world.start()
-        for slot in (1, 2):
-            world.cluster.crash(world.cluster.lives[slot], "test")
-        await world.passes(12)
-        since = world.loop.time()
-        await world.passes(10)
-        assert world.starts(since)["n0"] == pytest.approx(10 * JOBS, abs=JOBS)
-        assert world.lateness(since)[-1] < 0.05
-        assert world.cluster.lives[0].engine.placement.share is None
+@with_world
+async def test_a_resumed_node_gets_its_share_again(world):
+    await world.start()
+    await world.passes(SETTLED_S)
+    await world.store.drain("n1", "new kernel", BASE_US)
+    await world.passes(14)
 
-    in_world(story)
+    await world.store.resume("n1")
+    await world.passes(4)
+    since_s = world.loop.time()
+    await world.passes(10)
+
+    counts = world.starts(since_s)
+    assert set(counts) == {"n0", "n1", "n2"}
+    even_share = 10 * JOBS / 3
+    assert min(counts.values()) > even_share / 1.3
+    assert "drained" not in world.cluster.lives[1].engine.health()
+
+
+@with_world
+async def test_what_waits_on_a_drained_node_is_handed_back_in_time(world):
+    await world.start()
+    since_s = world.loop.time()
+
+    await world.store.drain("n1", "new kernel", BASE_US)
+    await world.passes(8)
+
+    # Nothing waits for a lease: claims are handed back, slots are taken by others.
+    assert max(world.lateness(since_s)) < 1.0
+
+
+@with_world
+async def test_slots_of_a_node_that_died_or_sleeps_are_a_quarter_of_a_second_late(world):
+    await world.start()
+
+    world.cluster.pause(world.cluster.lives[1])
+    await world.passes(1.0)  # what it had claimed waits for its lease
+    since_s = world.loop.time()
+    await world.passes(3)
+
+    late = [seconds for seconds in world.lateness(since_s) if seconds > ON_TIME_S]
+    assert world.starts(since_s).keys() == {"n0", "n2"}
+    assert late
+    assert all(0.25 <= seconds < 0.45 for seconds in late)
+
+
+@with_world
+async def test_one_node_left_of_three_takes_everything_in_time(world):
+    await world.start()
+
+    for slot in (1, 2):
+        world.cluster.crash(world.cluster.lives[slot], "test")
+    await world.passes(12)
+    since_s = world.loop.time()
+    await world.passes(10)
+
+    assert world.starts(since_s)["n0"] == pytest.approx(10 * JOBS, abs=JOBS)
+    assert max(world.lateness(since_s)) < ON_TIME_S
+    assert world.cluster.lives[0].engine.placement.share is None
 
 
 @pytest.mark.parametrize("is_one_stuck", [False, True])
-def test_in_a_long_burst_nodes_decide_their_own_jobs_before_they_help(is_one_stuck: bool) -> None:
-    async def story(world: World) -> None:
-        await world.start(count=0)
-        for life in world.cluster.lives.values():
-            life.engine.run_loop._batch_size = 10
-        if is_one_stuck:
-            await world.cluster.lives[0].engine.parts.deciding.acquire()
-        world.cluster.faults.latency_s = 0.1
-        await world.add(600, "@yearly", BASE_US + 15 * US)
-        with patch.object(world.store, "decide", wraps=world.store.decide) as decide:
-            await world.passes(20)
-        assert sum(world.starts(0).values()) == 600
-        if not is_one_stuck:
-            assert sum(len(call.args[1]) for call in decide.call_args_list) < 750
+@with_world
+async def test_in_a_long_burst_nodes_decide_their_own_jobs_before_they_help(world, is_one_stuck):
+    await world.start(count=0)
+    for life in world.cluster.lives.values():
+        life.engine.run_loop._batch_size = 10
+    if is_one_stuck:
+        await world.cluster.lives[0].engine.parts.deciding.acquire()
+    world.cluster.faults.latency_s = 0.1
+    await world.add(600, "@yearly", BASE_US + 15 * US)
 
-    in_world(story)
+    with patch.object(world.store, "decide", wraps=world.store.decide) as decide:
+        await world.passes(20)
+
+    assert sum(world.starts(0).values()) == 600
+    if not is_one_stuck:
+        decision_count = sum(len(call.args[1]) for call in decide.call_args_list)
+        assert decision_count < 750  # few of the 600 slots were tried by two nodes

@@ -31,15 +31,24 @@ async def run_beside_another_agent(site, **fields):
 async def test_a_returning_agent_keeps_its_command_and_its_result(site, delivery, duration_s):
     site.duration_s = duration_s
     await site.run_once(delivery=delivery)
+
     site.agent.link.is_cut = True
-    assert (await site.run_after(100)).state == "running"
+    run = await site.run_after(100)
+    assert run.state == "running"
+
     site.cluster.crash(site.node, "power cut")
     node = site.cluster.boot(0)
-    assert (await site.run_after(200)).state == "running"
+    run = await site.run_after(200)
+    assert run.state == "running"
     assert not node.engine.is_recovering()
+
     site.agent.link.is_cut = False
     run = await site.run_after(210)
-    assert (run.state, run.attempt, site.starts, site.kills) == ("succeeded", 1, [1], [])
+
+    assert run.state == "succeeded"
+    assert run.attempt == 1
+    assert site.starts == [1]
+    assert site.kills == []
     assert round((run.finished_us - run.started_us) / US) == duration_s
     assert await site.output() == b"x" * duration_s
 
@@ -48,13 +57,25 @@ async def test_a_returning_agent_keeps_its_command_and_its_result(site, delivery
 async def test_another_machine_takes_over_and_the_returning_agent_stops_its_command(site):
     await site.add_alert()
     await run_beside_another_agent(site)
+
     site.agent.link.is_cut = True
-    assert (await site.run_after(55)).attempt == 1
+    run = await site.run_after(55)
+    assert run.attempt == 1
+
     run = await site.run_after(10)
-    assert (run.attempt, run.reason, site.starts, site.kills) == (2, "no_contact", [1, 2], [])
+    assert run.attempt == 2
+    assert run.reason == "no_contact"
+    assert site.starts == [1, 2]
+    assert site.kills == []
+
     site.agent.link.is_cut = False
-    assert ((await site.run_after(10)).node, site.kills) == (run.node, [1])
-    assert (await site.run_after(900)).state == "succeeded"
+    after_return = await site.run_after(10)
+    assert after_return.node == run.node
+    assert site.kills == [1]
+
+    run = await site.run_after(900)
+
+    assert run.state == "succeeded"
     [message] = await site.messages()
     assert message.title == "job is repeated on another machine"
     assert "the command may still be running" in message.text()
@@ -67,39 +88,89 @@ async def test_a_run_that_waits_for_its_agent_is_reported_once_and_so_is_its_suc
 ):
     await site.add_alert()
     await site.run_once(delivery=delivery)
+
     site.agent.link.is_cut = True
     await asyncio.sleep(500)
     assert await site.messages() == []
+
     await asyncio.sleep(220)
     [message] = await site.messages()
     assert "may still be running" in message.text()
     assert ("Stop waiting", f"everbell run cancel {site.key.id}") in message.commands
+
     await asyncio.sleep(1000)
     site.agent.link.is_cut = False
-    assert (await site.run_after(300)).state == "succeeded"
-    assert [one.title for one in await site.messages()] == ["job is stalled", "job works again"]
+    run = await site.run_after(300)
+
+    assert run.state == "succeeded"
+    assert [message.title for message in await site.messages()] == [
+        "job is stalled",
+        "job works again",
+    ]
 
 
-@pytest.mark.parametrize("obstacle", ["at_most_once", "held", "drained", "busy", "cut off too"])
+async def cut_off_beyond_the_lease(site):
+    """Cut ``a0`` off for a while, and return its run after the command has ended."""
+    site.agent.link.is_cut = True
+    await asyncio.sleep(105)
+    site.agent.link.is_cut = False
+    return await site.run_after(400)
+
+
+def assert_stayed(site, run):
+    assert run.state == "succeeded"
+    assert run.attempt == 1
+    assert site.kills == []
+
+
 @with_agent
-async def test_a_run_stays_if_the_other_machine_cannot_repeat_it_now(site, obstacle):
-    fields = {"delivery": obstacle} if obstacle == "at_most_once" else {}
-    other = await run_beside_another_agent(site, **fields)
-    if obstacle == "held":
-        await site.store.add_hold(hold())
-    if obstacle == "drained":
-        await site.store.drain("a1", "update", NOW)
-    key = site.key
-    for number in range(4 if obstacle == "busy" else 0):
+async def test_a_run_stays_if_it_must_not_be_repeated(site):
+    await run_beside_another_agent(site, delivery="at_most_once")
+
+    run = await cut_off_beyond_the_lease(site)
+
+    assert_stayed(site, run)
+
+
+async def hold_all_jobs(site):
+    await site.store.add_hold(hold())
+
+
+async def drain_other_agent(site):
+    await site.store.drain("a1", "update", NOW)
+
+
+async def occupy_other_agent(site):
+    watched_key = site.key
+    for number in range(4):  # an agent has four workers
         await site.run_once("host=a1", name=f"other{number}")
-    site.key = key
-    site.agent.link.is_cut, other.link.is_cut = True, obstacle == "cut off too"
+    site.key = watched_key
+
+
+@pytest.mark.parametrize("obstruct", [hold_all_jobs, drain_other_agent, occupy_other_agent])
+@with_agent
+async def test_a_run_stays_if_the_other_machine_cannot_repeat_it_now(site, obstruct):
+    await run_beside_another_agent(site)
+    await obstruct(site)
+
+    run = await cut_off_beyond_the_lease(site)
+
+    assert_stayed(site, run)
+
+
+@with_agent
+async def test_a_run_stays_if_the_other_machine_was_cut_off_too(site):
+    other = await run_beside_another_agent(site)
+
+    site.agent.link.is_cut = True
+    other.link.is_cut = True
     await asyncio.sleep(75)
     other.link.is_cut = False
     await asyncio.sleep(30)
     site.agent.link.is_cut = False
     run = await site.run_after(400)
-    assert (run.state, run.attempt, site.kills) == ("succeeded", 1, [])
+
+    assert_stayed(site, run)
 
 
 @each_delivery
@@ -108,29 +179,57 @@ async def test_cancelling_ends_the_wait_and_the_returning_agent_stops_the_comman
     await site.run_once(delivery=delivery)
     site.agent.link.is_cut = True
     await asyncio.sleep(70)
+
     await site.store.request_cancel(site.key, NOW)
     run = await site.run_after(3)
-    assert (run.state, "may have continued" in run.error, site.kills) == ("cancelled", True, [])
+    assert run.state == "cancelled"
+    assert "may have continued" in run.error
+    assert site.kills == []
+
     site.agent.link.is_cut = False
-    assert (await site.run_after(10), site.starts, site.kills) == (run, [1], [1])
+    after_return = await site.run_after(10)
+
+    assert after_return == run
+    assert site.starts == [1]
+    assert site.kills == [1]
 
 
-@pytest.mark.parametrize("end", ["removed", "restarted", "moved"])
-@pytest.mark.parametrize("delivery", ["at_least_once", "at_most_once"])
-@with_agent
-async def test_the_wait_ends_when_the_agent_is_removed_or_returns_without_the_run(
-    site, delivery, end
-):
+async def kill_agent_during_run(site, delivery):
     await site.run_once(delivery=delivery)
     site.fleet.end_all()
-    assert (await site.run_after(300)).state == "running"
-    if end == "removed":
-        await agents.remove(site.services, LOCAL, "a0")
-    else:
-        site.start_agent(instance=("0" if end == "restarted" else "f") * 8)
+    run = await site.run_after(300)
+    assert run.state == "running"
+
+
+@pytest.mark.parametrize(
+    ("delivery", "state", "attempt"), [("at_least_once", "queued", 2), ("at_most_once", "lost", 1)]
+)
+@with_agent
+async def test_the_wait_ends_when_the_agent_is_removed(site, delivery, state, attempt):
+    await kill_agent_during_run(site, delivery)
+
+    await agents.remove(site.services, LOCAL, "a0")
     run = await site.run_after(5)
-    repeated = ("queued" if end == "removed" else "running", 2)
-    assert (run.state, run.attempt) == (("lost", 1) if delivery == "at_most_once" else repeated)
+
+    assert run.state == state
+    assert run.attempt == attempt
+
+
+@pytest.mark.parametrize("instance", ["0" * 8, "f" * 8], ids=["restarted", "moved"])
+@pytest.mark.parametrize(
+    ("delivery", "state", "attempt"), [("at_least_once", "running", 2), ("at_most_once", "lost", 1)]
+)
+@with_agent
+async def test_the_wait_ends_when_the_agent_returns_without_the_run(
+    site, instance, delivery, state, attempt
+):
+    await kill_agent_during_run(site, delivery)
+
+    site.start_agent(instance=instance)
+    run = await site.run_after(5)
+
+    assert run.state == state
+    assert run.attempt == attempt
 
 
 @with_agent
@@ -140,19 +239,40 @@ async def test_waiting_runs_do_not_hide_those_of_dead_nodes(site, monkeypatch):
         await site.run_once(name=f"waits{number}")
     site.agent.link.is_cut = True
     await asyncio.sleep(70)
-    site.key = (await claimed(site.store, await add_job(site.store, "last"))).key
-    assert (await site.run_after(10)).attempt == 2
+
+    job = await add_job(site.store, "last")
+    run_of_dead_node = await claimed(site.store, job)
+    site.key = run_of_dead_node.key
+    run = await site.run_after(10)
+
+    assert run.attempt == 2
 
 
 @with_agent
 async def test_a_clone_waits_while_the_original_is_in_contact(site):
     await site.run_once()
+
+    site.start_agent(boot=Boot(id="b" * 8, ago_s=1))
+    run = await site.run_after(510)
+
+    assert run.state == "succeeded"
+    assert site.starts == [1]
+    assert site.kills == []
+
+
+@with_agent
+async def test_a_waiting_clone_takes_over_when_the_original_crashes(site):
+    """A machine that boots after a crash looks the same to the server."""
+    await site.run_once()
     original = site.agent
     site.start_agent(boot=Boot(id="b" * 8, ago_s=1))
-    assert ((await site.run_after(510)).state, site.starts, site.kills) == ("succeeded", [1], [])
-    original.crashed = True  # so this also shows a machine that boots after a crash
+    await asyncio.sleep(510)
+
+    original.crashed = True
     await site.run_once(name="second")
-    assert (await site.run_after(70)).state == "running"
+    run = await site.run_after(70)
+
+    assert run.state == "running"
 
 
 @with_agent
@@ -164,15 +284,21 @@ async def test_clones_without_a_boot_swap_only_once(site):
     assert ConflictError.__name__ in exited
     site.cluster.history.stopped.clear()
     before = await site.run_after(0)
+
     site.start_agent()
     run = await site.run_after(510)
-    assert (run.state, run.node, run.attempt) == ("succeeded", before.node, before.attempt)
+
+    assert run.state == "succeeded"
+    assert run.node == before.node
+    assert run.attempt == before.attempt
 
 
-@pytest.mark.parametrize("has_substitute", [True, False])
+@pytest.mark.parametrize(
+    ("has_substitute", "state", "starts"), [(True, "lost", [1, 1]), (False, "running", [1])]
+)
 @with_agent
 async def test_a_vanished_agent_does_not_cost_a_slot_that_another_machine_can_run(
-    it, has_substitute
+    site, has_substitute, state, starts
 ):
     fields = {"delivery": "at_most_once", "schedule": "@every 1h", "anchor_us": NOW}
     job = await add_job(site.store, cursor=NOW + 3600 * US, run_on=SHARED_LABEL, **fields)
@@ -180,7 +306,11 @@ async def test_a_vanished_agent_does_not_cost_a_slot_that_another_machine_can_ru
     await asyncio.sleep(1)
     if has_substitute:
         site.start_other()
+
     site.agent.link.is_cut = True
-    assert (await site.run_after(3000)).state == "running", "until then, its result would count"
+    before_next_slot = await site.run_after(3000)
     run = await site.run_after(700)
-    assert (run.state, site.starts) == (("lost", [1, 1]) if has_substitute else ("running", [1]))
+
+    assert before_next_slot.state == "running", "until then, its result would count"
+    assert run.state == state
+    assert site.starts == starts

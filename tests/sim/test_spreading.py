@@ -8,10 +8,12 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US
 from everbell.ports.store import RunFilter
-from support.effort import EFFORT
+from support.effort import deep_except
 from support.small_cluster import DONE, run_on_small_cluster
 
-NODES, JOBS, DAYS = 3, 30, 7
+NODES = 3
+JOBS = 30
+DAYS = 7
 RESTARTS = ("after a while", "at once", "killed")
 DAY_S = 86_400
 PAUSE_S = 200.0
@@ -33,11 +35,13 @@ async def nightly_counts(small, restart):
     for slot in range(NODES):
         await boot(small, slot)
     await asyncio.sleep(10 * PAUSE_S)
+
     first_us = small.clock.now_us()
     for number in range(JOBS):
         await small.job(f"j{number}", schedule="@every 24h")
         small.script[f"j{number}", "work"] = [(60, DONE)]
     await asyncio.sleep(DAY_S / 2)
+
     nights = []
     for day in range(1, DAYS + 1):
         await asyncio.sleep(DAY_S)
@@ -55,8 +59,11 @@ async def nightly_counts(small, restart):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("restart", RESTARTS if EFFORT > 1 else RESTARTS[:1])
+@pytest.mark.parametrize("restart", deep_except(["after a while"], among=RESTARTS))
 def test_no_node_has_much_more_than_its_share_in_any_night(restart):
     nights = run_on_small_cluster(lambda small: nightly_counts(small, restart), nodes=0)
+
     assert [night.total() for night in nights] == [JOBS] * DAYS
-    assert max(max(night.values()) for night in nights[1:]) <= 1.25 * JOBS / NODES
+    even_share = JOBS / NODES
+    for night in nights[1:]:  # before the first night, no duration is known
+        assert max(night.values()) <= 1.25 * even_share

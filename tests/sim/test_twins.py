@@ -1,8 +1,9 @@
-"""The same random story ends the same way in twins: two ways to request work, or to run it."""
+"""The same random scenario ends the same way in twins: two ways to request work, or to run it."""
 
 import random
 from collections import Counter
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from msgspec.structs import replace
@@ -61,7 +62,7 @@ STEP_S = 30
 """Each step begins at a multiple of this. Work is due halfway, so that no race decides."""
 STEPS = 24
 SEEDS = (1, 4, 9)
-"""Between them, these stories have an edit of failed work, and work that is due during a hold."""
+"""Between them, these scenarios have an edit of failed work, and work that is due during a hold."""
 EQUAL = (("scheduler", "worker"),) * 2
 SEPARATE = (("worker",), ("worker",), ("scheduler",))
 WORKERS = range(2)
@@ -75,21 +76,34 @@ EVENTS = (
 )
 
 
+class Step(NamedTuple):
+    """An event, the calls that the receiver had got after it, and the state of each reminder."""
+
+    event: str
+    calls: Counter
+    states: dict[str, str]
+
+
 class Twin:
-    """Plays the events of a story. Subclasses say how a reminder is requested and changed."""
+    """Plays the events of a scenario. Subclasses say how a reminder is requested and changed."""
 
     def __init__(self, small, seed):
-        self.small, self.services, self.store = small, small.services, small.store
+        self.small = small
+        self.services = small.services
+        self.store = small.store
         self.random = random.Random(seed)
-        self.reminders, self.recurring, self.is_down = [], [], False
+        self.reminders = []
+        self.recurring = []
+        self.is_down = False
         self.doubt_ends_s = 0
 
     async def play(self, *, with_recurring):
         """Return what had happened after each step."""
-        for policy in ("skip", "latest", "all") if with_recurring else ():
-            misfire = Misfire(policy=policy)
-            job = await self.small.job(policy, schedule="15,45 * * * * *", misfire=misfire)
-            self.recurring.append(job)
+        if with_recurring:
+            for policy in ("skip", "latest", "all"):
+                misfire = Misfire(policy=policy)
+                job = await self.small.job(policy, schedule="15,45 * * * * *", misfire=misfire)
+                self.recurring.append(job)
         seen = []
         for _ in range(STEPS):
             await passes(self.until_next_step_s())
@@ -98,7 +112,7 @@ class Twin:
             await passes(24)
             await self.make_up()
             await passes(4)
-            seen.append((event, await self.observe()))
+            seen.append(await self.observe(event))
         return seen
 
     def until_next_step_s(self):
@@ -112,8 +126,7 @@ class Twin:
     def cursor(self):
         return Cursor(self.small.clock.now_us())
 
-    async def observe(self):
-        """Return the calls that the receiver has got, and the state of each reminder."""
+    async def observe(self, event):
         states = {job.name: await self.state(job) for job in self.reminders}
         finished, _ = await self.store.list_jobs(JobFilter(finished=True), Page(limit=99))
         assert {states[job.name] for job in finished} <= {"over"}
@@ -122,12 +135,14 @@ class Twin:
             (work.job_name, work.run.key.slot_us if work.job_name in recurring else None)
             for work in self.small.given
         )
-        return calls, states
+        return Step(event, calls, states)
 
     async def state(self, job):
         undone = await self.store.count_failed(WorkFilter(job_ids=(job.id,)))
         if undone.total:
-            return "retrying" if undone.retrying else "failed" if undone.failed else "expired"
+            if undone.retrying:
+                return "retrying"
+            return "failed" if undone.failed else "expired"
         has_slot = (await self.store.get_job(job.id)).next_slot_us is not None
         return "waiting" if has_slot or await self.unfinished(job) else "over"
 
@@ -164,7 +179,8 @@ class Twin:
     async def on_hold(self):
         """Begin a hold, or end it."""
         choice = self.random.choice(("skip", "once"))
-        for hold in (held := await self.store.list_holds()):
+        held = await self.store.list_holds()
+        for hold in held:
             await holds.release(self.services, LOCAL, hold.id, choice)
         if not held:
             await holds.add(self.services, LOCAL, "all")
@@ -205,7 +221,9 @@ class Twin:
             await self.move(job, self.some_time_us())
 
     async def on_redo(self):
-        for job in await self.some("failed") if not await self.store.list_holds() else ():
+        if await self.store.list_holds():
+            return
+        for job in await self.some("failed"):
             await self.redo(job)
 
     async def on_expire_history(self):
@@ -255,34 +273,39 @@ class RunAtTime(Twin):
 
 
 def played(kind, roles, seed, *, with_recurring=False):
-    async def tell(small):
+    async def scenario(small):
         return await kind(small, seed).play(with_recurring=with_recurring)
 
-    return run_on_small_cluster(tell, roles=roles)
+    return run_on_small_cluster(scenario, roles=roles)
 
 
-def assert_same(first, second):
-    assert any(calls for _, (calls, _) in first)
+def assert_same(steps, twin_steps):
+    assert any(step.calls for step in steps)
     events = []
-    for (event, (calls, states)), (_, (its_calls, its_states)) in zip(first, second, strict=True):
-        events.append(event)
-        only_first, only_second = dict(calls - its_calls), dict(its_calls - calls)
-        assert not (only_first or only_second), f"{only_first} != {only_second} after {events}"
-        assert states == its_states, f"after {events}"
+    for step, twin_step in zip(steps, twin_steps, strict=True):
+        events.append(step.event)
+        assert step.calls == twin_step.calls, f"after {events}"
+        assert step.states == twin_step.states, f"after {events}"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_one_time_job_ends_like_a_run_with_a_time(seed):
-    assert_same(played(OneTimeJob, EQUAL, seed), played(RunAtTime, EQUAL, seed))
+    with_jobs = played(OneTimeJob, EQUAL, seed)
+    with_runs = played(RunAtTime, EQUAL, seed)
+
+    assert_same(with_jobs, with_runs)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_separate_roles_do_what_equal_nodes_do(seed):
     equal = played(OneTimeJob, EQUAL, seed, with_recurring=True)
-    assert_same(equal, played(OneTimeJob, SEPARATE, seed, with_recurring=True))
+    separate = played(OneTimeJob, SEPARATE, seed, with_recurring=True)
+
+    assert_same(equal, separate)
 
 
 @pytest.mark.parametrize("page", DIFFERENCES)
 def test_the_manual_has_the_same_differences(page):
     lines = (Path(__file__).parents[2] / "docs/how-to" / page).read_text().splitlines()
+
     assert {" | ".join(row) for row in DIFFERENCES[page]} <= set(lines)

@@ -15,216 +15,288 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
 from support.contracts.making import new_run
-from support.effort import EFFORT
-from support.receivers import HEALTHY, SICK, THREAD, call, run_with_receivers
+from support.receivers import HEALTHY, SICK, THREAD, call, with_receivers
 
 
-def test_many_retries_wait_in_the_database_and_keep_their_places(monkeypatch):
+@pytest.mark.parametrize(
+    ("fields", "attempts"),
+    [
+        pytest.param({"overlap": "allow"}, [2, 2], id="no limit"),
+        # The first run's retry keeps its place, so the second run hasn't had an attempt.
+        pytest.param({"overlap": "allow", "limits": ("db",)}, [1, 2], id="shared limit"),
+        pytest.param({}, [1, 2], id="no overlap"),
+    ],
+)
+@with_receivers()
+async def test_many_retries_wait_in_the_database_and_keep_their_places(
+    world, monkeypatch, fields, attempts
+):
     monkeypatch.setattr(claims, "RETRIES_KEPT", 0)
+    retry = Retry(max=1, delay_s=10, jitter=0)
+    job = await world.job("job", call(SICK, "fails"), retry=retry, **fields)
 
-    async def story(world):
-        states, retry = {}, Retry(max=1, delay_s=10, jitter=0)
-        for name, fields in {
-            "free": {"overlap": "allow"},
-            "limited": {"overlap": "allow", "limits": ("db",)},
-            "alone": {},
-        }.items():
-            job = await world.job(name, call(SICK, "fails"), retry=retry, **fields)
-            await world.request(job, 2)
-            await world.clock.sleep(1)
-            states[name] = sorted((run.state, run.attempt) for run in await world.ledger(job))
-        assert states["free"] == [("queued", 2)] * 2
-        assert states["limited"] == states["alone"] == [("queued", 1), ("queued", 2)]
-        world.recover()
-        await world.clock.sleep(12)
-        assert len(set(world.done["fails"])) == len(world.done["fails"]) == 6
+    requested = await world.request(job, 2)
+    await world.clock.sleep(1)
+    waiting = await world.ledger(job)
+    world.recover()
+    await world.clock.sleep(12)
 
-    run_with_receivers(story)
+    assert [run.state for run in waiting] == ["queued", "queued"]
+    assert sorted(run.attempt for run in waiting) == attempts
+    assert sorted(world.done["fails"]) == sorted(run.id for run in requested)
+
+
+async def hang_past_timeout(world, retries):
+    """Return a job whose thread has outlived its timeout. The job `other` waits for its limit."""
+    job = await world.job(
+        "slow", THREAD, schedule="@every 2s", timeout_s=1, retry=Retry(max=retries), limits=("db",)
+    )
+    await world.clock.sleep(3)
+    await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
+    await world.clock.sleep(10)
+    return job
 
 
 @pytest.mark.parametrize("retries", [0, 3])
-@pytest.mark.parametrize("end", ["returns", "resolved"])
-def test_a_thread_past_its_timeout_keeps_its_place(retries, end):
-    async def story(world):
-        policies = {"timeout_s": 1, "retry": Retry(max=retries), "limits": ("db",)}
-        job = await world.job("slow", THREAD, schedule="@every 2s", **policies)
-        await world.clock.sleep(3)
-        await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
-        await world.clock.sleep(10)
-        [run_id] = world.arrived["thread"]
-        assert not world.arrived["other"]
-        assert [run.id for run in (await status(world.services, LOCAL)).lingering] == [run_id]
-        now_us = world.clock.now_us()
-        facts = await Examiner(world.store, now_us).facts(await world.store.get_job(job.id))
-        assert f"thread of run {run_id}" in problems(facts, now_us + 700 * US)[0].cause
-        if end == "returns":
-            world.recover()
-        else:
-            await jobs.resolve(world.services, LOCAL, job.id)
-        await world.clock.sleep(3)
-        assert len(world.arrived["thread"]) > 1
-        # A retry has kept the limit, and its thread hangs again unless the function has recovered.
-        assert bool(world.done["other"]) == (end == "returns" or not retries)
+@with_receivers({"execution.kill_grace": 1})
+async def test_a_thread_past_its_timeout_keeps_its_place(world, retries):
+    await hang_past_timeout(world, retries)
 
-    run_with_receivers(story, {"execution.kill_grace": 1})
+    assert len(world.arrived["thread"]) == 1
+    assert not world.arrived["other"]
 
 
-@pytest.mark.parametrize("end", ["returns", "cancelled"])
-def test_the_run_of_a_deleted_job_keeps_its_limit_and_can_be_cancelled(end, caplog):
-    async def story(world):
-        job = await world.job("gone", call(SICK, "hangs"), limits=("db",))
-        [run] = await world.request(job)
-        await world.clock.sleep(2)
-        await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
-        await jobs.delete(world.services, LOCAL, job.id)
-        await world.clock.sleep(3)
-        assert f"everbell run cancel {run.id}" in caplog.text
-        assert not world.arrived["other"]
-        assert [run.job for run in (await status(world.services, LOCAL)).lingering] == ["gone"]
-        if end == "returns":
-            world.recover()
-        else:
-            await runs.cancel(world.services, LOCAL, run.id)
-        await world.clock.sleep(2)
-        assert (len(world.done["other"]), len(world.done["hangs"])) == (1, end == "returns")
+@pytest.mark.parametrize("retries", [0, 3])
+@with_receivers({"execution.kill_grace": 1})
+async def test_a_thread_past_its_timeout_is_reported(world, retries):
+    job = await hang_past_timeout(world, retries)
+    [run_id] = world.arrived["thread"]
+    now_us = world.clock.now_us()
 
-    run_with_receivers(story)
+    overview = await status(world.services, LOCAL)
+    facts = await Examiner(world.store, now_us).facts(await world.store.get_job(job.id))
+    later_problems = problems(facts, now_us + 700 * US)
+
+    assert [run.id for run in overview.lingering] == [run_id]
+    assert f"thread of run {run_id}" in later_problems[0].cause
+
+
+@pytest.mark.parametrize("retries", [0, 3])
+@with_receivers({"execution.kill_grace": 1})
+async def test_a_thread_that_returns_late_frees_its_place(world, retries):
+    await hang_past_timeout(world, retries)
+
+    world.recover()
+    await world.clock.sleep(3)
+
+    assert len(world.arrived["thread"]) > 1
+    assert world.done["other"]
+
+
+# A retry keeps the shared limit, and its thread hangs again.
+@pytest.mark.parametrize(("retries", "frees_limit"), [(0, True), (3, False)])
+@with_receivers({"execution.kill_grace": 1})
+async def test_resolving_a_job_frees_the_place_of_its_thread(world, retries, frees_limit):
+    job = await hang_past_timeout(world, retries)
+
+    await jobs.resolve(world.services, LOCAL, job.id)
+    await world.clock.sleep(3)
+
+    assert len(world.arrived["thread"]) > 1
+    assert bool(world.done["other"]) == frees_limit
+
+
+async def delete_running_job(world):
+    """Return the hanging run of a deleted job. The job `other` waits for its limit."""
+    job = await world.job("gone", call(SICK, "hangs"), limits=("db",))
+    [run] = await world.request(job)
+    await world.clock.sleep(2)
+    await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
+    await jobs.delete(world.services, LOCAL, job.id)
+    await world.clock.sleep(3)
+    return run
+
+
+@with_receivers()
+async def test_the_run_of_a_deleted_job_keeps_its_limit_and_says_so(world, caplog):
+    run = await delete_running_job(world)
+
+    assert not world.arrived["other"]
+    assert f"everbell run cancel {run.id}" in caplog.text
+    overview = await status(world.services, LOCAL)
+    assert [listed.job for listed in overview.lingering] == ["gone"]
+
+
+@with_receivers()
+async def test_the_run_of_a_deleted_job_frees_its_limit_when_it_ends(world):
+    run = await delete_running_job(world)
+
+    world.recover()
+    await world.clock.sleep(2)
+
+    assert world.done["hangs"] == [run.id]
+    assert len(world.done["other"]) == 1
+
+
+@with_receivers()
+async def test_the_run_of_a_deleted_job_can_be_cancelled(world):
+    run = await delete_running_job(world)
+
+    await runs.cancel(world.services, LOCAL, run.id)
+    await world.clock.sleep(2)
+
+    assert world.done["hangs"] == []
+    assert len(world.done["other"]) == 1
 
 
 @pytest.mark.parametrize(
-    ("stall_s", "settings", "runs_late"),
-    [(8, {}, True), (70, {}, False), (8, {"engine.misfire_grace": 2}, False)],
+    ("stall_s", "settings", "daily_runs"),
+    [(8, {}, 1), (70, {}, 0), (8, {"engine.misfire_grace": 2}, 0)],
 )
-def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(stall_s, settings, runs_late):
-    async def story(world):
-        await world.job("alert", NotifyAction(to=(call(HEALTHY, "alert").url,), jobs=("often",)))
-        skip = Misfire(policy="skip")
-        await world.job("daily", call(HEALTHY, "daily"), schedule="3 0 8 * * *", misfire=skip)
-        often = await world.job("often", call(HEALTHY, "often"), schedule="@every 1s")
-        await world.clock.sleep(2)
-        world.database.is_down = True
-        await world.clock.sleep(stall_s)
-        world.database.is_down = False
-        await world.clock.sleep(10)
-        assert len(world.done["daily"]) == runs_late
-        assert "missed" in {run.state for run in await world.ledger(often)}
-        assert not world.arrived["alert"]
+@with_receivers()
+async def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(
+    world, stall_s, settings, daily_runs
+):
+    await world.job("alert", NotifyAction(to=(call(HEALTHY, "alert").url,), jobs=("often",)))
+    skip = Misfire(policy="skip")
+    await world.job("daily", call(HEALTHY, "daily"), schedule="3 0 8 * * *", misfire=skip)
+    often = await world.job("often", call(HEALTHY, "often"), schedule="@every 1s")
+    await world.clock.sleep(2)
 
-    run_with_receivers(story, settings)
+    world.database.is_down = True
+    await world.clock.sleep(stall_s)
+    world.database.is_down = False
+    await world.clock.sleep(10)
+
+    assert len(world.done["daily"]) == daily_runs
+    assert "missed" in {run.state for run in await world.ledger(often)}
+    assert not world.arrived["alert"]
 
 
-def test_runs_keep_their_order_and_the_rate_and_projects_take_turns():
-    async def story(world):
-        requested = {}
-        for name in "ab":
-            await projects.create(world.services, LOCAL, name)
-            job = await world.job(name, call(SICK, name), name, overlap="allow")
-            requested[name] = sorted(run.id for run in await world.request(job, 30))
-        await world.clock.sleep(2)
-        assert 18 <= len(world.done["a"]) <= 22 >= len(world.done["b"]) >= 18
-        await world.clock.sleep(1.2)
-        assert world.done == requested
+@with_receivers({"callbacks.rate": 20, "callbacks.burst": 1})
+async def test_runs_keep_their_order_and_the_rate_and_projects_take_turns(world):
+    requested = {}
+    for name in ("a", "b"):
+        await projects.create(world.services, LOCAL, name)
+        job = await world.job(name, call(SICK, name), name, overlap="allow")
+        requested[name] = sorted(run.id for run in await world.request(job, 30))
 
-    run_with_receivers(story, {"callbacks.rate": 20, "callbacks.burst": 1})
+    await world.clock.sleep(2)
+    done_after_2_s = {name: len(world.done[name]) for name in requested}
+    await world.clock.sleep(1.2)
+
+    # The rate allows 40 calls in two seconds, and each project gets half of them.
+    assert done_after_2_s["a"] == pytest.approx(20, abs=2)
+    assert done_after_2_s["b"] == pytest.approx(20, abs=2)
+    assert world.done == requested
 
 
 @pytest.mark.parametrize(
-    "limit", ["callbacks.max_connections", "callbacks.breaker_failures"][:EFFORT]
+    "settings",
+    [{"callbacks.max_connections": 1}, {"callbacks.breaker_failures": 1}],
+    ids=["connections", "breaker"],
 )
-def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fails(limit):
-    async def story(world):
-        retry = Retry(max=9, delay_s=1, multiplier=1, jitter=0)
-        fields = {"overlap": "allow", "timeout_s": 40, "retry": retry}
-        job = await world.job("remind", call(SICK, "ok"), **fields)
-        await world.request(job)  # now it has a usual duration
-        await world.clock.sleep(2)
-        hanging = Draft(definition=replace(job.definition, action=call(SICK, "hangs")))
-        await jobs.change(world.services, LOCAL, job.id, lambda _: hanging)
-        await world.request(job, 1)
-        await world.clock.sleep(41.5)
-        await world.request(job, 40)
-        await world.clock.sleep(660)
-        for _ in range(4):
-            await world.clock.sleep(17)
-            [problem] = (await status(world.services, LOCAL)).attention
-            assert (problem.code, limit in problem.cause) == ("waiting", True)
+@with_receivers()
+async def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fails(
+    world, settings
+):
+    [limit] = settings
+    retry = Retry(max=9, delay_s=1, multiplier=1, jitter=0)
+    fields = {"overlap": "allow", "timeout_s": 40, "retry": retry}
+    job = await world.job("remind", call(SICK, "ok"), **fields)
+    await world.request(job)  # now it has a usual duration
+    await world.clock.sleep(2)
+    hanging = Draft(definition=replace(job.definition, action=call(SICK, "hangs")))
+    await jobs.change(world.services, LOCAL, job.id, lambda _: hanging)
+    await world.request(job, 1)
+    await world.clock.sleep(41.5)
 
-    run_with_receivers(story, {limit: 1})
+    await world.request(job, 40)
+    await world.clock.sleep(660)
+
+    for _ in range(4):  # at different moments of an attempt
+        await world.clock.sleep(17)
+        [problem] = (await status(world.services, LOCAL)).attention
+        assert problem.code == "waiting"
+        assert limit in problem.cause
 
 
 @pytest.mark.parametrize("schedule", ["@at 2027-01-15T08:00:10Z", "10 0 8 * * *"])
-def test_a_frequent_job_keeps_its_slots_when_many_jobs_are_due_with_it(schedule):
-    async def story(world):
-        async def decide_slowly(*arguments):
-            await world.clock.sleep(0.2)
-            return await world.store.decide(*arguments)
+@with_receivers({"engine.batch_size": 2})
+async def test_a_frequent_job_keeps_its_slots_when_many_jobs_are_due_with_it(world, schedule):
+    async def decide_slowly(*arguments):
+        await world.clock.sleep(0.2)
+        return await world.store.decide(*arguments)
 
-        world.database.decide = decide_slowly
-        for number in range(60):
-            await world.job(f"remind{number}", call(SICK, "remind"), schedule=schedule)
-        await world.job("healthy", call(HEALTHY, "healthy"), schedule="* * * * * *")
-        await world.clock.sleep(30.9)
-        assert (len(world.done["remind"]), len(world.done["healthy"])) == (60, 30)
+    world.database.decide = decide_slowly
+    for number in range(60):
+        await world.job(f"remind{number}", call(SICK, "remind"), schedule=schedule)
+    await world.job("healthy", call(HEALTHY, "healthy"), schedule="* * * * * *")
 
-    run_with_receivers(story, {"engine.batch_size": 2})
+    await world.clock.sleep(30.9)
+
+    assert len(world.done["remind"]) == 60
+    assert len(world.done["healthy"]) == 30
 
 
 @pytest.mark.parametrize("due_ms", range(10, 100, 20))
-def test_a_run_that_becomes_due_while_the_node_reads_starts_without_a_pause(due_ms):
-    async def story(world):
-        async def take_slowly(*arguments, **named):
-            await world.clock.sleep(0.02)
-            return await world.store.take_queued(*arguments, **named)
+@with_receivers()
+async def test_a_run_that_becomes_due_while_the_node_reads_starts_without_a_pause(world, due_ms):
+    async def take_slowly(*arguments, **named):
+        await world.clock.sleep(0.02)
+        return await world.store.take_queued(*arguments, **named)
 
-        job = await world.job("remind", call(HEALTHY, "remind"))
-        await world.clock.sleep(3.3)
-        world.database.take_queued = take_slowly
-        due_us = world.clock.now_us() + due_ms * 1000
-        await world.store.enqueue(new_run(job, due=due_us), world.clock.now_us())
-        await world.request(await world.job("wakes", call(SICK, "hangs")))
-        await world.clock.sleep(1)
-        [run] = await world.ledger(job)
-        assert 0 <= run.started_us - due_us < 100_000
+    job = await world.job("remind", call(HEALTHY, "remind"))
+    await world.clock.sleep(3.3)
+    world.database.take_queued = take_slowly
 
-    run_with_receivers(story)
+    due_us = world.clock.now_us() + due_ms * 1000
+    await world.store.enqueue(new_run(job, due=due_us), world.clock.now_us())
+    await world.request(await world.job("wakes", call(SICK, "hangs")))
+    await world.clock.sleep(1)
+
+    [run] = await world.ledger(job)
+    delay_us = run.started_us - due_us
+    assert 0 <= delay_us < 100_000
 
 
-def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up():
-    async def story(world):
-        await world.job("slow", THREAD, schedule="@every 5s", timeout_s=1)
-        await world.clock.sleep(45)
-        assert len(world.arrived["thread"]) == 1
+@with_receivers({"execution.kill_grace": 30})
+async def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up(world):
+    await world.job("slow", THREAD, schedule="@every 5s", timeout_s=1)
 
-    run_with_receivers(story, {"execution.kill_grace": 30})
+    await world.clock.sleep(45)
+
+    assert len(world.arrived["thread"]) == 1
 
 
 @pytest.mark.parametrize("is_returned", [False, True])
-def test_a_run_that_waits_after_its_check_keeps_all_output(is_returned):
-    async def story(world):
-        once = {"schedule": "@every 1s", "repeat": False}
-        job = await world.job("a", call(HEALTHY, "work"), check=call(HEALTHY, "check"), **once)
-        await world.clock.sleep(2)
-        if is_returned:
-            hold = await holds.add(world.services, LOCAL, "all")
-            await world.clock.sleep(1)
-            await holds.release(world.services, LOCAL, hold.id, "once")
-        await world.clock.sleep(12)
-        [run] = await world.ledger(job)
-        chunks = await world.store.read_output(run.key, 1, 0, 1000)
-        output = b"".join(chunk.data for chunk in chunks)
-        assert output == b"HTTP 200 OK\n" * (3 if is_returned else 2)
-        assert run.output_bytes == len(output)
+@with_receivers({"callbacks.rate": 0.25, "callbacks.burst": 1})
+async def test_a_run_that_waits_after_its_check_keeps_all_output(world, is_returned):
+    once = {"schedule": "@every 1s", "repeat": False}
+    job = await world.job("a", call(HEALTHY, "work"), check=call(HEALTHY, "check"), **once)
+    await world.clock.sleep(2)
 
-    run_with_receivers(story, {"callbacks.rate": 0.25, "callbacks.burst": 1})
+    if is_returned:
+        hold = await holds.add(world.services, LOCAL, "all")
+        await world.clock.sleep(1)
+        await holds.release(world.services, LOCAL, hold.id, "once")
+    await world.clock.sleep(12)
+
+    [run] = await world.ledger(job)
+    chunks = await world.store.read_output(run.key, 1, 0, 1000)
+    output = b"".join(chunk.data for chunk in chunks)
+    call_count = 3 if is_returned else 2  # a returned run repeats its check
+    assert output == b"HTTP 200 OK\n" * call_count
+    assert run.output_bytes == len(output)
 
 
-def test_a_node_that_is_no_longer_overloaded_does_not_wait_for_its_next_poll():
-    async def story(world):
-        await world.job("a", call(HEALTHY, "work"), schedule="@every 5s")
-        world.load.is_high = True
-        await world.clock.sleep(6)
-        world.recover()
-        await world.clock.sleep(3)
-        assert world.done["work"]
+@with_receivers({"engine.poll": 60, "node.max_cpu": 50})
+async def test_a_node_that_is_no_longer_overloaded_does_not_wait_for_its_next_poll(world):
+    await world.job("a", call(HEALTHY, "work"), schedule="@every 5s")
+    world.load.is_high = True
+    await world.clock.sleep(6)
 
-    run_with_receivers(story, {"engine.poll": 60, "node.max_cpu": 50})
+    world.recover()
+    await world.clock.sleep(3)
+
+    assert world.done["work"]

@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run
 from support.engine_bench import passes
-from support.small_cluster import FAILED, run_on_small_cluster
+from support.small_cluster import FAILED, on_small_cluster
 
 
 async def call_once(small, status, retries):
@@ -27,29 +27,26 @@ async def call_once(small, status, retries):
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_a_waiting_retry_names_the_refusal_and_its_time(status):
-    async def tell(small):
-        job = await call_once(small, status, retries=1)
-        [run] = await small.rows(job)
+@on_small_cluster()
+async def test_a_waiting_retry_names_the_refusal_and_its_time(small, status):
+    job = await call_once(small, status, retries=1)
+    [run] = await small.rows(job)
 
-        answer = await why(small.services, job)
-        on_page = await why_run(small.services, run, job)
+    answer = await why(small.services, job)
+    on_page = await why_run(small.services, run, job)
 
-        for text in (answer.verdict.text, on_page):
-            assert f"attempt 2 starts at {time_text(run.due_us)}" in text
-            assert ("asked for fewer calls" in text) == (status == 429)
-
-    run_on_small_cluster(tell)
+    for text in (answer.verdict.text, on_page):
+        assert f"attempt 2 starts at {time_text(run.due_us)}" in text
+        assert ("asked for fewer calls" in text) == (status == 429)
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_a_refused_run_that_has_failed_names_the_remedies(status):
-    async def tell(small):
-        job = await call_once(small, status, retries=0)
+@on_small_cluster()
+async def test_a_refused_run_that_has_failed_names_the_remedies(small, status):
+    job = await call_once(small, status, retries=0)
 
-        facts = " ".join((await why(small.services, job)).facts)
+    answer = await why(small.services, job)
 
-        assert ("--retries" in facts) == (status == 429)
-        assert ("callbacks.rates" in facts) == (status == 429)
-
-    run_on_small_cluster(tell)
+    facts = " ".join(answer.facts)
+    assert ("--retries" in facts) == (status == 429)
+    assert ("callbacks.rates" in facts) == (status == 429)

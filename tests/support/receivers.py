@@ -31,7 +31,8 @@ from support.scenarios import as_test
 from support.virtual_network import NetworkLoop
 
 BASE_US = 1_800_000_000_000_000
-SICK, HEALTHY = 8001, 8002
+SICK = 8001
+HEALTHY = 8002
 """The ports of two destinations. Both serve all paths; tests send their trouble to the first."""
 OTHERS = range(9000, 9200)
 """The ports of further destinations."""
@@ -96,18 +97,20 @@ class World:
             section, name = key.split(".")
             sections[section][name] = value
         self.settings = msgspec.convert(sections, Settings)
-        self.clock, self.load, self.store = SimClock(BASE_US), Load(), SqliteStore.in_memory()
-        self.arrived, self.done, self.requests = (
-            defaultdict(list),
-            defaultdict(list),
-            defaultdict(list),
-        )
-        self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
+        self.clock = SimClock(BASE_US)
+        self.load = Load()
+        self.store = SqliteStore.in_memory()
+        self.arrived = defaultdict(list)
+        self.done = defaultdict(list)
+        self.requests = defaultdict(list)
+        self._recovered = asyncio.Event()
+        self._threads_may_end = threading.Event()
         self.about_node = []
         self._accepted_s = []
         self.limit = None
         self.sends_retry_after = False
-        self.most_hanging = self._hanging = 0
+        self.most_hanging = 0
+        self._hanging = 0
         self._entropy = SimEntropy("x")
         self._new_node()
 
@@ -142,7 +145,8 @@ class World:
         return self._threads._busy + len(getattr(self._threads, "stuck", ())) > blocked
 
     async def receive(self, request):
-        path, body = request.path[1:], await request.json()
+        path = request.path[1:]
+        body = await request.json()
         ids = [sent["run"]["id"] for sent in (body if isinstance(body, list) else [body])]
         self.arrived[path] += ids
         if path != "alert":
@@ -231,7 +235,8 @@ def run_with_receivers(scenario, settings=None):
     """Run ``scenario(world)`` on a node with these settings, such as {"engine.max_queue": 1}."""
 
     async def run():
-        loop, world = asyncio.get_running_loop(), World(settings or {})
+        loop = asyncio.get_running_loop()
+        world = World(settings or {})
         server = web.Server(world.receive, handler_cancellation=True, access_log=None)
         loop.servers = dict.fromkeys((SICK, HEALTHY, *OTHERS), server)
         loop.threads_are_busy = world.threads_are_busy

@@ -21,8 +21,10 @@ from support.memory_store import MemoryStore
 from support.scenarios import as_test
 from support.sim.cluster import SECRET, Cluster, Life
 
-WORK, CHECK = CommandAction(argv=("work",)), CommandAction(argv=("check",))
-DONE, FAILED = Outcome(state="succeeded", code=0), Outcome(state="failed", code=1)
+WORK = CommandAction(argv=("work",))
+CHECK = CommandAction(argv=("check",))
+DONE = Outcome(state="succeeded", code=0)
+FAILED = Outcome(state="failed", code=1)
 
 
 class Small:
@@ -69,7 +71,8 @@ class Small:
         self.calls: list[tuple[str, str, int]] = []
         self.given: list[AttemptRequest] = []
         self.begun: list[tuple[str, float]] = []
-        self.at_work = self.most_at_work = 0
+        self.at_work = 0
+        self.most_at_work = 0
         self._is_alone = (len(roles) or nodes) == 1
         for slot in range(len(roles) or nodes):
             self.boot(slot)

@@ -30,7 +30,7 @@ def main(arguments: list[str] | None = None) -> int:
         print(f"{len(given.seeds)} seeds, {bad} with violations")
         return 1 if bad else 0
     plan = draw(given.seed)
-    steps = given.only or [it.number for it in plan.steps]
+    steps = given.only or [step.number for step in plan.steps]
     if given.shrink:
         steps = shrink(plan, steps, given.shrink)
     result = live(plan.only(steps))
@@ -45,12 +45,13 @@ def shrink(plan: Plan, steps: list[int], kind: str) -> list[int]:
 
     def needed(tried: list[int]) -> list[int] | None:
         result = live(plan.only(tried))
-        at = next((it.at for it in result.violations if kind in it.kind), None)
+        at = next((violation.at for violation in result.violations if kind in violation.kind), None)
         taken = {number for when, number, _ in result.story if at and when <= at}
-        return [it for it in tried if it in taken] if at else None
+        return [number for number in tried if number in taken] if at else None
 
     earlier = needed(steps) or steps
-    steps, size = earlier if needed(earlier) else steps, len(earlier)
+    steps = earlier if needed(earlier) else steps
+    size = len(earlier)
     while size := size // 2:
         for begin in reversed(range(0, len(steps), size)):
             if needed(fewer := steps[:begin] + steps[begin + size :]):
@@ -59,36 +60,47 @@ def shrink(plan: Plan, steps: list[int], kind: str) -> list[int]:
 
 
 def _soak(seed: int) -> bool:
-    plan, began_s = draw(seed), time.process_time()
+    plan = draw(seed)
+    began_s = time.process_time()
     result = live(plan)
     days = (result.record.end - plan.begin) / 86_400
     print(
         f"seed {seed} ({plan.pace.name}): {days:.1f} days in {time.process_time() - began_s:.1f} s"
     )
-    for it in {it.kind: it for it in reversed(result.violations)}.values():
-        print(f"  seed {seed}: {it.kind}: {shown(it.at)} {it.detail:.200}")
+    for violation in {
+        violation.kind: violation for violation in reversed(result.violations)
+    }.values():
+        print(f"  seed {seed}: {violation.kind}: {shown(violation.at)} {violation.detail:.200}")
     sys.stdout.flush()
     return bool(result.violations)
 
 
 def _tell(plan: Plan, result: Result, job_id: int | None) -> None:
     lines = [(at, f"step {number}: {text}") for at, number, text in result.story]
-    first = {(it.kind, it.detail.partition(":")[0]): it for it in reversed(result.violations)}
-    lines += [(it.at, f"BROKEN, {it.kind}: {it.detail}") for it in first.values()]
+    first = {
+        (violation.kind, violation.detail.partition(":")[0]): violation
+        for violation in reversed(result.violations)
+    }
+    lines += [
+        (violation.at, f"BROKEN, {violation.kind}: {violation.detail}")
+        for violation in first.values()
+    ]
     if job := result.record.jobs.get(job_id):
-        lines += [(it.at, f"    message {it.event} {it.run}") for it in job.messages]
+        lines += [
+            (message.at, f"    message {message.event} {message.run}") for message in job.messages
+        ]
         for row in job.rows.values():
             about = f"    {row.trigger} {row.id} of {shown(row.slot)}"
-            lines += [(it.at, f"{about}: {it.state} {it.reason}") for it in row.phases]
+            lines += [(phase.at, f"{about}: {phase.state} {phase.reason}") for phase in row.phases]
     print(f"seed {plan.seed}: {plan.pace.name}, history of {plan.history_days} days")
-    for at, text in sorted(lines, key=lambda it: it[0]):
+    for at, text in sorted(lines, key=lambda line: line[0]):
         print(shown(at), text)
     print("verdict:", "BROKEN" if result.violations else "all promises kept")
 
 
 def _numbers(text: str) -> list[int]:
     ranges = [part.partition("-") for part in text.split(",")]
-    return [it for low, _, high in ranges for it in range(int(low), int(high or low) + 1)]
+    return [number for low, _, high in ranges for number in range(int(low), int(high or low) + 1)]
 
 
 if __name__ == "__main__":

@@ -15,7 +15,8 @@ from support.life.step import operation
 
 CANARY = "canary"
 """A job that only fails when these operations need a problem."""
-SECRET, SECRET_URL = "PAGER", "https://pager.example/behind-a-secret"
+SECRET = "PAGER"
+SECRET_URL = "https://pager.example/behind-a-secret"
 OUTSIDE_MAIL = "bob@other.example"
 ALWAYS = ("https://pager.example/always", "ann@example.com")
 OPTIONAL = (SECRET_URL, OUTSIDE_MAIL, "https://pager.example/sometimes")

@@ -65,7 +65,7 @@ async def interrupt(step, name, nodes, seconds):
         _happened(step, name, f"node {node.name}: {how}")
         await _end_node(step, node, how)
     if nodes:
-        step.afterwards(seconds, lambda it: _start_nodes(it, [node.name for node in nodes]))
+        step.afterwards(seconds, lambda later: _start_nodes(later, [node.name for node in nodes]))
 
 
 @operation(needs_job=False)
@@ -81,9 +81,10 @@ async def outage(step, _):
 @operation(weight=2, needs_job=False)
 async def lose_agent(step, _):
     """Kill an agent, shut it down, or cut it off while its commands continue."""
-    if not (agents := [it for it in step.world.living(Agent) if it.is_working]):
+    if not (agents := [agent for agent in step.world.living(Agent) if agent.is_working]):
         return
-    agent, how = step.pick(*agents, agents[0]), step.pick("kill", "stop", "cut")
+    agent = step.pick(*agents, agents[0])
+    how = step.pick("kill", "stop", "cut")
     _happened(step, "lose_agent", f"agent {agent.name}: {how}")
     if how == "stop":
         await _wait_for(step, agent.shut_down())
@@ -92,13 +93,13 @@ async def lose_agent(step, _):
     step.world.stay(3)
     step.world.stop_at(step.now + step.world.settings.agents.lease + 3)
 
-    async def bring_back(it):
-        it.tell(f"agent {agent.name} is back")
+    async def bring_back(later):
+        later.tell(f"agent {agent.name} is back")
         if not agent.is_over:
             agent.connect()
-        it.world.start_agent(agent.name)
-        await it.life.advance_to(it.now + 6)
-        await it.life.observer.read_drains()
+        later.world.start_agent(agent.name)
+        await later.life.advance_to(later.now + 6)
+        await later.life.observer.read_drains()
 
     step.afterwards(step.duration(), bring_back)
 
@@ -118,20 +119,20 @@ async def add_agent(step, route, name):
 )
 async def replace_agent(step, _):
     step.as_root()
-    name, route = (
-        step.pick(*AGENTS),
-        step.route("DELETE /agents/{id}", "POST /ui/nodes/remove-agent"),
-    )
+    name = step.pick(*AGENTS)
+    route = step.route("DELETE /agents/{id}", "POST /ui/nodes/remove-agent")
     if name in step.world.agent_keys and await step.send(
         route, name, {"agent": name} if is_web(route) else None
     ):
         del step.world.agent_keys[name]
-        for agent in (it for it in step.world.living(Agent) if it.name == name):
+        for agent in (agent for agent in step.world.living(Agent) if agent.name == name):
             agent.kill()
         step.world.stay(6)
         step.afterwards(
             step.duration(),
-            lambda it: add_agent(it, it.route("POST /agents", "POST /ui/nodes/add-agent"), name),
+            lambda later: add_agent(
+                later, later.route("POST /agents", "POST /ui/nodes/add-agent"), name
+            ),
         )
 
 
@@ -144,18 +145,18 @@ async def replace_agent(step, _):
 )
 async def drain(step, _):
     step.as_root()
-    names = [it.name for it in step.world.processes if it.is_working]
+    names = [process.name for process in step.world.processes if process.is_working]
     name = step.pick(*names or [""])
 
-    async def send(it, field, *routes):
-        route = it.route(*routes)
-        await it.send(route, name, {field: name} if is_web(route) else None)
-        await it.life.observer.read_drains()
-        it.world.stay(20)
+    async def send(later, field, *routes):
+        route = later.route(*routes)
+        await later.send(route, name, {field: name} if is_web(route) else None)
+        await later.life.observer.read_drains()
+        later.world.stay(20)
 
     if name:
         await send(step, "node", "POST /nodes/{id}/drain", "POST /ui/nodes/drain")
         step.afterwards(
             step.duration(),
-            lambda it: send(it, "resume", "POST /nodes/{id}/resume", "POST /ui/nodes"),
+            lambda later: send(later, "resume", "POST /nodes/{id}/resume", "POST /ui/nodes"),
         )

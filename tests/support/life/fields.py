@@ -10,7 +10,9 @@ from support.life.checker.record import DAY, Mark
 from support.life.targets import CHECK_MARK
 from support.life.world import ROLE
 
-PROJECT, SECRET, LIMIT = "shop", "TOKEN", "database"
+PROJECT = "shop"
+SECRET = "TOKEN"
+LIMIT = "database"
 NAMES = ("a", "b", "c", "d", "e")
 AGENTS = ("db1", "db2")
 
@@ -24,8 +26,12 @@ class Draw:
 
     def __init__(self, life, chance, user, job, place=0):
         self.place = place
-        self.life, self.chance, self.user, self.job = life, chance, user, job
-        self.now, self.pace = life.world.now(), life.plan.pace
+        self.life = life
+        self.chance = chance
+        self.user = user
+        self.job = job
+        self.now = life.world.now()
+        self.pace = life.plan.pace
 
     def pick(self, *values):
         return self.chance.choice(values)
@@ -47,7 +53,7 @@ class Draw:
 
     def other(self):
         """Return the name of another job, which may not exist."""
-        names = [it.body["name"] for it in self.life.jobs() if it is not self.job]
+        names = [job.body["name"] for job in self.life.jobs() if job is not self.job]
         return self.pick(*names) if names and self.maybe(0.85) else self.pick(*NAMES)
 
     def action(self, kinds=None, suffix=""):
@@ -55,7 +61,7 @@ class Draw:
         kinds = kinds or self.life.plan.kinds
         if self.job and self.job.body["run_on"] and self.maybe(0.8):
             kinds = ["command"]  # agents run nothing else
-        allowed = [it for it in kinds if it in ORDINARY or self.user.level or self.maybe(0.1)]
+        allowed = [kind for kind in kinds if kind in ORDINARY or self.user.level or self.maybe(0.1)]
         if self.pace.name == "everything":  # it must not leave out a kind by chance
             used = {name.partition(".")[0] for name in self.life.world.used}
             allowed = [kind for kind in allowed if kind not in used] or allowed
@@ -68,13 +74,14 @@ class Draw:
 
     def nearby_days(self):
         """Return the days of the job's last and next slots, with and without its days off."""
-        if not (it := self.job and calendar_of(self.job.body | {"run_on": ""})) or not it.times:
+        calendar = self.job and calendar_of(self.job.body | {"run_on": ""})
+        if not calendar or not calendar.times:
             return []
         days = []
-        for one in (it, it._replace(excluded=frozenset())):
-            slots = occurrences(one, self.now - 31 * DAY, self.now + 31 * DAY).values()
+        for variant in (calendar, calendar._replace(excluded=frozenset())):
+            slots = occurrences(variant, self.now - 31 * DAY, self.now + 31 * DAY).values()
             nearest = sorted(slots, key=lambda at: abs(at - self.now))[:1]
-            days += [datetime.fromtimestamp(at, ZoneInfo(it.zone)).date() for at in nearest]
+            days += [datetime.fromtimestamp(at, ZoneInfo(calendar.zone)).date() for at in nearest]
         return days
 
 
@@ -125,7 +132,8 @@ def schedule(d):
     if d.pace.intervals:
         return d.pick(*d.pace.intervals)
     soon = datetime.fromtimestamp(d.now, UTC) + timedelta(d.pick(1, 2, 4, 9))
-    day, hour = min(soon.day, 28), d.pick(9, 9, 14)
+    day = min(soon.day, 28)
+    hour = d.pick(9, 9, 14)
     return d.pick(
         *[f"0 {hour} {day} * *"] * 4,
         f"0 {hour} {day} {soon.month},{(soon.month + 2) % 12 + 1} *",

@@ -76,19 +76,28 @@ class Life:
     """``places``: the ids of the jobs that steps aim at. ``agenda``: what happens at a time."""
 
     def __init__(self, plan):
-        self.plan, self.record, written = plan, Record(), {}
+        self.plan = plan
+        self.record = Record()
+        written = {}
         self.world = World(
             plan.seed, self.record, *noting_store(written), plan.begin, plan.history_days
         )
         self.root = Client(self.world, "root", "admin")
         self.observer = Observer(self.world, self.root, written)
-        self.users, self.places, self.story = [], [0] * PLACES, []
-        self.agenda, self._numbers = [], itertools.count()
-        self._looks, self._states, self._slots, self._planned = [], {}, {}, {}
+        self.users = []
+        self.places = [0] * PLACES
+        self.story = []
+        self.agenda = []
+        self._numbers = itertools.count()
+        self._looks = []
+        self._states = {}
+        self._slots = {}
+        self._planned = {}
 
     async def begin(self):
         """Start the nodes, with alerts, the users, and another project that has its own texts."""
-        world, root = self.world, self.root
+        world = self.world
+        root = self.root
         for number in range(self.plan.nodes):
             await world.start_node(f"n{number}")
         local = AsgiClient(world.front().app, local=True)
@@ -125,11 +134,12 @@ class Life:
         if planned.operation is None:
             return
         await self.calm()
-        users = [it for it in self.users if not it.is_removed]
+        users = [user for user in self.users if not user.is_removed]
         is_limited = users and chance.random() < planned.limited
-        client, place = chance.choice(users) if is_limited else self.root, planned.place
+        client = chance.choice(users) if is_limited else self.root
+        place = planned.place
         # Users mostly try what they may do, and on jobs that feed others.
-        own = [it.id for it in self.jobs() if self._level(it) <= client.user.level]
+        own = [job.id for job in self.jobs() if self._level(job) <= client.user.level]
         own = [key for key in own if self.record.jobs[key].body["then"]] or own
         if is_limited and own and self.places[place] not in own and chance.random() < 0.7:
             place = self.places.index(chance.choice(own))
@@ -141,19 +151,23 @@ class Life:
     def _level(self, job):
         """Return the highest level among a job and those that follow it."""
         reached = [job]
-        for it in reached:
-            names = {then["job"] for then in it.body["then"]}
-            reached += [it for it in self.jobs() if it.body["name"] in names and it not in reached]
-        return max(level_of(it.body[name]) for it in reached for name in ("action", "check"))
+        for member in reached:
+            names = {then["job"] for then in member.body["then"]}
+            reached += [
+                job for job in self.jobs() if job.body["name"] in names and job not in reached
+            ]
+        return max(
+            level_of(member.body[name]) for member in reached for name in ("action", "check")
+        )
 
     def _moment(self, chance, planned):
         """Return when a step is taken: soon, around a slot of its job, or at any time."""
-        now, pace = self.world.now(), self.plan.pace
-        share, offset = chance.random(), chance.choice(pace.offsets)
-        soon, later = (
-            now + chance.choice([1, 3, 20]),
-            now + chance.random() * chance.choice(pace.durations),
-        )
+        now = self.world.now()
+        pace = self.plan.pace
+        share = chance.random()
+        offset = chance.choice(pace.offsets)
+        soon = now + chance.choice([1, 3, 20])
+        later = now + chance.random() * chance.choice(pace.durations)
         if share < pace.soon or planned.number <= PLACES:
             return soon
         job = self.record.jobs.get(self.places[planned.place])
@@ -197,9 +211,13 @@ class Life:
         """Read the views after a time, or at a look that is planned for shortly after it."""
         at = self.world.now() + seconds + 5
         at += (17 - at) % 20  # between the slots of intervals
-        if known := [it for it, is_look in self._looks if is_look and at <= it <= at + 60]:
+        if known := [
+            look_at for look_at, is_look in self._looks if is_look and at <= look_at <= at + 60
+        ]:
             return known[0]
-        self._looks = sorted([*self._looks, (at, True), *((at - it, False) for it in CROSSING)])
+        self._looks = sorted(
+            [*self._looks, (at, True), *((at - lead_s, False) for lead_s in CROSSING)]
+        )
         return at
 
     async def observe(self, user=None, choice=""):
@@ -212,7 +230,7 @@ class Life:
                 self.world.stop_at(row.slot + action["grace"])
                 self.world.stop_at(now + min(action["grace"], 60))
             if row.last.state == "running" and row.last.at == now:
-                self.later(DAY - REPORTED, lambda it=row: self._look_if_running(it))
+                self.later(DAY - REPORTED, lambda run=row: self._look_if_running(run))
             if row.last.state not in UNFINISHED:
                 self._on_state(job, "end", row.last.state)
         for job in self.record.jobs.values():
@@ -234,20 +252,26 @@ class Life:
 
     def _plan_slot(self, job, now):
         if self._slots.get(job.id, NEVER) < now:
-            rows = [it for it in job.rows.values() if it.closed > now - 4]
+            rows = [run for run in job.rows.values() if run.closed > now - 4]
             self._on_state(
-                job, "slot", min(sum(it.closed > now for it in rows), 3) if rows else None
+                job, "slot", min(sum(run.closed > now for run in rows), 3) if rows else None
             )
         # An occurrence may stay at the time that an earlier version gave it.
-        periods = [it for it in job.periods() if it[1] > now - 64 * DAY and job.deleted == NEVER]
+        periods = [
+            period
+            for period in job.periods()
+            if period[1] > now - 64 * DAY and job.deleted == NEVER
+        ]
         calendars = {calendar_of(body) for _, _, body in periods} - {None}
         latest = calendar_of(job.body)
         slots = (
             at
-            for it in calendars
-            if latest and it.days == latest.days
-            for begin in [max(now, it.start)]
-            for at in occurrences(it, begin, begin + (100 * DAY if it.times else 600)).values()
+            for calendar in calendars
+            if latest and calendar.days == latest.days
+            for begin in [max(now, calendar.start)]
+            for at in occurrences(
+                calendar, begin, begin + (100 * DAY if calendar.times else 600)
+            ).values()
         )
         self._planned[job.id] = len(job.versions)
         again = now + (self.plan.pace.durations[-1] if latest else NEVER)

@@ -59,11 +59,15 @@ class Observer:
     """``reader``: an administrator."""
 
     def __init__(self, world, reader, written):
-        self.world, self.record, self.reader, self.written = world, world.record, reader, written
+        self.world = world
+        self.record = world.record
+        self.reader = reader
+        self.written = written
 
     async def observe(self, user=None, choice=""):
         """Record what has changed; return the runs among that. ``user`` has just sent a request."""
-        written, rows = list(self.written), []
+        written = list(self.written)
+        rows = []
         self.written.clear()
         # A run can end, and lose its first reason, before it is read.
         reasons = {RunKey(*values[:3]): values[3] for values in written if len(values) == 4}
@@ -71,20 +75,26 @@ class Observer:
             await self._read_jobs(user)
         if ("holds",) in written:
             await self._read_holds(choice)
-        for key in (RunKey(*it) for it in dict.fromkeys(it[:3] for it in written if it[2:])):
+        for key in (
+            RunKey(*entry) for entry in dict.fromkeys(entry[:3] for entry in written if entry[2:])
+        ):
             rows += await self._read_run(key, reasons.get(key, ""))
-        target, jobs = self.world.target, self.record.jobs
+        target = self.world.target
+        jobs = self.record.jobs
         for found, name in ((target.calls, "calls"), (target.messages, "messages")):
-            for it in found:
-                getattr(jobs[int(it.run.partition("-")[0])], name).append(it)
+            for item in found:
+                getattr(jobs[int(item.run.partition("-")[0])], name).append(item)
             found.clear()
         if written:
             self.world.stay(2.2)
         return rows
 
     async def _read_jobs(self, user):
-        now, jobs = self.world.now(), self.record.jobs
-        listed = {it["id"]: _UNSET | it for it in (await self.reader.get("/jobs?limit=200")).data}
+        now = self.world.now()
+        jobs = self.record.jobs
+        listed = {
+            body["id"]: _UNSET | body for body in (await self.reader.get("/jobs?limit=200")).data
+        }
         for key, body in listed.items():
             job = jobs.setdefault(key, Job(key, []))
             if not job.versions or job.body["version"] != body["version"]:
@@ -93,18 +103,27 @@ class Observer:
             _mark(job.parked, now, is_on=bool(body["parked"]))
         for job in jobs.values():
             if job.id not in listed and job.deleted == NEVER:
-                job.deleted, job.deleted_by = now, user
+                job.deleted = now
+                job.deleted_by = user
 
     async def _read_holds(self, choice):
-        now, holds = self.world.now(), self.record.holds
+        now = self.world.now()
+        holds = self.record.holds
         # Plans first, so that one which starts between the two requests is in a list.
         plans = (await self.reader.get("/holds?planned=true")).data
         starts = {plan["id"]: seconds(plan["starts_at"]) for plan in plans}
-        listed = {it["id"]: it for it in plans + (await self.reader.get("/holds")).data}
-        for key, it in listed.items():
-            end = seconds(it["until"]) if it["until"] else NEVER
+        listed = {body["id"]: body for body in plans + (await self.reader.get("/holds")).data}
+        for key, listed_hold in listed.items():
+            end = seconds(listed_hold["until"]) if listed_hold["until"] else NEVER
             begin = starts.get(key, now)
-            hold = Hold(it["scope"], it["target_id"], begin, end, it["then"] or "", requested=now)
+            hold = Hold(
+                listed_hold["scope"],
+                listed_hold["target_id"],
+                begin,
+                end,
+                listed_hold["then"] or "",
+                requested=now,
+            )
             holds.setdefault(key, hold).is_plan = key in starts
         for key, hold in list(holds.items()):
             if key not in listed and hold.is_plan and hold.end > now:
@@ -112,31 +131,36 @@ class Observer:
             elif key not in listed and hold.removed == NEVER:
                 hold.removed = now
                 if hold.end > now or choice:
-                    hold.end, hold.choice = now, choice
+                    hold.end = now
+                    hold.choice = choice
 
     async def read_drains(self):
         drained = {
-            it["name"]
-            for it in (await self.reader.get("/nodes")).data
-            if it["drained"] and it["state"] in {"up", "draining"}
+            node["name"]
+            for node in (await self.reader.get("/nodes")).data
+            if node["drained"] and node["state"] in {"up", "draining"}
         }
-        for it in self.record.processes:
-            if it.end == NEVER:
-                _mark(it.drained, self.world.now(), is_on=it.name in drained)
+        for process in self.record.processes:
+            if process.end == NEVER:
+                _mark(process.drained, self.world.now(), is_on=process.name in drained)
 
     async def _read_run(self, key, first_reason):
         try:
             run = await self.world.store.get_run(key)
         except NotFoundError:
             return []
-        job, times = self.record.jobs[key.job_id], (run.due_us, run.started_us, run.finished_us)
+        job = self.record.jobs[key.job_id]
+        times = (run.due_us, run.started_us, run.finished_us)
         slots = (key.slot_us / US, (run.until_us or key.slot_us) / US)
         row = job.rows.setdefault(run.id, Row(run.id, *slots, run.trigger, []))
         if not row.phases and key.trigger_id:
             row.has_input = bool(await self.world.store.read_input(key))
             row.retried = first_reason.partition("retry of ")[2]
         phase = Phase(
-            self.world.now(), run.state, *(it and it / US for it in times), run.reason_parts.code
+            self.world.now(),
+            run.state,
+            *(time_us and time_us / US for time_us in times),
+            run.reason_parts.code,
         )
         if not row.phases or row.last[1:] != phase[1:]:
             row.phases.append(phase)
@@ -146,25 +170,35 @@ class Observer:
 
     async def look(self, chance):
         """Record `status`, and some of the other views."""
-        reader, now = self.reader, self.world.now()
-        jobs = [it for it in self.record.jobs.values() if it.deleted == NEVER]
-        ids = {it.body["name"]: it.id for it in jobs}
+        reader = self.reader
+        now = self.world.now()
+        jobs = [job for job in self.record.jobs.values() if job.deleted == NEVER]
+        ids = {job.body["name"]: job.id for job in jobs}
         status = (await reader.get("/status")).data
-        listed, counted = status["attention"], status["failed_work"]
+        listed = status["attention"]
+        counted = status["failed_work"]
         undone = counted["failed"] + counted["retrying"] + counted["expired"]
-        views = {"status": {it["job_id"]: (it["code"], seconds(it["since"])) for it in listed}}
-        view, why = chance.choice(["list", "list", "doctor", "metrics", "overview", "why"]), {}
+        views = {
+            "status": {
+                problem["job_id"]: (problem["code"], seconds(problem["since"]))
+                for problem in listed
+            }
+        }
+        view = chance.choice(["list", "list", "doctor", "metrics", "overview", "why"])
+        why = {}
         if view == "list":
             views[view] = dict.fromkeys(
-                it["id"] for it in (await reader.get("/jobs?failing=true")).data
+                body["id"] for body in (await reader.get("/jobs?failing=true")).data
             )
         elif view == "doctor":
-            found = (it["found"] for it in (await reader.get("/doctor")).data)
+            found = (finding["found"] for finding in (await reader.get("/doctor")).data)
             names = next(
-                (it[1] for text in found if (it := re.search(r" failing: (.*)", text))), ""
+                (match[1] for text in found if (match := re.search(r" failing: (.*)", text))), ""
             )
             if not names.endswith("..."):
-                views[view] = dict.fromkeys(ids[it.split()[0]] for it in names.split(", ") if it)
+                views[view] = dict.fromkeys(
+                    ids[entry.split()[0]] for entry in names.split(", ") if entry
+                )
         elif view == "metrics":
             lines = re.findall(
                 r"^everbell_job_attention_seconds\{(.*)\} (.*)$",
@@ -172,16 +206,20 @@ class Observer:
                 re.MULTILINE,
             )
             labels = [(dict(re.findall(r'(\w+)="(.*?)"', text)), float(age)) for text, age in lines]
-            views[view] = {ids[it["job"]]: (it["cause"], now - age) for it, age in labels}
+            views[view] = {ids[label["job"]]: (label["cause"], now - age) for label, age in labels}
         elif view == "overview":
             page = (await reader.page("")).text
             if "needy-more" not in page:
                 views[view] = dict.fromkeys(map(int, re.findall(r'id="needy-(\d+)"', page)))
         else:
             for job in jobs:
-                it = (await reader.get(f"/jobs/{job.id}/why")).data
-                is_named = re.search("needs attention|is stalled", str(it["facts"])) is not None
-                if is_named or not (it["state"] in FAILED or it["blocked"]):  # or that says it
+                explanation = (await reader.get(f"/jobs/{job.id}/why")).data
+                is_named = (
+                    re.search("needs attention|is stalled", str(explanation["facts"])) is not None
+                )
+                if is_named or not (
+                    explanation["state"] in FAILED or explanation["blocked"]
+                ):  # or that says it
                     why[job.id] = is_named
         self.record.looks.append(Look(now, views, why, undone))
 

@@ -22,21 +22,21 @@ ABSENCES = (20, 60)
 
 def _values(step):
     """Return some fields. A favoured one is in the plan several times, and so has more chances."""
-    names = dict.fromkeys(it for it in step.life.plan.fields if step.maybe(0.25))
+    names = dict.fromkeys(field for field in step.life.plan.fields if step.maybe(0.25))
     return {name: FIELDS[name](step) for name in names}
 
 
 def _whole(step, name):
     body = {"schedule": schedule(step), **_values(step)}
     body["action"] = step.action(["command", "script"] if body.get("run_on") else None)
-    return {key: it for key, it in body.items() if it is not None} | {
+    return {key: value for key, value in body.items() if value is not None} | {
         "name": name,
         "project": PROJECT,
     }
 
 
 def _definition(body):
-    return {name: it for name, it in body.items() if name not in DERIVED}
+    return {name: value for name, value in body.items() if name not in DERIVED}
 
 
 async def _store(step, route, body):
@@ -52,7 +52,9 @@ async def _fill_in(step, route, page, button, typed):
     """Send a form of the dashboard with its own values, except those that are typed."""
     forms = Shown(page, await step.client.page(page)).forms
     fields = {}
-    for name, value in next((it["fields"] for it in forms if button in str(it["buttons"])), ()):
+    for name, value in next(
+        (form["fields"] for form in forms if button in str(form["buttons"])), ()
+    ):
         fields.setdefault(name, []).append(value or "")
     return await step.send(route, step.job and step.job.id, fields | typed, shown=typed)
 
@@ -64,16 +66,18 @@ async def create(step, route):
     if step.job is not None:
         return await edit(step, step.route("PUT /jobs/{id}", "POST /apply"))
     name = next(
-        it
-        for it in (NAMES[step.place], *NAMES)
-        if all(it != job.body["name"] for job in life.jobs())
+        candidate
+        for candidate in (NAMES[step.place], *NAMES)
+        if all(candidate != job.body["name"] for job in life.jobs())
     )
     body = _whole(step, name)
     if is_web(route) and step.number > len(life.places):
-        url, when = f"https://shop.example/{step.marker()}", body.get("schedule")
+        url = f"https://shop.example/{step.marker()}"
+        when = body.get("schedule")
         typed = {"name": name, "project": PROJECT, "kind": "http", "url": url}
         typed |= {"when": "cron" if when else "none", "cron": when or ""}
-        body, done = {}, await _fill_in(step, route, "jobs/new", "Create", typed)
+        body = {}
+        done = await _fill_in(step, route, "jobs/new", "Create", typed)
     else:
         done = await _store_valid(step, "POST /jobs" if is_web(route) else route, body)
     if done:
@@ -97,7 +101,7 @@ async def _store_valid(step, route, body):
 @operation("PATCH /jobs/{id}", "PUT /jobs/{id}", "POST /apply", "POST /ui/jobs/{id}/edit", weight=8)
 async def edit(step, route):
     fields = step.life.plan.fields
-    unused = [it for it in fields if it not in step.world.used] if step.maybe(0.3) else []
+    unused = [field for field in fields if field not in step.world.used] if step.maybe(0.3) else []
     name = step.pick(*unused or fields)
     patch = {name: FIELDS[name](step)}
     has_form = step.job.body["action"]["kind"] != "notify"
@@ -113,7 +117,9 @@ async def edit(step, route):
         body |= (
             {"renamed_from": step.job.body["name"]} if "name" in patch and "apply" in route else {}
         )
-        done = await _store(step, route, {key: it for key, it in body.items() if it is not None})
+        done = await _store(
+            step, route, {key: value for key, value in body.items() if value is not None}
+        )
     if done:
         step.expect(step.job, route, patch)
 
@@ -122,20 +128,22 @@ async def edit(step, route):
 async def change_kind(step, route):
     """Let the administrator make a job, and so those before it, take more rights for a while."""
 
-    async def give(it, kinds, job=step.job):
-        patch = {"action": it.action(kinds), "check": None}
-        if await it.send(route, job.id, patch):
-            it.expect(job, route, patch)
+    async def give(later, kinds, job=step.job):
+        patch = {"action": later.action(kinds), "check": None}
+        if await later.send(route, job.id, patch):
+            later.expect(job, route, patch)
 
     step.as_root()
     if step.job.body["action"]["kind"] in ORDINARY:
-        await give(step, [it for it in step.life.plan.kinds if it not in ORDINARY])
+        await give(step, [kind for kind in step.life.plan.kinds if kind not in ORDINARY])
     # Versions that only exist meanwhile have never been open to other users.
     name = step.job.body["name"]
-    before = [job for job in step.life.jobs() if any(it["job"] == name for it in job.body["then"])]
+    before = [
+        job for job in step.life.jobs() if any(link["job"] == name for link in job.body["then"])
+    ]
     for job in before[:1] * step.pick(0, 0, 2):
         await give(step, ["http"], job)
-    step.afterwards(step.pick(3, 3, 10, 60), lambda it: give(it, ["http"]))
+    step.afterwards(step.pick(3, 3, 10, 60), lambda later: give(later, ["http"]))
 
 
 async def _make_external(step, route):
@@ -153,7 +161,9 @@ def _typed(name, value):
     if name == "data":
         return {name: json.dumps(value)}
     if name == "then":
-        return {name: "".join(f"{it['job']} on {it['on']} after {it['delay']}s" for it in value)}
+        return {
+            name: "".join(f"{link['job']} on {link['on']} after {link['delay']}s" for link in value)
+        }
     if name == "schedule":
         return {"when": "cron" if value else "none", "cron": value or ""}
     return None
@@ -214,7 +224,8 @@ async def restore(step, route):
 
 
 async def _restore(step, route):
-    job, with_action = step.job, step.maybe(0.7)
+    job = step.job
+    with_action = step.maybe(0.7)
     earlier = step.pick(*job.versions[-2:-1] * 3, *job.versions[-20:]).body
     body = {"version": earlier["version"], "with_action": with_action}
     if "undo" in route:
@@ -224,7 +235,7 @@ async def _restore(step, route):
     query = f"version={body['version']}" if is_web(route) else ""
     if await step.send(route, job.id, body, query=query) and "undo" not in route:
         kept = {"owner", "start_by_url", "start_url_number", *(() if with_action else WORK)}
-        fields = {name: it for name, it in _definition(earlier).items() if name not in kept}
+        fields = {name: value for name, value in _definition(earlier).items() if name not in kept}
         step.expect(job, route, fields, is_generated=False)
 
 
@@ -243,7 +254,7 @@ async def disable(step, route):
     await _switch(step, route, "disable")
     step.afterwards(
         step.pick(30, step.duration()),
-        lambda it: enable(it, it.route("POST /jobs/{id}/enable", "POST /ui/jobs")),
+        lambda later: enable(later, later.route("POST /jobs/{id}/enable", "POST /ui/jobs")),
     )
 
 
@@ -266,7 +277,8 @@ async def resolve(step, route):
     "POST /jobs/{id}/hold", "POST /holds", "POST /batch/changes", "POST /ui/holds/new", weight=2
 )
 async def hold(step, route):
-    seconds, known = step.duration(), set(step.life.record.holds)
+    seconds = step.duration()
+    known = set(step.life.record.holds)
     body = {"reason": step.marker()}
     if has_end := step.maybe(0.3):
         until = step.now + seconds
@@ -283,7 +295,9 @@ async def hold(step, route):
         body |= {"action": "hold", "jobs": [step.job.id]}
     await step.send(route, step.job.id, body)
     for key in set(step.life.record.holds) - known if not has_end else ():
-        step.afterwards(seconds, lambda it, key=key: release(it, it.route(*_RELEASES[:2]), key))
+        step.afterwards(
+            seconds, lambda later, key=key: release(later, later.route(*_RELEASES[:2]), key)
+        )
 
 
 @operation("POST /holds", "POST /ui/holds/new")
@@ -346,7 +360,8 @@ def _parameters(step, route):
     "POST /jobs/{id}/runs", "POST /batch/runs", "POST /ui/jobs/{id}/run", "POST /ui/jobs", weight=4
 )
 async def run(step, route):
-    key, keys = step.job and step.runner().id, [it.id for it in step.life.jobs()]
+    key = step.job and step.runner().id
+    keys = [job.id for job in step.life.jobs()]
     body = {"POST /batch/runs": {"jobs": keys}, "POST /ui/jobs": {"do": "run", "job": keys}}.get(
         route
     )
@@ -361,9 +376,9 @@ async def run_later(step, route):
 
 @operation("POST /runs/{id}/cancel", "POST /ui/runs/{id}/cancel", weight=2)
 async def cancel(step, route):
-    if not step.row(lambda it: it.closed == NEVER):
+    if not step.row(lambda run: run.closed == NEVER):
         await step.prepare(run_later, "POST /ui/jobs/{id}/run-later")
-    if (row := step.row(lambda it: it.closed == NEVER)) and await step.send(route, row.id):
+    if (row := step.row(lambda run: run.closed == NEVER)) and await step.send(route, row.id):
         row.is_cancelled_by_user = True
 
 
@@ -371,10 +386,10 @@ async def cancel(step, route):
     "POST /runs/{id}/retry", "POST /ui/runs/{id}/retry", "POST /ui/runs/{id}/repair", weight=2
 )
 async def retry(step, route):
-    if row := step.row(lambda it: it.last.state not in UNFINISHED):
+    if row := step.row(lambda run: run.last.state not in UNFINISHED):
         await step.send(route, row.id, None if is_web(route) else {"downstream": step.maybe()})
-        new = (it for _, it in step.changed if it.trigger == "retry" and it.seen >= step.now)
-        step.life.record.retries |= {it.id: step.user for it in new}
+        new = (run for _, run in step.changed if run.trigger == "retry" and run.seen >= step.now)
+        step.life.record.retries |= {run.id: step.user for run in new}
 
 
 @operation("POST /jobs/{id}/runs", weight=2)
@@ -426,7 +441,8 @@ async def backfill(step, route):
     "POST /jobs/{id}/skip-next", "POST /jobs/{id}/run-instead", "POST /ui/jobs/{id}/skip", weight=2
 )
 async def skip(step, route):
-    job, body = step.runner(), {"reason": step.marker()}
+    job = step.runner()
+    body = {"reason": step.marker()}
     if "instead" in route or (is_web(route) and step.maybe()):
         body["at"] = iso(step.now + step.pick(5, step.duration()))
     if await step.send(route, job.id, body):
@@ -441,8 +457,8 @@ async def use_urls(step, _):
         client = step.client
         await step.send("PATCH /jobs/{id}", step.job.id, {"start_by_url": True})
     for url, step.user in list(client.urls.items())[-4:]:
-        routes = [it for it in tables.URL_ROUTES if url[:5] in it]
-        route = step.pick(*[it for it in routes if it not in step.world.used] or routes)
+        routes = [path for path in tables.URL_ROUTES if url[:5] in path]
+        route = step.pick(*[path for path in routes if path not in step.world.used] or routes)
         method, path = route.replace("{event}", step.pick("0", "fail", "log", "start")).split()
         path = path.replace("{id}", url.rpartition("/")[2])
         text = step.marker().encode()
@@ -461,8 +477,8 @@ async def try_out(step, _):
     What a user with fewer rights has left behind only matters when a job gets stronger.
     """
     if step.job and step.has_left_traces:
-        names = {it["job"] for it in step.job.body["then"]}
-        followers = [it for it in step.life.jobs() if it.body["name"] in names]
+        names = {link["job"] for link in step.job.body["then"]}
+        followers = [job for job in step.life.jobs() if job.body["name"] in names]
         step.job = step.pick(*followers or [step.job])
         await change_kind(step, "PATCH /jobs/{id}")
     await use_urls(step, "")
@@ -473,7 +489,8 @@ async def try_out(step, _):
 @operation("GET", weight=3)
 async def read(step, _):
     """Read the job, its history, and a few of all other reading routes."""
-    job, client = step.job, step.client
+    job = step.job
+    client = step.client
     path = f"/jobs/{job.id}/versions?actions=true"
     step.life.record.histories.append(
         History(step.now, job.id, (await step.life.root.get(path)).data)
@@ -484,7 +501,7 @@ async def read(step, _):
     query = urlencode(
         {"job": job.id, "project": PROJECT, "version": step.pick(*job.versions).body["version"]}
     )
-    routes = [it for it in tables.READING if client.key or is_web(it)]
+    routes = [path for path in tables.READING if client.key or is_web(path)]
     own = (
         ["GET /jobs/{id}", f"GET {path}"]
         if client.key
@@ -519,7 +536,7 @@ async def admit(step, role, project, route):
     body = {"name": client.name, **({"role": role} if is_person else {"scopes": ROLES[role]})}
     if answer := await step.send(route, "", body | ({"project": project} if project else {})):
         listed = await step.life.root.get("/people" if is_person else "/credentials")
-        client.id = next(it["id"] for it in listed.data if it["name"] == client.name)
+        client.id = next(entry["id"] for entry in listed.data if entry["name"] == client.name)
         step.life.users.append(client)
         if is_person:
             await client.accept(answer.text)
@@ -538,7 +555,7 @@ _ADMISSIONS = (
 @operation(*_ADMISSIONS, needs_job=False)
 async def add_user(step, route):
     step.as_root()
-    if sum(not it.is_removed for it in step.life.users) < 3:
+    if sum(not user.is_removed for user in step.life.users) < 3:
         await admit(
             step, step.pick("operator", "operator", "developer"), step.pick(None, PROJECT), route
         )
@@ -547,9 +564,11 @@ async def add_user(step, route):
 def _about_user(step, routes):
     """Return a user, and the one of the routes that fits them."""
     step.as_root()
-    if users := [it for it in step.life.users if not it.is_removed]:
+    if users := [user for user in step.life.users if not user.is_removed]:
         client = step.pick(*users)
-        return client, step.route(*(it for it in routes if ("people" in it) == (not client.key)))
+        return client, step.route(
+            *(path for path in routes if ("people" in path) == (not client.key))
+        )
     return None, ""
 
 
@@ -566,16 +585,19 @@ async def change_role(step, _):
     """Give a user another role for a while."""
     client, route = _about_user(step, _ROLES)
 
-    async def give(it, role):
-        if await it.send(
+    async def give(later, role):
+        if await later.send(
             route, client.id, {"scopes": ROLES[role]} if client.key else {"role": role}
         ):
-            client.role, client.cookies = role, {}
+            client.role = role
+            client.cookies = {}
 
     if client and client.role == client.usual_role:
-        usual, step.has_edited, step.has_left_traces = client.role, True, True
+        usual = client.role
+        step.has_edited = True
+        step.has_left_traces = True
         await give(step, step.pick("viewer", "viewer", "developer"))
-        step.afterwards(step.pick(*ABSENCES), lambda it: give(it, usual))
+        step.afterwards(step.pick(*ABSENCES), lambda later: give(later, usual))
 
 
 @operation(*_REMOVALS, needs_job=False)
@@ -583,12 +605,14 @@ async def remove_user(step, _):
     """Remove a user. After a while, another one takes their place."""
     client, route = _about_user(step, _REMOVALS)
     if client and await step.send(route, client.id):
-        client.is_removed = step.has_edited = step.has_left_traces = True
-        ways = [it for it in _ADMISSIONS if ("people" in it) == (not client.key)]
+        client.is_removed = True
+        step.has_edited = True
+        step.has_left_traces = True
+        ways = [path for path in _ADMISSIONS if ("people" in path) == (not client.key)]
         await step.life.advance_to(step.now + step.pick(0, 3700))  # nodes clean up hourly
         step.afterwards(
             step.pick(*ABSENCES),
-            lambda it: admit(it, client.usual_role, client.project, it.route(*ways)),
+            lambda later: admit(later, client.usual_role, client.project, later.route(*ways)),
         )
 
 

@@ -120,7 +120,9 @@ class Plan(NamedTuple):
 
     def only(self, numbers) -> Plan:
         """Return the plan without all other steps."""
-        steps = [it if it.number in numbers else it._replace(operation=None) for it in self.steps]
+        steps = [
+            step if step.number in numbers else step._replace(operation=None) for step in self.steps
+        ]
         return self._replace(steps=steps[: max(numbers, default=0)])
 
 
@@ -128,21 +130,22 @@ def draw(seed: int) -> Plan:
     """Return the plan of a seed. It has a random part of the operations, fields and kinds."""
     if seed == TOUR:
         return _tour()
-    chance, pace = random.Random(f"{seed}/plan"), PACES[seed % len(PACES)]
+    chance = random.Random(f"{seed}/plan")
+    pace = PACES[seed % len(PACES)]
 
     def third(values):
-        return [it for it in values if chance.random() < 1 / 3]
+        return [value for value in values if chance.random() < 1 / 3]
 
     def favoured(names):
-        return [it for it in names.split() if chance.random() < 0.9] * 3
+        return [name for name in names.split() if chance.random() < 0.9] * 3
 
-    chosen = [OPERATIONS[it] for it in ("edit", *third(OPERATIONS), *favoured(pace.operations))]
+    chosen = [OPERATIONS[name] for name in ("edit", *third(OPERATIONS), *favoured(pace.operations))]
     fields = ["action", *third(FIELDS), *favoured(pace.fields) * 2]
-    steps = [Planned(it + 1, OPERATIONS["create"], it, 0) for it in range(PLACES)]
+    steps = [Planned(place + 1, OPERATIONS["create"], place, 0) for place in range(PLACES)]
     for number in range(PLACES + 1, pace.steps + 1):
-        [one] = chance.choices(chosen, [it.weight for it in chosen])
+        [drawn] = chance.choices(chosen, [operation.weight for operation in chosen])
         place = steps[-1].place if chance.random() < 0.6 else chance.randrange(PLACES)
-        steps.append(Planned(number, one, place, pace.limited))
+        steps.append(Planned(number, drawn, place, pace.limited))
     users = [("operator", None, chance.random() < 0.3)]
     users += [("developer", PROJECT, False)] * (chance.random() < 0.5)
     return Plan(
@@ -168,13 +171,18 @@ def _tour() -> Plan:
         limited=0.15,
         tries=0.1,
     )
-    chance, plan = random.Random("tour"), draw(len(PACES))
-    chosen = [it for it in OPERATIONS.values() for _ in range(2 + min(len(it.routes), 4))]
+    chance = random.Random("tour")
+    plan = draw(len(PACES))
+    chosen = [
+        operation
+        for operation in OPERATIONS.values()
+        for _ in range(2 + min(len(operation.routes), 4))
+    ]
     chosen += [OPERATIONS["edit"]] * 40 + [OPERATIONS["replace"]] * 10
     chance.shuffle(chosen)
     steps = [
-        Planned(number, it, chance.randrange(PLACES), pace.limited)
-        for number, it in enumerate(chosen, PLACES + 1)
+        Planned(number, operation, chance.randrange(PLACES), pace.limited)
+        for number, operation in enumerate(chosen, PLACES + 1)
     ]
     return plan._replace(
         seed=TOUR,

@@ -55,34 +55,41 @@ class Step(Draw):
         super().__init__(
             life, chance, client.user, job if job and job.deleted == NEVER else None, place
         )
-        self.number, self.client, self.world = number, client, life.world
-        self.operation, self.answer = "", None
-        self.changed, self.has_edited, self.has_left_traces = [], False, False
+        self.number = number
+        self.client = client
+        self.world = life.world
+        self.operation = ""
+        self.answer = None
+        self.changed = []
+        self.has_edited = False
+        self.has_left_traces = False
 
-    async def perform(self, it):
-        if it.needs_job and self.job is None:
-            it = OPERATIONS["create"]
-        self.operation = it.name
-        await it.run(self, self.route(*it.routes))
+    async def perform(self, operation):
+        if operation.needs_job and self.job is None:
+            operation = OPERATIONS["create"]
+        self.operation = operation.name
+        await operation.run(self, self.route(*operation.routes))
         if self.chance.random() < self.pace.looks:
             self.life.look_after(REPORTED)
 
     async def prepare(self, generator, route):
         """Call another generator first. Its success isn't that of this step's."""
-        own, self.operation = self.operation, ""
+        own = self.operation
+        self.operation = ""
         await generator(self, route)
         self.operation = own
 
     def route(self, *routes):
         """Choose a way that the user has; for a person who has none, the administrator acts."""
-        own = [it for it in routes if is_web(it) or self.client.key or it == "GET"]
+        own = [route for route in routes if is_web(route) or self.client.key or route == "GET"]
         if routes and not own:
             self.as_root()
-        unused = [it for it in own or routes if it not in self.world.used]
+        unused = [route for route in own or routes if route not in self.world.used]
         return self.pick(*unused or own or routes or [""])
 
     def as_root(self):
-        self.client, self.user = self.life.root, self.life.root.user
+        self.client = self.life.root
+        self.user = self.life.root.user
 
     def tell(self, text):
         self.life.tell(self.number, text)
@@ -128,23 +135,29 @@ class Step(Draw):
         self.has_edited = True
         self.has_left_traces |= self.user.level < 2
         self.world.used |= paths_of(fields) if is_generated else set()
-        stored = {name: it for name, it in fields.items() if it is not None}
+        stored = {name: value for name, value in fields.items() if value is not None}
         # An override that equals the schedule is dropped, and old numbers of URLs never come back.
         for name in ("override", "start_url_number"):
             stored.pop(name, None)
         if "action" in stored:
-            stored["action"] = {k: it for k, it in stored["action"].items() if k != "url_number"}
+            stored["action"] = {
+                k: value for k, value in stored["action"].items() if k != "url_number"
+            }
         # For these, nothing can mean that of the kind, or that of the stored job.
-        stored = {name: it for name, it in stored.items() if it or name not in {"run_on", "owner"}}
+        stored = {
+            name: value
+            for name, value in stored.items()
+            if value or name not in {"run_on", "owner"}
+        }
         self.life.record.edits.append(Edit(self.world.now(), job.id, route, stored))
 
     def family(self):
         """Return the step's job and its copies."""
         jobs = self.life.record.jobs.values()
         return [
-            it
-            for it in jobs
-            if self.job.id in {it.id, it.body.get("copy_of")} and it.deleted == NEVER
+            job
+            for job in jobs
+            if self.job.id in {job.id, job.body.get("copy_of")} and job.deleted == NEVER
         ]
 
     def runner(self):
@@ -153,5 +166,5 @@ class Step(Draw):
 
     def row(self, is_wanted):
         """Return one of the latest runs of the job."""
-        rows = [it for it in self.runner().rows.values() if is_wanted(it)]
+        rows = [row for row in self.runner().rows.values() if is_wanted(row)]
         return self.pick(*rows[-3:], *rows[:1]) if rows else None

@@ -13,11 +13,11 @@ from everbell.shapes.job import JobIn
 from everbell.shapes.reading import structs_in
 from everbell.web.table import ROUTES as PAGES
 
-URL_ROUTES = [f"{it.method} {it.path}" for it in (*PINGS, *START_URLS)]
+URL_ROUTES = [f"{route.method} {route.path}" for route in (*PINGS, *START_URLS)]
 ROUTES = [
-    *(f"{it.method} {it.path}" for it in (*ENDPOINTS, *AGENT_CALLS)),
+    *(f"{endpoint.method} {endpoint.path}" for endpoint in (*ENDPOINTS, *AGENT_CALLS)),
     *URL_ROUTES,
-    *(f"{method} /ui/{it.path}" for it in PAGES for method in it.methods.split()),
+    *(f"{method} /ui/{page.path}" for page in PAGES for method in page.methods.split()),
 ]
 OF_THE_WORLD = ("POST /agent/join", "POST /agent/sync", "GET /agent/wait")
 OF_THE_WORLD += ("POST /ui/sign-in", "POST /ui/welcome")
@@ -75,9 +75,9 @@ _EXCUSED = {
 }
 EXCUSES = {route: reason for reason, routes in _EXCUSED.items() for route in routes}
 READING = [
-    it
-    for it in ROUTES
-    if it.startswith("GET ") and it not in {*EXCUSES, *URL_ROUTES, *OF_THE_WORLD}
+    route
+    for route in ROUTES
+    if route.startswith("GET ") and route not in {*EXCUSES, *URL_ROUTES, *OF_THE_WORLD}
 ]
 """These share one generator."""
 
@@ -86,13 +86,13 @@ def fields() -> set[str]:
     """Return the fields of a job, those inside them, and those of each kind of action."""
 
     def names(kind):
-        return [it.encode_name for it in msgspec.structs.fields(kind)]
+        return [field.encode_name for field in msgspec.structs.fields(kind)]
 
     found = {f"{kind.name}.{name}" for kind in KINDS for name in names(kind.record)}
-    for it in msgspec.structs.fields(JobIn):
-        parts = () if it.name in {"action", "check"} else structs_in(it.type)
+    for field in msgspec.structs.fields(JobIn):
+        parts = () if field.name in {"action", "check"} else structs_in(field.type)
         found |= {
-            it.encode_name,
-            *(f"{it.encode_name}.{name}" for part in parts for name in names(part)),
+            field.encode_name,
+            *(f"{field.encode_name}.{name}" for part in parts for name in names(part)),
         }
     return found

@@ -30,9 +30,11 @@ class Target:
     """
 
     def __init__(self, world):
-        self.world, self.is_recording = world, True
+        self.world = world
+        self.is_recording = True
         self.fates = defaultdict(list)
-        self.calls, self.messages = [], []
+        self.calls = []
+        self.messages = []
 
     def check(self, action):
         pass
@@ -55,21 +57,24 @@ class Target:
             notices += [Notice(now, address)] * int(count)
 
     async def run(self, work, cancel, sink):
-        now, action = self.world.now(), msgspec.to_builtins(work.action)
+        now = self.world.now()
+        action = msgspec.to_builtins(work.action)
         if not self.is_recording:
             return Outcome(state="cancelled")
         if isinstance(work.data, dict) and "events" in work.data:
             self._note_problems(action["url"], work.data["text"])
-            for it in work.data["events"] if action["url"] == ALERT_URL else ():
-                flags = (it.get("stalled", False), it.get("may_still_run", False))
-                self.messages.append(Message(now, it["event"], it["run"], *flags))
+            for event in work.data["events"] if action["url"] == ALERT_URL else ():
+                flags = (event.get("stalled", False), event.get("may_still_run", False))
+                self.messages.append(Message(now, event["event"], event["run"], *flags))
             return Outcome(state="succeeded")
-        run, is_check = work.run, CHECK_MARK in str(action)
+        run = work.run
+        is_check = CHECK_MARK in str(action)
         markers = frozenset(MARKER.findall(repr((action, work.data, work.parent))))
         self.calls.append(Call(now, run.id, run.attempt, action, markers, is_check, work.work_id))
-        printed = repr(([it for name, it in action.items() if name not in HIDDEN], work.data))
+        printed = repr(([value for name, value in action.items() if name not in HIDDEN], work.data))
         sink.write("out", f"ok {printed} {work.parent}\n".encode())
-        chance, fates = random.Random(f"{run.id}/{run.attempt}"), self.fates[run.key.job_id]
+        chance = random.Random(f"{run.id}/{run.attempt}")
+        fates = self.fates[run.key.job_id]
         if is_check:
             has_work = action["kind"] == "http" or chance.random() < 0.8
             return Outcome(state="succeeded" if has_work else "failed", code=int(not has_work))

@@ -26,10 +26,16 @@ class Client:
     """
 
     def __init__(self, world, name, role, project=None):
-        self.world, self.name, self.role, self.project = world, name, role, project
+        self.world = world
+        self.name = name
+        self.role = role
+        self.project = project
         self.usual_role = role
-        self.id, self.key, self.is_removed = 0, None, False
-        self.cookies, self.urls = {}, {}
+        self.id = 0
+        self.key = None
+        self.is_removed = False
+        self.cookies = {}
+        self.urls = {}
 
     @property
     def user(self):
@@ -85,7 +91,9 @@ class Client:
 
     async def send(self, method, path, body=None, **rest):
         """Send a request to a node, and record the markers in its response."""
-        world, node, jar = self.world, self.world.front(), SimpleCookie()
+        world = self.world
+        node = self.world.front()
+        jar = SimpleCookie()
 
         async def app(scope, receive, send):
             async def keep(message):
@@ -97,13 +105,15 @@ class Client:
             await node.app(scope, receive, keep)
 
         answer = await node.answer(AsgiClient(app).request(method, path, body, **rest))
-        self.cookies |= {name: it.value for name, it in jar.items()}
-        request, user, text = f"{method} {path}", self.user, answer.body.decode(errors="replace")
+        self.cookies |= {name: value.value for name, value in jar.items()}
+        request = f"{method} {path}"
+        user = self.user
+        text = answer.body.decode(errors="replace")
         if answer.status >= 500 and not path.startswith("/readyz"):
             detail = f"{request}: {text[:300]}"
             world.record.errors.append(Violation(world.now(), "server error", detail))
         markers = frozenset(MARKER.findall(text)) - set(MARKER.findall(path))
         world.record.seen.append(Seen(world.now(), user, request, markers))
         for url in _URL.findall(text):
-            self.urls[url] = max(self.urls.get(url, user), user, key=lambda it: it.level)
+            self.urls[url] = max(self.urls.get(url, user), user, key=lambda user: user.level)
         return answer

@@ -38,8 +38,10 @@ from support.life.checker.record import NEVER, Process, Violation
 from support.life.targets import Target
 from support.sim.world import Faults, FaultyStore, Shared
 
-HOST, ROLE = "server", "role=db"
-LONGEST_HOP_S, SHORTEST_HOP_S = 12 * 3600, 1.5
+HOST = "server"
+ROLE = "role=db"
+LONGEST_HOP_S = 12 * 3600
+SHORTEST_HOP_S = 1.5
 LEAD_S = 0.7
 """A hop ends this long before a stop, so that a node can claim ahead."""
 
@@ -72,7 +74,8 @@ class _Store(FaultyStore):
 
     def __init__(self, world, seed):
         super().__init__(world.shared, seed, Faults())
-        self._world, self._beat_changes = world, 0
+        self._world = world
+        self._beat_changes = 0
 
     def watch_writes(self):
         return self
@@ -117,7 +120,10 @@ class _Process:
     """``entry`` is the time in which it takes runs, as the checker knows it."""
 
     def __init__(self, world, name):
-        self.world, self.name, self.is_over, self.entry = world, name, False, None
+        self.world = world
+        self.name = name
+        self.is_over = False
+        self.entry = None
         self.seed = f"{world.seed}/{name}/{len(world.processes)}"
         self.context = contextvars.Context()
         self.context.run(OWNER.set, self)
@@ -153,7 +159,8 @@ class Node(_Process):
         super().__init__(world, name)
         node_settings = replace(world.settings.node, name=name, **node_settings)
         settings = replace(world.settings, node=node_settings)
-        store, clock = _Store(world, self.seed), _Clock(world.base_us)
+        store = _Store(world, self.seed)
+        clock = _Clock(world.base_us)
         executors = dict.fromkeys((kind.name for kind in KINDS), world.target) | {
             "external": ExternalExecutor(clock, store),
             "notify": NotifyExecutor(
@@ -166,7 +173,9 @@ class Node(_Process):
         node = assemble(
             settings, Secrets("k" * 64), (store, redis), "", None, pid=1, machine=machine
         )
-        self.engine, self.app, self.services = node.engine, create_api(node), node.services
+        self.engine = node.engine
+        self.app = create_api(node)
+        self.services = node.services
         self.watches = []
 
     async def start(self):
@@ -211,8 +220,10 @@ class Agent(_Process):
 
     def __init__(self, world, name, key):
         super().__init__(world, name)
-        self.key, self.stopping = key, asyncio.Event()
-        clock, start = SimClock(world.base_us), len(world.processes)
+        self.key = key
+        self.stopping = asyncio.Event()
+        clock = SimClock(world.base_us)
+        start = len(world.processes)
         executors = {kind.name: world.target for kind in KINDS if kind.runs_on_agents}
         own = Sync(protocol=PROTOCOL, instance="0" * 8, start=0, version="0", workers=20)
         own = replace(own, has_project_users=True, format=FORMAT)
@@ -263,8 +274,12 @@ class World:
     """``used``: the routes, fields and faults that have succeeded."""
 
     def __init__(self, seed, record, store, changes, begin, history_days):
-        self.seed, self.record, self.loop = seed, record, asyncio.get_running_loop()
-        self.base_us, self.shared, self.store = begin * US, Shared(store), store
+        self.seed = seed
+        self.record = record
+        self.loop = asyncio.get_running_loop()
+        self.base_us = begin * US
+        self.shared = Shared(store)
+        self.store = store
         self.settings = Settings(
             node=NodeSettings(host=HOST, labels=(CONTAINERS,)),
             engine=replace(Settings().engine, history_days=history_days),
@@ -272,20 +287,29 @@ class World:
             sign_in=SignIn(hours=744),
             telemetry=Telemetry(metrics=True),
         )
-        self.chance, self.target = random.Random(f"{seed}/world"), Target(self)
-        self.processes, self.agent_keys, self.used = [], {}, set()
-        self.stops, self.busy_until = [], 0
-        self.changes, self.written = changes, asyncio.Event()
+        self.chance = random.Random(f"{seed}/world")
+        self.target = Target(self)
+        self.processes = []
+        self.agent_keys = {}
+        self.used = set()
+        self.stops = []
+        self.busy_until = 0
+        self.changes = changes
+        self.written = asyncio.Event()
         self.unstarted = Node(self, "none")
 
     def now(self):
         return self.base_us / US + self.loop.time()
 
     def living(self, kind):
-        return [it for it in self.processes if isinstance(it, kind) and it.entry and not it.is_over]
+        return [
+            process
+            for process in self.processes
+            if isinstance(process, kind) and process.entry and not process.is_over
+        ]
 
     def nodes(self):
-        return [it for it in self.living(Node) if it.is_working]
+        return [node for node in self.living(Node) if node.is_working]
 
     def front(self):
         """Return the node that gets the next request."""
@@ -298,13 +322,14 @@ class World:
     async def join(self, name, page):
         """Join with the token in a response, and start the agent."""
         token = Token.parse(re.search(r"ebj_[\w-]+", page)[0])
-        key = self.agent_keys[name] = (token.key, f"{self.chance.getrandbits(256):064x}")
+        key = (token.key, f"{self.chance.getrandbits(256):064x}")
+        self.agent_keys[name] = key
         message = {"protocol": PROTOCOL, "token_secret": token.secret}
         await self.as_agent(self.front(), "POST /agent/join", key, message)
         self.start_agent(name)
 
     def start_agent(self, name):
-        if name in self.agent_keys and all(it.name != name for it in self.living(Agent)):
+        if name in self.agent_keys and all(agent.name != name for agent in self.living(Agent)):
             Agent(self, name, self.agent_keys[name])
 
     async def as_agent(self, node, route, key, message):
@@ -340,15 +365,16 @@ class World:
 
     async def _hop(self, seconds):
         """Move the time, and renew all leases before anything else runs."""
-        agents = {it.name for it in self.living(Agent) if it.is_working and self.nodes()}
+        agents = {agent.name for agent in self.living(Agent) if agent.is_working and self.nodes()}
         sessions = await self.store.list_nodes() if agents else []
-        steps, shift = self.loop.steps, round(seconds * US)
+        steps = self.loop.steps
+        shift = round(seconds * US)
         self.loop.hop(seconds)
-        for it in sessions:
-            if it.name in agents and it.state == "up":
-                times = (it.heartbeat_us + shift, it.lease_until_us + shift)
+        for session in sessions:
+            if session.name in agents and session.state == "up":
+                times = (session.heartbeat_us + shift, session.lease_until_us + shift)
                 await self.store.heartbeat(
-                    replace(it, heartbeat_us=times[0], lease_until_us=times[1])
+                    replace(session, heartbeat_us=times[0], lease_until_us=times[1])
                 )
         for node in self.living(Node):
             await node.beat_after(seconds)
@@ -356,16 +382,22 @@ class World:
 
     async def close(self):
         """Record the parts that have crashed, and end all tasks."""
-        for node in (it for it in self.processes if isinstance(it, Node)):
-            crashes = [it.exception() for it in node.watches if it.done() and not it.cancelled()]
+        for node in (process for process in self.processes if isinstance(process, Node)):
+            crashes = [
+                watch.exception()
+                for watch in node.watches
+                if watch.done() and not watch.cancelled()
+            ]
             for error in filter(None, (node.engine.failure, *crashes)):
                 self.record.errors.append(Violation(self.now(), "node crashed", repr(error)))
         self.loop.gate = lambda _: "run"
         self.target.is_recording = False
-        for it in self.processes:
-            self.loop.resume(it)
+        for process in self.processes:
+            self.loop.resume(process)
         me = asyncio.current_task()
-        while tasks := [it for kept in self.loop.owned.values() for it in kept if it is not me]:
+        while tasks := [
+            task for kept in self.loop.owned.values() for task in kept if task is not me
+        ]:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks, timeout=1)

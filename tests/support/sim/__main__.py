@@ -16,7 +16,7 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the seeds; return 1 if any promise was broken."""
     arguments = sys.argv[1:] if arguments is None else arguments
     if "--life" in arguments:
-        return life.main([it for it in arguments if it != "--life"])
+        return life.main([argument for argument in arguments if argument != "--life"])
     parser = argparse.ArgumentParser(prog="python -m support.sim")
     parser.add_argument("--seed", type=int, default=1, help="one seed")
     parser.add_argument("--seeds", default="", help="a range of seeds, such as 1-200")
@@ -49,7 +49,8 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _show(result: Result, *, brief: bool) -> None:
-    options, history = result.options, result.history
+    options = result.options
+    history = result.history
     if brief and not result.violations:
         return
     print(f"seed {options.seed}: {options}")

@@ -29,9 +29,12 @@ class AgentSite:
         self.store = MemoryStore()
         self.cluster = Cluster(1, loop, self.store, settings=Settings(), base_us=NOW)
         self.fleet = Fleet(self.cluster, 2, 4, set())
-        self.starts, self.kills, self.duration_s = [], [], 500
+        self.starts = []
+        self.kills = []
+        self.duration_s = 500
         self.outcome = Outcome(state="succeeded", code=0)
-        self.line, self.watch = b"x", None
+        self.line = b"x"
+        self.watch = None
         self.services = Services(self.store, SimClock(NOW), SimEntropy(""), Settings(), SECRET)
 
     async def begin(self):
@@ -56,7 +59,8 @@ class AgentSite:
     def start_other(self, number=1, **fields):
         """Start a process of an agent, and return it."""
         agent = self.fleet.agents[number]
-        life = self.fleet.lives[agent] = AgentLife(self.fleet, agent, **fields)
+        life = AgentLife(self.fleet, agent, **fields)
+        self.fleet.lives[agent] = life
         life.executor.run = self._command
         return life
 

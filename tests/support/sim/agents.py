@@ -45,7 +45,7 @@ class SimLink:
 
     async def sync(self, message: Sync) -> Orders:
         """See ServerLink."""
-        if self.refuses(b"".join(it.data for run in message.runs for it in run.output)):
+        if self.refuses(b"".join(chunk.data for run in message.runs for chunk in run.output)):
             raise Refused("simulated: 413")
         call = lambda node: node.sync(self._agent, _sent(message))
         if self._happens("repeated"):
@@ -82,7 +82,7 @@ class SimLink:
     async def _deliver(self, call: Callable[[Dispatcher], Any], delay_s: float) -> Any:
         await asyncio.sleep(delay_s)
         cluster = self._fleet.cluster
-        lives = [it for _, it in sorted(cluster.lives.items()) if it.engine._is_running]
+        lives = [life for _, life in sorted(cluster.lives.items()) if life.engine._is_running]
         if self._has_no_way() or not lives:
             return None
         life = self._chance.choice(lives)
@@ -112,11 +112,13 @@ class AgentLife:
     ) -> None:
         cluster = fleet.cluster
         self.name = f"{agent.name}.{fleet.next_start()}"
-        self.crashed = self.paused = False
+        self.crashed = False
+        self.paused = False
         self.stop = asyncio.Event()
         self.link = SimLink(fleet, agent, f"{cluster.seed}/{self.name}/link")
         clock = SimClock(cluster.base_us)
-        clock.jump, clock.peak = cluster.jump, cluster.peak
+        clock.jump = cluster.jump
+        clock.peak = cluster.peak
         self.executor = SimExecutor(self.name, clock, cluster.history, cluster.seed)
         workplace = Workplace(
             clock,
@@ -149,7 +151,8 @@ class Fleet:
         self.faults = faults & set(FAULTS)
         self.chance = random.Random(f"{cluster.seed}/agents")
         self.agents = [
-            Agent(id=it + 1, name=f"a{it}", given_labels=(SHARED_LABEL,)) for it in range(count)
+            Agent(id=number + 1, name=f"a{number}", given_labels=(SHARED_LABEL,))
+            for number in range(count)
         ]
         self.lives: dict[Agent, AgentLife] = {}
         self._busy: set[Agent] = set()
@@ -181,24 +184,27 @@ class Fleet:
 
     async def disturb(self) -> None:
         """Give one agent, or the proxy, a fault for a while, shorter or longer than its lease."""
-        kinds = sorted(it for it in self.faults if it.startswith("agent "))
+        kinds = sorted(fault for fault in self.faults if fault.startswith("agent "))
         agent = self.chance.choice(self.agents)
         if not kinds or agent in self._busy:
             return
         self._busy.add(agent)
-        life, kind = self.lives[agent], self.chance.choice(kinds)
-        for it in self.lives.values() if kind == "agent proxy" else [life]:
-            self._log(it, kind)
+        life = self.lives[agent]
+        kind = self.chance.choice(kinds)
+        for affected in self.lives.values() if kind == "agent proxy" else [life]:
+            self._log(affected, kind)
         self.proxy_outages += kind == "agent proxy"
         if kind == "agent stop":
             self.cluster.loop.call_soon(life.stop.set, context=life.context)
             if not (await asyncio.wait([life.task], timeout=120))[0]:
                 self.cluster.history.stuck.append(f"{life.name} did not stop")
-        life.paused, life.link.is_cut = kind == "agent pause", kind == "agent cut"
+        life.paused = kind == "agent pause"
+        life.link.is_cut = kind == "agent cut"
         if kind in {"agent stop", "agent crash"}:
             self._end(life)
         await asyncio.sleep(self.chance.choice([0.1, 3, 12, 40, 90]))
-        life.paused = life.link.is_cut = False
+        life.paused = False
+        life.link.is_cut = False
         self.proxy_outages -= kind == "agent proxy"
         self.cluster.loop.resume(life)
         if life.crashed:
@@ -206,7 +212,8 @@ class Fleet:
         self._busy.discard(agent)
 
     def _end(self, life: AgentLife) -> None:
-        life.crashed = life.executor.silent = True
+        life.crashed = True
+        life.executor.silent = True
 
     def end_all(self) -> None:
         """Kill all agents."""
@@ -224,6 +231,6 @@ async def incomplete_output(store: Any, runs: list[Run]) -> list[str]:
     for run in runs:
         if run.node.startswith("a") and run.state in {"succeeded", "failed"}:
             chunks = await store.read_output(run.key, run.attempt, 0, 1 << 20)
-            if (size := sum(len(it.data) for it in chunks)) != run.output_bytes:
+            if (size := sum(len(chunk.data) for chunk in chunks)) != run.output_bytes:
                 found.append(f"{run.id} has {size} of {run.output_bytes} bytes of output")
     return found

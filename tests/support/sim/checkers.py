@@ -88,30 +88,30 @@ _KINDS = {
 def _account(job: Job, history: History, rows: list[Run]) -> Iterator[Violation]:
     """Check with the same code as ``everbell verify``, which here also knows the clocks."""
     versions = history.versions[job.id]
-    changes = [one for one in history.changes if one.job_id == job.id]
+    changes = [change for change in history.changes if change.job_id == job.id]
     highest = {versions[-1].version: history.highest_us} if versions else {}
-    for one in changes:
-        highest[one.version] = max(one.highest_us, highest.get(one.version, 0))
+    for change in changes:
+        highest[change.version] = max(change.highest_us, highest.get(change.version, 0))
     periods = periods_of(versions, history.end_wall_us, history.look_ahead_us, highest)
     # Times that a clock passed before it was set back aren't checked.
-    twice = [(one.now_us, one.highest_us) for one in changes]
+    twice = [(change.now_us, change.highest_us) for change in changes]
     account = Account(job, versions, periods, twice=twice)
     ordered = sorted(rows, key=lambda row: row.key)
     found = [*account.page(account.slots(-ALL, ALL, ALL), ordered), *account.end()]
     assert not account.in_range
     assert not account.unreadable
-    moved = [one for one in history.moves if one.job_id == job.id]
-    moves = [(one.since_us, one.was_us) for one in moved]
-    for it in found:
+    moved = [move for move in history.moves if move.job_id == job.id]
+    moves = [(move.since_us, move.was_us) for move in moved]
+    for entry in found:
         # A slot that ran before its clock was set back, with a version that now seems to have
         # ended.
-        before = any(low < it.first_us <= high for low, high in (*moves, *twice))
-        created = {job.created_us, *(one.created_us for one in moved)}
-        if it.kind == "no_slot" and before and _had_slot(job, versions, created, it.first_us):
+        before = any(low < entry.first_us <= high for low, high in (*moves, *twice))
+        created = {job.created_us, *(move.created_us for move in moved)}
+        if entry.kind == "no_slot" and before and _had_slot(job, versions, created, entry.first_us):
             continue
-        what = it.run or f"job {job.id}"
-        detail = f"{what} {it.first_us}..{it.last_us} ({it.count}): {it.detail}"
-        yield Violation(promise="2", kind=_KINDS[it.kind], detail=detail)
+        what = entry.run or f"job {job.id}"
+        detail = f"{what} {entry.first_us}..{entry.last_us} ({entry.count}): {entry.detail}"
+        yield Violation(promise="2", kind=_KINDS[entry.kind], detail=detail)
 
 
 def _had_slot(job: Job, versions: list[JobVersion], created: set[int], slot_us: int) -> bool:
@@ -121,7 +121,9 @@ def _had_slot(job: Job, versions: list[JobVersion], created: set[int], slot_us: 
         for version in versions
         for created_us in created
     )
-    return any(one is not None and one.next_us(slot_us - 1) == slot_us for one in schedules)
+    return any(
+        schedule is not None and schedule.next_us(slot_us - 1) == slot_us for schedule in schedules
+    )
 
 
 def fenced(history: History) -> Iterator[Violation]:
@@ -135,12 +137,16 @@ def fenced(history: History) -> Iterator[Violation]:
             ends[event.key, event.attempt, event.token] = event.outcome
     for key, found in starts.items():
         found.sort(key=lambda start: start.attempt)
-        for one, two in pairwise(found):
-            if two.token <= one.token and two.attempt > one.attempt:
-                detail = f"{key.id}: attempt {two.attempt} has token {two.token} <= {one.token}"
+        for earlier, later in pairwise(found):
+            if later.token <= earlier.token and later.attempt > earlier.attempt:
+                detail = (
+                    f"{key.id}: attempt {later.attempt} has token {later.token} <= {earlier.token}"
+                )
                 yield Violation(promise="3", kind="token order", detail=detail)
-            if two.at_us < one.at_us:
-                detail = f"{key.id}: attempt {one.attempt} started after attempt {two.attempt}"
+            if later.at_us < earlier.at_us:
+                detail = (
+                    f"{key.id}: attempt {earlier.attempt} started after attempt {later.attempt}"
+                )
                 yield Violation(promise="3", kind="fence", detail=detail)
     yield from _unfounded(history, ends)
 
@@ -170,7 +176,7 @@ def at_most_once(history: History) -> Iterator[Violation]:
     strict = {
         job_id
         for job_id, versions in history.versions.items()
-        if all(one.definition.delivery == "at_most_once" for one in versions)
+        if all(version.definition.delivery == "at_most_once" for version in versions)
     }
     seen: set[RunKey] = set()
     for event in history.events:
@@ -212,7 +218,8 @@ def stopped_means_stopped(history: History) -> Iterator[Violation]:
             continue
         if isinstance(event, Start) and event.key in checked:
             continue
-        job_id, begun_us = event.key.job_id, event.at_us
+        job_id = event.key.job_id
+        begun_us = event.at_us
         if isinstance(event, Start) and event.begun_us is not None:
             begun_us = event.begun_us
         notice_us = int(FRESH_S * US) if event.node.startswith("a") else history.notice_us
@@ -255,8 +262,8 @@ def releases_obeyed(history: History) -> Iterator[Violation]:
     Not checked if the clock was set, or a node's clock differed by more than a second: it is
     unknown then which slots were held.
     """
-    offsets = {it.wall_us - it.acked_us for it in history.events if isinstance(it, Op)}
-    of_nodes = {it.wall_us - it.at_us for it in history.events if isinstance(it, Start)}
+    offsets = {event.wall_us - event.acked_us for event in history.events if isinstance(event, Op)}
+    of_nodes = {event.wall_us - event.at_us for event in history.events if isinstance(event, Start)}
     if len(offsets) > 1 or any(abs(a - b) > US for a in offsets for b in of_nodes):
         return
     ran: set[tuple[int, int]] = set()
@@ -281,11 +288,18 @@ def _last_release(history: History, row: Run) -> Released | None:
 
     Slots that are due right after a hold begins may have started before.
     """
-    at_us, last = row.key.slot_us - US, None
+    at_us = row.key.slot_us - US
+    last = None
     scopes = {("all", 0), ("project", row.project_id), ("job", row.key.job_id)}
-    holds = [it for it in history.releases if (it.hold.scope, it.hold.target_id) in scopes]
-    while over := [it for it in holds if it.hold.created_us < at_us < it.until_us]:
-        last = max(over, key=lambda it: it.until_us)
+    holds = [
+        release
+        for release in history.releases
+        if (release.hold.scope, release.hold.target_id) in scopes
+    ]
+    while over := [
+        release for release in holds if release.hold.created_us < at_us < release.until_us
+    ]:
+        last = max(over, key=lambda release: release.until_us)
         at_us = last.until_us
     return last if last is not None and row.key.slot_us < last.until_us else None
 
@@ -296,8 +310,8 @@ def overlap_respected(history: History) -> Iterator[Violation]:
         job_id
         for job_id, versions in history.versions.items()
         if all(
-            one.definition.overlap != "allow" and one.definition.max_running == 1
-            for one in versions
+            version.definition.overlap != "allow" and version.definition.max_running == 1
+            for version in versions
         )
     }
     troubled = history.troubled()

@@ -57,7 +57,8 @@ class Life:
         seed = f"{cluster.seed}/{self.name}"
         self.faults = cluster.faults
         self.clock = SimClock(cluster.base_us, cluster.skews[slot])
-        self.clock.jump, self.clock.peak = cluster.jump, cluster.peak
+        self.clock.jump = cluster.jump
+        self.clock.peak = cluster.peak
         self.armed: tuple[str, int] | None = None
         self.crashed = False
         self.paused = False
@@ -157,7 +158,8 @@ class Cluster:
         """Return the connections of a node to others; without roles, there are none."""
         if not self._roles:
             return Transports()
-        broker, wakeups = self.broker, MemoryWakeUps(self.broker)
+        broker = self.broker
+        wakeups = MemoryWakeUps(self.broker)
         return Transports(MemoryReadyQueue(broker), (wakeups,), MemoryRegistry(broker))
 
     def boot(self, slot: int) -> Life:

@@ -141,7 +141,11 @@ class History(msgspec.Struct, kw_only=True):
     def troubled(self) -> set[str]:
         """Return the processes that had a fault before the end of the simulation."""
         calm = {"boot", "crash end"}
-        return {it.node for it in self.events if isinstance(it, Fault) and it.kind not in calm}
+        return {
+            event.node
+            for event in self.events
+            if isinstance(event, Fault) and event.kind not in calm
+        }
 
     def digest(self) -> str:
         """Return a hash of everything that happened: equal for equal seeds."""

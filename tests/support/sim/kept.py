@@ -12,9 +12,13 @@ def agents_keep_their_work(history: History) -> Iterator[Violation]:
 
     Otherwise its command isn't killed, and its result is stored, unless the run was cancelled.
     """
-    faults = (it for it in history.events if isinstance(it, Fault))
-    ended = {it.node for it in faults if it.kind in {"agent crash", "agent stop"}}
-    outcomes = {(it.key, it.token): it.outcome for it in history.events if isinstance(it, End)}
+    faults = (event for event in history.events if isinstance(event, Fault))
+    ended = {fault.node for fault in faults if fault.kind in {"agent crash", "agent stop"}}
+    outcomes = {
+        (event.key, event.token): event.outcome
+        for event in history.events
+        if isinstance(event, End)
+    }
     rows = {row.key: row for row in history.rows}
     for start in history.events:
         if not isinstance(start, Start) or not start.node.startswith("a") or start.node in ended:
@@ -22,13 +26,13 @@ def agents_keep_their_work(history: History) -> Iterator[Violation]:
         row = rows.get(start.key)
         if row is None or row.cancel_requested:
             continue
-        versions = [it.definition for it in history.versions[start.key.job_id]]
+        versions = [version.definition for version in history.versions[start.key.job_id]]
         own = f"host={start.node.partition('.')[0]}"
-        may_move = any(it.run_on != own for it in versions) and any(
-            it.delivery == "at_least_once" for it in versions
+        may_move = any(version.run_on != own for version in versions) and any(
+            version.delivery == "at_least_once" for version in versions
         )
         attempts = (*history.attempts.get(row.key, ()), row)
-        stored = next(it for it in attempts if it.attempt == start.attempt)
+        stored = next(attempt for attempt in attempts if attempt.attempt == start.attempt)
         if may_move and (stored.state, stored.error) == ("lost", "no_contact"):
             continue
         outcome = outcomes.get((start.key, start.token))

@@ -58,12 +58,13 @@ def needs_come_first(history: History) -> Iterator[Violation]:
                 succeeded.add(replaced[slot])
         if not isinstance(event, Start | Checked):
             continue
-        job_id, slot_us = event.key.job_id, event.key.slot_us
+        job_id = event.key.job_id
+        slot_us = event.key.slot_us
         if event.key.trigger_id.startswith("i"):
             slot_us = int(event.key.trigger_id[1:])
         elif not is_for_a_slot(event.key):
             continue
-        for name in (it for it in needs.get(job_id, ()) if it in ids):
+        for name in (needed_id for needed_id in needs.get(job_id, ()) if needed_id in ids):
             rows = planned[ids[name]]
             count = bisect_right(rows, slot_us, key=lambda row: row.key.slot_us)
             latest = rows[count - 1] if count else None
@@ -76,6 +77,6 @@ def needs_come_first(history: History) -> Iterator[Violation]:
                 if latest.key.slot_us < slot_us and slot_us > history.end_wall_us:
                     # The clock was ahead, and its correction has deleted the missed slots.
                     slots += [row.key.slot_us for row in rows[count:]]
-            if not any((ids[name], it) in succeeded for it in slots):
+            if not any((ids[name], slot) in succeeded for slot in slots):
                 detail = f"{event.key.id} on {event.node}: slot {needed_us} of {name}"
                 yield Violation(promise="1", kind="start before its needs", detail=detail)

@@ -177,7 +177,8 @@ class Operator:
 
     def _in_graph(self, definition: Definition) -> Definition:
         """Let most jobs need some that were created before, often with the same schedule."""
-        chance, earlier = self._chance, list(self._schedules)
+        chance = self._chance
+        earlier = list(self._schedules)
         times = {name: getattr(definition, name) for name in ("schedule", "timezone", "jitter_s")}
         # Most jobs must run often, have time to wait, and succeed, or few graphs get to their end.
         if chance.random() < 0.9:
@@ -197,7 +198,8 @@ class Operator:
 
     def _then(self) -> tuple[Then, ...]:
         """Choose followers among the jobs created before, so that there are no cycles."""
-        chance, before = self._chance, self._made - 1
+        chance = self._chance
+        before = self._made - 1
         drawn = [
             Then(
                 job=f"job-{chance.randrange(before) + 1}",
@@ -206,7 +208,7 @@ class Operator:
             )
             for _ in range(chance.choice([0, 0, 0, 1, 2]) if before > 0 else 0)
         ]
-        return tuple({(one.job, one.on): one for one in drawn}.values())
+        return tuple({(link.job, link.on): link for link in drawn}.values())
 
     def _draft(self, job: Job, **changes: Any) -> Draft:
         return Draft(
@@ -246,12 +248,14 @@ class Operator:
         )
 
     async def _edit(self) -> None:
-        job, fresh = await self._pick(), self._definition("x")
+        job = await self._pick()
+        fresh = self._definition("x")
         changes = {"overlap": fresh.overlap, "misfire": fresh.misfire, "retry": fresh.retry}
         await jobs.change(self._services, LOCAL, job.id, lambda old: self._draft(old, **changes))
 
     async def _edit_schedule(self) -> None:
-        job, fresh = await self._pick(), self._definition("x")
+        job = await self._pick()
+        fresh = self._definition("x")
         changes = {"schedule": fresh.schedule, "timezone": fresh.timezone}
         await jobs.change(self._services, LOCAL, job.id, lambda old: self._draft(old, **changes))
 
@@ -315,7 +319,8 @@ class Operator:
         await jobs.resolve(self._services, LOCAL, (await self._pick()).id)
 
     async def _limit(self) -> None:
-        name, most = self._chance.choice("ab"), self._chance.choice([1, 2, 3])
+        name = self._chance.choice("ab")
+        most = self._chance.choice([1, 2, 3])
         event = LimitSet(at_us=self._now(), name=name, most=most)
         self._cluster.history.events.append(event)
         await limits.put(self._services, LOCAL, name, most)

@@ -178,7 +178,8 @@ class _Simulation:
             self.cluster.split(LAYOUTS[options.layout])
         self.loop = loop
         self.clock = SimClock(base_us)
-        self.clock.jump, self.clock.peak = self.cluster.jump, self.cluster.peak
+        self.clock.jump = self.cluster.jump
+        self.clock.peak = self.cluster.peak
         self.cluster.shared.highest_us = self.clock.highest_us
         # The operator's connection to the store is slow, but never fails.
         calm = Faults(latency_s=0.02)
@@ -236,7 +237,8 @@ class _Simulation:
     def _misset(self, slot: int) -> None:
         """Give a node a wrong clock until all faults end; the store's clock is correct."""
         right = SimClock(self.clock.base_us)
-        right.jump, right.peak = self.cluster.jump, self.cluster.peak
+        right.jump = self.cluster.jump
+        right.peak = self.cluster.peak
         self.cluster.shared.clock_us = right.now_us
         off_s = self.chance.choice([-3600.0, -30.0, -1.0, 1.0, 30.0, 3600.0])
         self.cluster.skews[slot] = round(off_s * US)
@@ -347,8 +349,8 @@ class _Simulation:
             await self.operator.undrain(name)
 
     def _names(self) -> list[str]:
-        return [f"n{it}" for it in range(self.options.nodes)] + [
-            it.name for it in self.fleet.agents
+        return [f"n{slot}" for slot in range(self.options.nodes)] + [
+            agent.name for agent in self.fleet.agents
         ]
 
     def _any(self) -> Any:
@@ -358,9 +360,14 @@ class _Simulation:
     async def _heal(self) -> None:
         """End all faults, release and resolve everything, then wait until all runs have ended."""
         faults = self.cluster.faults
-        faults.latency_s, faults.unavailable, faults.unknown, faults.outage = 0.01, 0.0, 0.0, False
+        faults.latency_s = 0.01
+        faults.unavailable = 0.0
+        faults.unknown = 0.0
+        faults.outage = False
         self.cluster.broker.lost = False
-        self.cluster.skews = [0 if abs(it) > MOST_SKEW_US else it for it in self.cluster.skews]
+        self.cluster.skews = [
+            0 if abs(skew) > MOST_SKEW_US else skew for skew in self.cluster.skews
+        ]
         for life in list(self.cluster.lives.values()):
             life.armed = None
             life.clock.skew_us = self.cluster.skews[life.slot]
@@ -378,7 +385,7 @@ class _Simulation:
             # A node that trusted its clock only follows a clock that was set after ten minutes.
             await asyncio.sleep(CONFIRM_S)
         ahead = await self.store.ahead_jobs(self.clock.now_us(), 10)
-        self.cluster.history.stuck += [f"job {it.job_id} is decided ahead" for it in ahead]
+        self.cluster.history.stuck += [f"job {entry.job_id} is decided ahead" for entry in ahead]
         await self.operator.resolve_all()
         await asyncio.sleep(15)
         await self.operator.unschedule_all()
@@ -403,7 +410,8 @@ class _Simulation:
         return runs
 
     async def _collect(self) -> None:
-        history, store = self.cluster.history, self.store
+        history = self.cluster.history
+        store = self.store
         after = None
         while True:
             page = await store.list_runs(RunFilter(), 1000, after)
@@ -418,9 +426,11 @@ class _Simulation:
         for run in history.rows:
             if run.attempt > 1:
                 history.attempts[run.key] = await store.attempts(run.key)
-        history.changes, history.moves = self.cluster.shared.changes, self.cluster.shared.moves
+        history.changes = self.cluster.shared.changes
+        history.moves = self.cluster.shared.moves
         history.releases = self.cluster.shared.releases
-        history.end_wall_us, history.highest_us = self.clock.now_us(), self.clock.highest_us()
+        history.end_wall_us = self.clock.now_us()
+        history.highest_us = self.clock.highest_us()
 
 
 async def _store(kind: str) -> Any:

@@ -78,7 +78,8 @@ class SimSink:
 
     def drain(self) -> list[tuple[str, bytes]]:
         """Return new output."""
-        pieces, self._pieces = self._pieces, []
+        pieces = self._pieces
+        self._pieces = []
         return pieces
 
     def finish(self) -> list[tuple[str, bytes]]:
@@ -127,7 +128,7 @@ class Shared:
         self, rewinds: Sequence[Rewind], now_us: int, silent: Sequence[int] = ()
     ) -> int:
         """Move jobs back, and record which of their versions begin earlier now."""
-        jobs = [it.job_id for it in rewinds]
+        jobs = [rewind.job_id for rewind in rewinds]
         before = {job_id: await self.store.job_versions(job_id) for job_id in jobs}
         created = {job.id: job.created_us for job in await self.store.get_jobs(jobs)}
         count: int = await self.store.rewind(rewinds, now_us, silent)
@@ -368,7 +369,8 @@ class SimExecutor:
         target = Target(f"{self._seed}/{run.key.job_id}")
         duration, outcome, output = target.draw(run.attempt, run.key.id)
         if self.brisk:
-            duration, outcome = 0.01, Outcome(state="succeeded")
+            duration = 0.01
+            outcome = Outcome(state="succeeded")
         begun_us = round(self._clock.monotonic() * US)
         if not await self._reached(work, cancel):
             return Outcome(state="cancelled")

@@ -51,14 +51,18 @@ def calendar_of(body: Body) -> Calendar | None:
     if not text or is_each(body):
         return None
     if found := _INTERVAL.fullmatch(text):
-        days, times = ("interval", int(found[1] or 1) * (1 if found[2] else 60)), []
+        days = ("interval", int(found[1] or 1) * (1 if found[2] else 60))
+        times = []
     elif found := _RANK.fullmatch(text):
-        days, times = ("rank", -1 if found[1] == "last" else int(found[1])), [found.groups()[1:]]
+        days = ("rank", -1 if found[1] == "last" else int(found[1]))
+        times = [found.groups()[1:]]
     elif found := _WORKING_DAYS.fullmatch(text):
-        days, times = ("working days",), [found.groups()]
+        days = ("working days",)
+        times = [found.groups()]
     else:
         minute, hours, *rest = text.split()
-        days, times = ("cron", *rest), [(hour, minute) for hour in hours.split(",")]
+        days = ("cron", *rest)
+        times = [(hour, minute) for hour in hours.split(",")]
     return Calendar(
         days,
         tuple(time(int(hour), int(minute)) for hour, minute in times),
@@ -70,39 +74,42 @@ def calendar_of(body: Body) -> Calendar | None:
     )
 
 
-def occurrences(it: Calendar, begin: float, end: float) -> dict[Any, float]:
+def occurrences(calendar: Calendar, begin: float, end: float) -> dict[Any, float]:
     """Return the time of each occurrence by its name: those from begin to end, and maybe more."""
-    if it.days[0] == "interval":
-        step, zone = it.days[1], ZoneInfo(it.zone)
+    if calendar.days[0] == "interval":
+        step = calendar.days[1]
+        zone = ZoneInfo(calendar.zone)
         slots = range(int(begin // step * step), int(end) + step, step)
         found = {
-            at: at for at in slots if datetime.fromtimestamp(at, zone).date() not in it.excluded
+            at: at
+            for at in slots
+            if datetime.fromtimestamp(at, zone).date() not in calendar.excluded
         }
     else:
         first, last = (datetime.fromtimestamp(at, UTC) for at in (begin - 9 * DAY, end + 9 * DAY))
         months = range(first.year * 12 + first.month - 1, last.year * 12 + last.month)
-        found = {name: at for month in months for name, at in _of_month(it, month)}
-    return {name: at for name, at in found.items() if it.start <= at <= it.end}
+        found = {name: at for month in months for name, at in _of_month(calendar, month)}
+    return {name: at for name, at in found.items() if calendar.start <= at <= calendar.end}
 
 
 @lru_cache(maxsize=4096)
-def _of_month(it: Calendar, month: int) -> list[tuple[Any, float]]:
+def _of_month(calendar: Calendar, month: int) -> list[tuple[Any, float]]:
     first = datetime(month // 12, month % 12 + 1, 1)
-    rule = _cron(*it.days[1:]) if it.days[0] == "cron" else {}
+    rule = _cron(*calendar.days[1:]) if calendar.days[0] == "cron" else {}
     dates = rrule.rrule(rrule.DAILY, first, until=first + timedelta(30), **rule)
     days = [day.date() for day in dates if day.month == first.month]
-    if it.days[0] == "cron":
-        named = {day: _moved(it, day) for day in days}
+    if calendar.days[0] == "cron":
+        named = {day: _moved(calendar, day) for day in days}
     else:
-        named = {day: day for day in days if it.is_working_day(day)}
-    if it.days[0] == "rank":
-        rank = it.days[1]
+        named = {day: day for day in days if calendar.is_working_day(day)}
+    if calendar.days[0] == "rank":
+        rank = calendar.days[1]
         named = dict.fromkeys([month], list(named)[rank - (rank > 0)])
     return [
-        ((name, number), datetime.combine(day, at, ZoneInfo(it.zone)).timestamp())
+        ((name, number), datetime.combine(day, at, ZoneInfo(calendar.zone)).timestamp())
         for name, day in named.items()
-        for number, at in enumerate(it.times)
-        if day not in it.excluded
+        for number, at in enumerate(calendar.times)
+        if day not in calendar.excluded
     ]
 
 
@@ -118,7 +125,7 @@ def _cron(days: str, months: str, weekdays: str) -> dict[str, list[int] | None]:
     }
 
 
-def _moved(it: Calendar, day: date) -> date:
-    while it.on_day_off and not it.is_working_day(day):
-        day += timedelta(1 if it.on_day_off == "next" else -1)
+def _moved(calendar: Calendar, day: date) -> date:
+    while calendar.on_day_off and not calendar.is_working_day(day):
+        day += timedelta(1 if calendar.on_day_off == "next" else -1)
     return day

@@ -31,7 +31,10 @@ from support.life.checker.record import (
     without,
 )
 
-OVERDUE, REPORTED, RECOVERED, LATE = 600, 720, 120, 300
+OVERDUE = 600
+REPORTED = 720
+RECOVERED = 120
+LATE = 300
 SLACK = 10
 """A message follows its event within this time."""
 BAD = {"missed": 1, "failure": 2, "parked": 3}
@@ -52,30 +55,33 @@ class Cause(NamedTuple):
 
 class Health:
     def __init__(self, record: Record, job: Job, due: Spans) -> None:
-        self.record, self.job, self.due = record, job, due
+        self.record = record
+        self.job = job
+        self.due = due
         self.rows = list(job.rows.values())
-        self.successes = [it for it in self.rows if it.last.state == "succeeded"]
-        self.failures = [it for it in self.rows if it.last.state in FAILED]
-        self.dropped = [it for it in self.rows if _is_dropped(it)]
+        self.successes = [run for run in self.rows if run.last.state == "succeeded"]
+        self.failures = [run for run in self.rows if run.last.state in FAILED]
+        self.dropped = [run for run in self.rows if _is_dropped(run)]
         self.each = job.when(is_each)
-        self.held, self.served = record.held(job), record.served(job)
+        self.held = record.held(job)
+        self.served = record.served(job)
         self.paused = self.held + without(record.served(job, drained=True), record.machines(job))
-        self.sending = record.working(lambda it: not it.is_agent)
+        self.sending = record.working(lambda process: not process.is_agent)
         # The manual promises no stall in these times.
         self.excused = joined(
             [
-                *((it.begin, it.removed) for it in record.holds_of(job)),
+                *((hold.begin, hold.removed) for hold in record.holds_of(job)),
                 *self.each,
                 *job.parked,
-                *job.when(lambda it: not it["enabled"] or it["action"]["kind"] == "external"),
-                *((a, b + RECOVERED) for it in record.processes for a, b in it.drained),
+                *job.when(lambda body: not body["enabled"] or body["action"]["kind"] == "external"),
+                *((a, b + RECOVERED) for process in record.processes for a, b in process.drained),
             ]
         )
-        self.causes = [(it, self._cleared(it)) for it in self._causes()]
+        self.causes = [(cause, self._cleared(cause)) for cause in self._causes()]
 
     def check(self) -> Iterator[Violation]:
         job = self.job
-        if any(it.body["action"]["kind"] == "notify" for it in job.versions):
+        if any(version.body["action"]["kind"] == "notify" for version in job.versions):
             return
         for look in self.record.looks:
             if job.versions[0].at <= look.at < job.deleted and job.at(look.at)["enabled"]:
@@ -83,7 +89,9 @@ class Health:
                 yield from self._check_alert(look.at)
         for number, message in enumerate(job.messages):
             if problem := self._problem(message, job.messages[:number]):
-                told = [f"{shown(it.at)} {it.event}" for it in job.messages[: number + 1][-4:]]
+                told = [
+                    f"{shown(sent.at)} {sent.event}" for sent in job.messages[: number + 1][-4:]
+                ]
                 yield job.broken(message.at, problem, f"{message.run}: {told}")
         for row in self.dropped:
             if row.last.state == "cancelled" and not self._is_accounted_for(row):
@@ -93,18 +101,20 @@ class Health:
 
     def _failed(self, now: float) -> list[Row]:
         """Return the failures that neither a success nor a user has ended, the first one first."""
-        successes = [it for it in self.successes if it.closed <= now + 1]
+        successes = [success for success in self.successes if success.closed <= now + 1]
         ends = [at for at in (*self.job.resolves, *(a for a, _ in self.each)) if at <= now]
-        after = max([0, *ends, *(it.closed for it in successes)])
+        after = max([0, *ends, *(success.closed for success in successes)])
         if touches(self.each, now, now):
             return []
-        found = (it for it in self.failures if after < it.ended and it.closed <= now)
-        return sorted(found, key=lambda it: it.ended)
+        found = (
+            failure for failure in self.failures if after < failure.ended and failure.closed <= now
+        )
+        return sorted(found, key=lambda failure: failure.ended)
 
     def _lasting(self, begin: float, end: float) -> list[Row]:
         """Return the failures that last for a whole time."""
-        still = {it.id for it in self._failed(end)}
-        return [it for it in self._failed(begin) if it.id in still]
+        still = {failure.id for failure in self._failed(end)}
+        return [failure for failure in self._failed(begin) if failure.id in still]
 
     def _stalls(self, now: float) -> list[tuple[float, str]]:
         """Return the work that has been overdue long enough, each with its latest beginning."""
@@ -118,28 +128,36 @@ class Health:
     def _overdue(self, now: float, before: float) -> Iterator[tuple[float, str]]:
         yield from ((slot, "a slot is undecided") for slot, end in self.due if slot < now < end)
         phases = [
-            (row, it) for row in self.rows if row.seen <= now < row.closed and (it := row.at(now))
+            (row, phase)
+            for row in self.rows
+            if row.seen <= now < row.closed and (phase := row.at(now))
         ]
-        starts = sorted(it.started or it.at for _, it in phases if it.state == "running")
-        took = [it.ended - (it.started or it.ended) for it in self.successes if it.closed <= now]
+        starts = sorted(
+            phase.started or phase.at for _, phase in phases if phase.state == "running"
+        )
+        took = [
+            success.ended - (success.started or success.ended)
+            for success in self.successes
+            if success.closed <= now
+        ]
         usual = [at for at in starts if now - RECOVERED - at <= 3 * max([60, *took])]
         if starts and starts[0] not in usual:
             yield starts[0] + DAY - OVERDUE, "a run has taken a day"
             if len(starts) >= 3:
                 yield starts[2], "three runs pile up"
-        if usual or any(it.body["limits"] for it in self.job.versions):
+        if usual or any(version.body["limits"] for version in self.job.versions):
             return
-        done = [it for it in self.rows if it.closed <= now]
-        moved = max([0, *starts, *(it.closed for it in done if it.started)])
+        done = [run for run in self.rows if run.closed <= now]
+        moved = max([0, *starts, *(run.closed for run in done if run.started)])
         for row, phase in phases:
             if phase.state != "running" and phase.reason != "needs":
                 yield max(phase.at, phase.due, moved), f"run {row.id} waits"
         # A skip or a cancellation by a user is the latest finished work, and ends such a series.
-        last = max([0, *(it.closed for it in done if it.started or not _is_dropped(it))])
-        series = [it for it in done if _is_dropped(it) and it.slot > last and not it.started]
-        is_planned = all(calendar_of(it) for _, end, it in self.job.periods() if end > last)
+        last = max([0, *(run.closed for run in done if run.started or not _is_dropped(run))])
+        series = [run for run in done if _is_dropped(run) and run.slot > last and not run.started]
+        is_planned = all(calendar_of(body) for _, end, body in self.job.periods() if end > last)
         if series and is_planned and max(starts, default=0) <= series[0].slot:
-            first = min(series, key=lambda it: it.slot)
+            first = min(series, key=lambda run: run.slot)
             if first.seen <= now - RECOVERED and len(phases) == len(starts):
                 yield first.slot, "its latest slots didn't run"
 
@@ -147,10 +165,13 @@ class Health:
 
     def _causes(self) -> Iterator[Cause]:
         job = self.job
-        yield from (Cause(it.ended, it.ended, it.closed, it) for it in self.failures)
+        yield from (
+            Cause(failure.ended, failure.ended, failure.closed, failure)
+            for failure in self.failures
+        )
         yield from (Cause(0, begin, end) for begin, end in job.parked)
         for row in self.dropped:
-            is_caught_up = any(0 <= (it.started or 0) - row.seen + 2 < 60 for it in self.rows)
+            is_caught_up = any(0 <= (run.started or 0) - row.seen + 2 < 60 for run in self.rows)
             if row.last.state != "missed":
                 yield Cause(
                     row.slot,
@@ -164,7 +185,7 @@ class Health:
             if row.is_planned:
                 yield from self._waiting(row.slot, row.seen)
             for phase, end in zip(
-                row.phases, [*(it.at for it in row.phases[1:]), NEVER], strict=True
+                row.phases, [*(following.at for following in row.phases[1:]), NEVER], strict=True
             ):
                 since = min(phase.at, phase.started or NEVER)
                 if phase.state in {"queued", "claimed"}:
@@ -183,9 +204,13 @@ class Health:
                     yield Cause(since, low, high)
 
     def _running(self, row: Row, since: float, end: float) -> Iterator[Cause]:
-        others = [it for it in self.rows if it is not row and it.seen < end and since < it.closed]
-        is_piled = sum(it.closed - (it.started or NEVER) > OVERDUE - 60 for it in others) > 1
-        is_bound = any(it.body["run_on"] for it in self.job.versions)
+        others = [
+            run for run in self.rows if run is not row and run.seen < end and since < run.closed
+        ]
+        is_piled = (
+            sum(other.closed - (other.started or NEVER) > OVERDUE - 60 for other in others) > 1
+        )
+        is_bound = any(version.body["run_on"] for version in self.job.versions)
         if is_piled or is_bound or not covers(self.served, since, min(end, self.record.end)):
             yield Cause(since - 60, since + OVERDUE - 60, end)
         elif end - since > DAY - OVERDUE:
@@ -195,9 +220,9 @@ class Health:
         """Yield the first slot of each version while nothing could run the job."""
         for low, high, body in self.job.periods():
             has_copy = any(
-                covers(it.when(lambda body: body["enabled"]), low + 5, min(high, end))
-                for it in self.record.jobs.values()
-                if it.body.get("copy_of") == self.job.id
+                covers(other.when(lambda body: body["enabled"]), low + 5, min(high, end))
+                for other in self.record.jobs.values()
+                if other.body.get("copy_of") == self.job.id
             )
             calendar = calendar_of(body | {"run_on": ""})
             for first, last in both([(begin, end)], [(low, high)]) if calendar else ():
@@ -214,31 +239,41 @@ class Health:
             ]
             ends = [row.closed for row in successes if row.closed >= cause.end - 1]
             return min(ends, default=NEVER)
-        later = (it for it in self.successes if it.ended > cause.since and it.closed >= cause.end)
+        later = (
+            success
+            for success in self.successes
+            if success.ended > cause.since and success.closed >= cause.end
+        )
         changes = (begin for begin, _ in self.each if begin > cause.end)
-        return min([NEVER, *changes, *(it.closed for it in later)])
+        return min([NEVER, *changes, *(success.closed for success in later)])
 
     def _possible(self, now: float, lag: float) -> list[Cause]:
         """Return the causes that something which is ``lag`` behind may show."""
-        return [it for it, end in self.causes if it.begin - 2 <= now < end + lag]
+        return [cause for cause, end in self.causes if cause.begin - 2 <= now < end + lag]
 
     # --- views -----------------------------------------------------------------------------------
 
     def _check_views(self, look: Look) -> Iterator[Violation]:
-        job, now = self.job, look.at
-        failed, stalls = self._lasting(now - 2, now), self._stalls(now)
+        job = self.job
+        now = look.at
+        failed = self._lasting(now - 2, now)
+        stalls = self._stalls(now)
         possible = self._possible(now, RECOVERED)
         shows = {view: job.id in listed for view, listed in look.views.items()}
         if len(set(shows.values())) > 1:
             yield job.broken(now, "views disagree", str(shows))
         shows |= {"why": look.why[job.id]} if job.id in look.why else {}
-        if (failed or stalls) and (silent := [view for view, it in shows.items() if not it]):
+        if (failed or stalls) and (
+            silent := [view for view, is_shown in shows.items() if not is_shown]
+        ):
             what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
             kind = "stall" if stalls else "failure"
             yield job.broken(now, f"{kind} not listed", f"{what}; not in {silent}")
         if not possible and any(shows.values()):
             yield job.broken(
-                now, "healthy job listed", str([it.get(job.id) for it in look.views.values()])
+                now,
+                "healthy job listed",
+                str([listing.get(job.id) for listing in look.views.values()]),
             )
         for view, listed in look.views.items() if possible else ():
             if found := listed.get(job.id):
@@ -254,10 +289,10 @@ class Health:
         possible: list[Cause],
     ) -> str:
         if code in FAILURE_CODES:
-            if code not in {_code(it.failure) for it in possible if it.failure}:
+            if code not in {_code(cause.failure) for cause in possible if cause.failure}:
                 return "wrong cause"
             return "failure began earlier" if failed and since > failed[0].closed + 2 else ""
-        if all(it.failure for it in possible):
+        if all(cause.failure for cause in possible):
             return "wrong cause"
         is_exact = stalls and code not in {"no_contact", "parked"}
         return "stall began earlier" if is_exact and since > stalls[0][0] + 2 else ""
@@ -267,9 +302,14 @@ class Health:
     def _check_alert(self, now: float) -> Iterator[Violation]:
         if not covers(self.sending, now - RECOVERED - SLACK, now):
             return
-        told = [it for it in self.job.messages if it.at <= now and it.event in {*BAD, "recovered"}]
+        told = [
+            sent
+            for sent in self.job.messages
+            if sent.at <= now and sent.event in {*BAD, "recovered"}
+        ]
         is_open = bool(told) and told[-1].event != "recovered"
-        failed, stalls = self._lasting(now - RECOVERED, now), self._stalls(now)
+        failed = self._lasting(now - RECOVERED, now)
+        stalls = self._stalls(now)
         if not any(self._overdue(now - RECOVERED + SLACK, now)):
             stalls = []  # a run of the usual length hid them until a moment ago
         if (failed or stalls) and not is_open:
@@ -284,9 +324,10 @@ class Health:
 
     def _problem(self, message: Message, earlier: list[Message]) -> str:
         """Return why a message should not have been sent."""
-        now, event = message.at, message.event
-        told = [it for it in earlier if it.event in {*BAD, "recovered"}]
-        spell = list(itertools.takewhile(lambda it: it.event in BAD, reversed(told)))
+        now = message.at
+        event = message.event
+        told = [sent for sent in earlier if sent.event in {*BAD, "recovered"}]
+        spell = list(itertools.takewhile(lambda sent: sent.event in BAD, reversed(told)))
         # A message waits while no node can send it.
         up = max([0, *(begin for begin, _ in self.sending if begin <= now)])
         is_prompt = now - up > RECOVERED
@@ -306,15 +347,15 @@ class Health:
         row = self.job.rows.get(message.run)
         if event == "missed" and not message.is_stall and told and not spell and row:
             return "old slots reported again" if row.until < told[-1].at - SLACK else ""
-        is_worse = all(BAD[event] > BAD[it.event] for it in spell[:1])
+        is_worse = all(BAD[event] > BAD[sent.event] for sent in spell[:1])
         return "" if is_worse or self._may_be_new(spell[0], message) else "reported twice"
 
     def _may_be_new(self, first: Message, second: Message) -> bool:
         """Return whether a user has ended a trouble between two messages."""
         ends = [*self.job.resolves, *(begin for begin, _ in self.each)]
         if first.event == "missed":
-            ends += [it.closed for it in self.rows if not _is_dropped(it)]
-            ends += [it.at for it in self.job.versions] + [end for _, end in self.paused]
+            ends += [run.closed for run in self.rows if not _is_dropped(run)]
+            ends += [version.at for version in self.job.versions] + [end for _, end in self.paused]
         return any(first.at - RECOVERED <= at <= second.at for at in ends)
 
     def _was_late(self, message: Message) -> bool:
@@ -326,18 +367,21 @@ class Health:
     def _is_accounted_for(self, row: Row) -> bool:
         """Return whether a newer run has replaced a cancelled one, or an alert has followed."""
         newer = (
-            it
-            for it in self.rows
-            if it.slot > row.slot and (it.is_planned or it.seen <= row.seen)  # planned too late
+            run
+            for run in self.rows
+            if run.slot > row.slot and (run.is_planned or run.seen <= row.seen)  # planned too late
         )
-        is_told = any(row.closed - 2 <= it.at <= row.closed + REPORTED for it in self.job.messages)
+        is_told = any(
+            row.closed - 2 <= sent.at <= row.closed + REPORTED for sent in self.job.messages
+        )
         is_late = row.closed > min(self.record.end, self.job.deleted) - REPORTED
-        return is_told or is_late or any(it.seen <= row.closed + 1 for it in newer)
+        return is_told or is_late or any(run.seen <= row.closed + 1 for run in newer)
 
 
 def _is_dropped(row: Row) -> bool:
     """Return whether work was given up without a user's choice, and without a failure."""
-    state, reason = row.last.state, row.last.reason
+    state = row.last.state
+    reason = row.last.reason
     if state == "cancelled":
         return not row.is_cancelled_by_user and reason not in {"disabled", "held", "rescheduled"}
     return state == "missed" or (state == "skipped" and reason in {"overlap", "backlog"})

@@ -23,7 +23,7 @@ def check(record: Record) -> Iterator[Violation]:
     for edit in record.edits:
         job = record.jobs[edit.job]
         stored = job.at(edit.at + 0.001)
-        if lost := [name for name, it in edit.fields.items() if not _has(stored[name], it)]:
+        if lost := [name for name, value in edit.fields.items() if not _has(stored[name], value)]:
             detail = f"{edit.request}: {lost[0]} is {stored[lost[0]]}, not {edit.fields[lost[0]]}"
             yield job.broken(edit.at, "edit not stored", detail)
     for history in record.histories:
@@ -35,25 +35,28 @@ def check(record: Record) -> Iterator[Violation]:
 def _has(stored: Any, sent: Any) -> bool:
     """Return whether a value is stored as it was sent, apart from defaults."""
     if isinstance(sent, dict) and isinstance(stored, dict):
-        return all(_has(stored.get(name), it) for name, it in sent.items())
+        return all(_has(stored.get(name), value) for name, value in sent.items())
     if isinstance(sent, list) and isinstance(stored, list):
         return len(sent) == len(stored) and all(map(_has, stored, sent))
     return bool(stored == sent)
 
 
 def _check_entries(job: Job, history: History) -> Iterator[Violation]:
-    known = {it.body["version"]: it for it in job.versions if it.at <= history.at}
+    known = {
+        version.body["version"]: version for version in job.versions if version.at <= history.at
+    }
     if not history.entries or history.entries[0]["version"] != max(known):
         yield job.broken(history.at, "history incomplete", f"version {max(known)} is missing")
     for entry in history.entries:
         number = entry["version"]
-        new, old = known.get(number), known.get(number - 1)
+        new = known.get(number)
+        old = known.get(number - 1)
         if new is None:
             continue
         if new.author and entry.get("who") != new.author.name:
             detail = f"version {number} is by {new.author.name}, not {entry.get('who')!r}"
             yield job.broken(history.at, "history names the wrong author", detail)
-        listed = {it["field"].partition(".")[0] for it in entry["fields"]}
+        listed = {change["field"].partition(".")[0] for change in entry["fields"]}
         changed = changed_fields(old.body, new.body) if old else listed
         is_wrong = listed - changed or changed - listed - WORK
         if is_wrong or entry["enabled"] != new.body["enabled"]:
@@ -76,7 +79,7 @@ def _check_calls(job: Job) -> Iterator[Violation]:
             if low <= call.at and begin - (3600 if body["check"] else 6) <= high
         ]
         received = set(MARKER.findall(str(call.action)))
-        if not any(it and _markers(it) <= received for it in actions):
+        if not any(action and _markers(action) <= received for action in actions):
             yield job.broken(
                 call.at, "target received another action", f"{call.run}: {call.action}"
             )

@@ -42,12 +42,13 @@ class Account:
     """The occurrences of a job. ``due``: from the time of each until it was decided."""
 
     def __init__(self, record: Record, job: Job) -> None:
-        self.record, self.job = record, job
+        self.record = record
+        self.job = job
         self.rows = sorted(
-            (it for it in job.rows.values() if it.is_planned), key=lambda it: it.slot
+            (run for run in job.rows.values() if run.is_planned), key=lambda run: run.slot
         )
-        self.by_slot = {it.slot: it for it in self.rows}
-        self.ranges = [it for it in self.rows if it.until > it.slot]
+        self.by_slot = {run.slot: run for run in self.rows}
+        self.ranges = [run for run in self.rows if run.until > run.slot]
         self.enabled = job.when(lambda body: body["enabled"])
         self.free = without(both(record.served(job), self.enabled), record.held(job) + job.parked)
         self.eras = self._eras()
@@ -60,10 +61,12 @@ class Account:
         for row in self.rows:
             if problem := self._problem(row):
                 yield self.job.broken(row.seen, problem, f"{shown(row.slot)}, {row.last}")
-        calls = Counter((it.run, it.attempt) for it in self.job.calls if not it.is_check)
+        calls = Counter((call.run, call.attempt) for call in self.job.calls if not call.is_check)
         for call in self.job.calls:
             row = self.job.rows.get(call.run)
-            is_repeated = row is not None and any(it.state == "succeeded" for it in row.phases[:-1])
+            is_repeated = row is not None and any(
+                phase.state == "succeeded" for phase in row.phases[:-1]
+            )
             if calls.pop((call.run, call.attempt), 0) > 1 or is_repeated:
                 yield self.job.broken(call.at, "attempt repeated", call.run)
             if row is not None and row.is_planned and self._is_held(row.slot, call.at):
@@ -91,9 +94,9 @@ class Account:
         for era in eras:
             for begin, calendar in era.versions:
                 ahead = 3600 if calendar.days[0] == "interval" else 125 * DAY
-                newest = max([era.end + ahead, *(it.slot for it in self.rows[-1:])])
+                newest = max([era.end + ahead, *(run.slot for run in self.rows[-1:])])
                 first = self.job.versions[0].at if calendar.days[0] != "interval" else era.begin
-                oldest = min([first, *(it.slot for it in self.rows[:1])])
+                oldest = min([first, *(run.slot for run in self.rows[:1])])
                 era.plans.append((begin, occurrences(calendar, oldest, newest)))
                 for name, at in era.plans[-1][1].items():
                     era.names_at[at].append(name)
@@ -103,7 +106,7 @@ class Account:
         for shift in range(SHIFT + 1):
             if row := self.by_slot.get(time + shift):
                 return row
-        return next((it for it in self.ranges if it.slot <= time <= it.until), None)
+        return next((span for span in self.ranges if span.slot <= time <= span.until), None)
 
     def _dropped(self, era: _Era) -> Iterator[Violation]:
         """Yield the occurrences that had to be decided, but have no row at any of their times."""
@@ -111,10 +114,12 @@ class Account:
             time = self._owed_at(era, name)
             if time is None or time > era.end:
                 continue
-            times = {plan[name] for it in self.eras for _, plan in it.plans if name in plan}
+            times = {plan[name] for era in self.eras for _, plan in era.plans if name in plan}
             rows = [row for row in map(self._row_at, times) if row]
-            kept = [it for it in rows if it.last.reason != "rescheduled" or it.seen >= era.end - 1]
-            self.due.append((time, min([era.end, *(it.seen for it in rows)])))
+            kept = [
+                run for run in rows if run.last.reason != "rescheduled" or run.seen >= era.end - 1
+            ]
+            self.due.append((time, min([era.end, *(run.seen for run in rows)])))
             chances = both(self.free, [(time, era.end)])
             if not kept and (at := next((a for a, b in chances if b - a > CATCH_UP), None)):
                 yield self.job.broken(at + CATCH_UP, "occurrence dropped", f"due {shown(time)}")
@@ -150,7 +155,7 @@ class Account:
                         return True
             return False
 
-        for row in sorted(self.rows, key=lambda it: it.seen):
+        for row in sorted(self.rows, key=lambda run: run.seen):
             if row.last.reason in {"rescheduled", "disabled"}:
                 continue
             names[row.id] = self._names(row)
@@ -158,11 +163,11 @@ class Account:
                 yield self.job.broken(row.seen, "slot in no calendar", shown(row.slot))
             elif not place(row, set()):
                 other = owners[names[row.id][0]]
-                slots = (f"{shown(it.slot)} {it.last.state}" for it in (other, row))
+                slots = (f"{shown(run.slot)} {run.last.state}" for run in (other, row))
                 yield self.job.broken(row.seen, "occurrence doubled", " and ".join(slots))
 
     def _names(self, row: Row) -> list[Any]:
-        for era in reversed([it for it in self.eras if it.begin <= row.seen]):
+        for era in reversed([era for era in self.eras if era.begin <= row.seen]):
             times = (row.slot - shift for shift in range(SHIFT + 1))
             if found := [(era.begin, name) for at in times for name in era.names_at.get(at, ())]:
                 return found
@@ -170,16 +175,20 @@ class Account:
 
     def _problem(self, row: Row) -> str:
         """Return what is wrong with the fate of a slot."""
-        job, (_, state, _, _, _, reason) = self.job, row.last
-        body, was_free = job.at(row.seen), covers(self.free, row.slot - CATCH_UP, row.slot + 3)
-        is_latest = not any(row.until < it.slot <= row.seen + 1 for it in self.rows)
+        job = self.job
+        (_, state, _, _, _, reason) = row.last
+        body = job.at(row.seen)
+        was_free = covers(self.free, row.slot - CATCH_UP, row.slot + 3)
+        is_latest = not any(row.until < run.slot <= row.seen + 1 for run in self.rows)
         if row.started and row.started < row.slot:
             return "started early"
         if was_free and row.seen > row.slot + 3 and not body["needs"]:
             return "decided late"
         if state == "missed" and reason in {"held", "queue_full"}:
             choices = {
-                it.choice for it in self.record.holds_of(job) if row.slot <= it.end <= row.closed
+                hold.choice
+                for hold in self.record.holds_of(job)
+                if row.slot <= hold.end <= row.closed
             }
             lacks_room = body.get("overlap") == "replace" or len(self.rows) > 1000
             is_explained = (
@@ -193,7 +202,9 @@ class Account:
             must_run = is_wanted and is_recent and (is_latest or policy["max_catch_up"] > 99)
             return "missed against its policy" if must_run and len(self.rows) < 100 else ""
         if state == "succeeded" and body["action"]["kind"] not in {"external", "notify"}:
-            return "" if any(it.run == row.id for it in job.calls) else "succeeded without a call"
+            return (
+                "" if any(call.run == row.id for call in job.calls) else "succeeded without a call"
+            )
         if state != "skipped":
             return ""
         if reason == "rescheduled":
@@ -204,18 +215,21 @@ class Account:
         return "" if self._is_skip_explained(row, is_latest=is_latest) else f"skipped as {reason}"
 
     def _is_skip_explained(self, row: Row, *, is_latest: bool) -> bool:
-        job, reason = self.job, row.last.reason
+        job = self.job
+        reason = row.last.reason
         if reason == "held":
-            holds = (it for it in self.record.holds_of(job) if row.slot <= it.end <= row.closed)
+            holds = (
+                hold for hold in self.record.holds_of(job) if row.slot <= hold.end <= row.closed
+            )
             return any(
-                it.choice == "skip" or (it.choice == "once" and not is_latest) for it in holds
+                hold.choice == "skip" or (hold.choice == "once" and not is_latest) for hold in holds
             )
         if reason == "by_hand":
             return any(abs(at - row.seen) < 2 for at in job.skips)
         if reason == "disabled":
             return not covers(self.enabled, row.slot - 1, row.closed + 1)
         if reason in {"overlap", "backlog"}:
-            others = (it for it in job.rows.values() if it is not row)
-            return any(it.seen <= row.seen and row.slot - 2 <= it.closed for it in others)
+            others = (run for run in job.rows.values() if run is not row)
+            return any(run.seen <= row.seen and row.slot - 2 <= run.closed for run in others)
         field = {"needs": "needs", "nothing_to_do": "check"}.get(reason)
-        return any(it.body.get(field) for it in job.versions)
+        return any(version.body.get(field) for version in job.versions)

@@ -90,14 +90,14 @@ class Row:
 
     @property
     def started(self) -> float | None:
-        return next((it.started for it in self.phases if it.started), None)
+        return next((phase.started for phase in self.phases if phase.started), None)
 
     @property
     def is_planned(self) -> bool:
         return self.trigger in {"schedule", "catch_up"}
 
     def at(self, time: float) -> Phase | None:
-        return next((it for it in reversed(self.phases) if it.at <= time), None)
+        return next((phase for phase in reversed(self.phases) if phase.at <= time), None)
 
 
 class Message(NamedTuple):
@@ -162,11 +162,16 @@ class Job:
         return self.versions[-1].body
 
     def at(self, time: float) -> Body:
-        return next((it for it in reversed(self.versions) if it.at <= time), self.versions[0]).body
+        return next(
+            (version for version in reversed(self.versions) if version.at <= time), self.versions[0]
+        ).body
 
     def periods(self) -> list[tuple[float, float, Body]]:
-        ends = [*(it.at for it in self.versions[1:]), self.deleted]
-        return [(it.at, end, it.body) for it, end in zip(self.versions, ends, strict=True)]
+        ends = [*(version.at for version in self.versions[1:]), self.deleted]
+        return [
+            (version.at, end, version.body)
+            for version, end in zip(self.versions, ends, strict=True)
+        ]
 
     def when(self, is_true: Callable[[Body], Any]) -> Spans:
         return joined((begin, end) for begin, end, body in self.periods() if is_true(body))
@@ -206,7 +211,7 @@ class Process:
     def runs(self, body: Body) -> bool:
         if self.is_agent and not body["run_on"]:
             return False
-        kinds = {it["kind"] for it in (body["action"], body["check"]) if it}
+        kinds = {action["kind"] for action in (body["action"], body["check"]) if action}
         can_run = not self.is_agent or kinds <= {"command", "script", "container"}
         return can_run and body["run_on"] in {"", *self.labels}
 
@@ -282,25 +287,25 @@ class Record:
         body = job.body
         targets = {("job", job.id), ("job", body.get("copy_of")), ("project", body["project_id"])}
         return [
-            it
-            for it in self.holds.values()
-            if it.scope == "all" or (it.scope, it.target) in targets
+            hold
+            for hold in self.holds.values()
+            if hold.scope == "all" or (hold.scope, hold.target) in targets
         ]
 
     def held(self, job: Job) -> Spans:
-        return joined((it.begin, it.end) for it in self.holds_of(job))
+        return joined((hold.begin, hold.end) for hold in self.holds_of(job))
 
     def working(self, is_wanted: Callable[[Process], bool], *, drained: bool = False) -> Spans:
         """Return when one of some processes took runs; with ``drained``, when one was up."""
         return joined(
             span
-            for it in filter(is_wanted, self.processes)
-            for span in without([(it.begin, it.end)], [] if drained else it.drained)
+            for process in filter(is_wanted, self.processes)
+            for span in without([(process.begin, process.end)], [] if drained else process.drained)
         )
 
     def served(self, job: Job, *, drained: bool = False) -> Spans:
         """Return when a node was working, and a machine that can run the job."""
-        nodes = self.working(lambda it: not it.is_agent, drained=drained)
+        nodes = self.working(lambda process: not process.is_agent, drained=drained)
         return both(self.machines(job, drained=drained), nodes)
 
     def machines(self, job: Job, *, drained: bool = False) -> Spans:
@@ -309,7 +314,8 @@ class Record:
             span
             for begin, end, body in job.periods()
             for span in both(
-                [(begin, end)], self.working(lambda it, of=body: it.runs(of), drained=drained)
+                [(begin, end)],
+                self.working(lambda process, of=body: process.runs(of), drained=drained),
             )
         )
 
@@ -327,7 +333,7 @@ def joined(spans: Iterable[tuple[float, float]]) -> Spans:
 def without(spans: Spans, gaps: Spans) -> Spans:
     for low, high in gaps:
         parts = (((begin, min(end, low)), (max(begin, high), end)) for begin, end in spans)
-        spans = [it for pair in parts for it in pair if it[0] < it[1]]
+        spans = [part for pair in parts for part in pair if part[0] < part[1]]
     return spans
 
 

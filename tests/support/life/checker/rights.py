@@ -36,11 +36,11 @@ def level_of(action: Body | None) -> int:
 def check(record: Record) -> Iterator[Violation]:
     events: list[tuple[float, int, Job | None, Version | Call | Seen | None]] = []
     for job in record.jobs.values():
-        events += [(it.at, 0, job, it) for it in job.versions]
-        events += [(job.deleted, 0, job, None), *((it.at, 1, job, it) for it in job.calls)]
-    events += [(it.at, 1, None, it) for it in record.seen]
+        events += [(version.at, 0, job, version) for version in job.versions]
+        events += [(job.deleted, 0, job, None), *((call.at, 1, job, call) for call in job.calls)]
+    events += [(seen.at, 1, None, seen) for seen in record.seen]
     rights = _Rights(record)
-    for at, _, job, event in sorted(events, key=lambda it: (round(it[0], 3), it[1])):
+    for at, _, job, event in sorted(events, key=lambda event: (round(event[0], 3), event[1])):
         if isinstance(event, Seen):
             yield from rights.on_seen(event)
         elif isinstance(event, Call):
@@ -59,14 +59,15 @@ class _Rights:
         self.record = record
         self.jobs: dict[int, Body] = {}
         self.links: dict[int, int] = {}
-        self.vouched = {name: it.author.level for name, it in record.marks.items()}
+        self.vouched = {name: mark.author.level for name, mark in record.marks.items()}
         self.lowest: dict[str, int] = {}
 
     def on_change(self, job: Job, version: Version | None) -> Iterator[Violation]:
         old = self.jobs.pop(job.id, {})
         author = version.author if version else job.deleted_by
         if version:
-            new = self.jobs[job.id] = version.body
+            new = version.body
+            self.jobs[job.id] = new
             if author and changed_fields(old, new) & ADOPTING:
                 self.links[job.id] = author.level
                 self._vouch(set(MARKER.findall(str(new))), author)
@@ -94,7 +95,8 @@ class _Rights:
 
     def on_seen(self, seen: Seen) -> Iterator[Violation]:
         for name in sorted(seen.markers):
-            mark, kind = self.record.marks.get(name), ""
+            mark = self.record.marks.get(name)
+            kind = ""
             if mark and mark.kind == "secret":
                 is_own_form = seen.request.startswith("POST /ui/") and mark.author == seen.user
                 kind = "" if is_own_form else "secret shown"
@@ -118,19 +120,21 @@ class _Rights:
     def _hidden(self, body: Body) -> set[str]:
         marks = self.record.marks
         return {
-            it for it in MARKER.findall(str(body)) if it not in marks or marks[it].kind == "hidden"
+            marker
+            for marker in MARKER.findall(str(body))
+            if marker not in marks or marks[marker].kind == "hidden"
         }
 
     def _needed(self, key: int, passed: set[int]) -> int:
         """Return the level that controls a job. A follower counts as far as its link allows."""
         body = self.jobs[key]
-        names = {it["job"] for it in body["then"]}
+        names = {link["job"] for link in body["then"]}
         followers = [
             self._needed(other, passed | {key})
-            for other, it in self.jobs.items()
-            if it["name"] in names and it["project"] == body["project"]
+            for other, other_body in self.jobs.items()
+            if other_body["name"] in names and other_body["project"] == body["project"]
             if other != key and other not in passed
         ]
         link = self.links.get(body.get("copy_of", key), 0)
         own = (level_of(body["action"]), level_of(body["check"]))
-        return max(*own, *(it for it in followers if it <= link))
+        return max(*own, *(follower for follower in followers if follower <= link))

@@ -35,7 +35,8 @@ def check(record: Record) -> Iterator[Violation]:
             for (job, _), rows in failed.items()
             if look.at < job.deleted
         ]
-        least, most = sum(must for must, _ in bounds), sum(may for _, may in bounds)
+        least = sum(must for must, _ in bounds)
+        most = sum(may for _, may in bounds)
         if not least <= look.undone <= most:
             yield Violation(
                 look.at, "failed work miscounted", f"{look.undone}, not {least} to {most}"
