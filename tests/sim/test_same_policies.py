@@ -19,7 +19,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.failed_work import Cursor, Selection
+from everbell.usecases.runs.failed_work import Cursor, WorkSelection
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, on_small_cluster
 
@@ -33,7 +33,9 @@ def warning_to(small, notes):
 
 async def handle(action, services, **options):
     """Retry or dismiss all failed work."""
-    return await action(services, LOCAL, Selection(), Cursor(services.clock.now_us()), **options)
+    return await action(
+        services, LOCAL, WorkSelection(), Cursor(services.clock.now_us()), **options
+    )
 
 
 async def failed_count(small):

@@ -18,7 +18,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
-from everbell.usecases.runs.failed_work import Cursor, Selection
+from everbell.usecases.runs.failed_work import Cursor, WorkSelection
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
@@ -203,14 +203,14 @@ class Twin:
         self.doubt_ends_s = self.small.clock.monotonic() + DOUBT_S
 
     async def on_retry_all(self):
-        await failed_work.retry(self.services, LOCAL, Selection(), self.cursor())
+        await failed_work.retry(self.services, LOCAL, WorkSelection(), self.cursor())
 
     async def on_dismiss(self):
         for job in await self.some("failed", "retrying", "expired"):
             await self.dismiss(job)
 
     async def dismiss(self, job):
-        await failed_work.dismiss(self.services, LOCAL, Selection(job=job.id), self.cursor())
+        await failed_work.dismiss(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
 
     async def on_cancel(self):
         for job in await self.some("waiting"):
@@ -269,7 +269,7 @@ class RunAtTime(Twin):
         await future_runs.run_at(self.services, LOCAL, job, at_us)
 
     async def redo(self, job):
-        await failed_work.retry(self.services, LOCAL, Selection(job=job.id), self.cursor())
+        await failed_work.retry(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
 
 
 def played(kind, roles, seed, *, with_recurring=False):

@@ -19,7 +19,7 @@ from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, iso
 from everbell.usecases import views
 from everbell.usecases.runs import failed_work
-from everbell.usecases.runs.failed_work import CURSOR, Cursor, Handled, Selection
+from everbell.usecases.runs.failed_work import CURSOR, Cursor, Handled, WorkSelection
 
 _TIME = {"type": "string", "format": "date-time"}
 _QUERY = (
@@ -128,15 +128,15 @@ async def scan_failed(call: Call) -> Response:
     return _answer(call, handled, cursor)
 
 
-def _query_selection(call: Call) -> Selection:
+def _query_selection(call: Call) -> WorkSelection:
     from_us = call.instant("from", past=True)
     to_us = call.instant("to", past=True)
-    return Selection(call.typed("project"), call.typed("job"), from_us, to_us)
+    return WorkSelection(call.typed("project"), call.typed("job"), from_us, to_us)
 
 
 def _body_selection(
     call: Call, body: FailedScanIn, ids: tuple[str, ...] | None
-) -> tuple[Selection, Cursor]:
+) -> tuple[WorkSelection, Cursor]:
     def instant(pointer: str, text: str | None) -> int | None:
         try:
             return None if text is None else call.time(text, past=True)
@@ -146,7 +146,7 @@ def _body_selection(
     from_us = instant("/from", body.from_)
     to_us = instant("/to", body.to)
     cursor = Cursor.parse(body.cursor, call.services.clock.now_us())
-    return Selection(body.project, body.job, from_us, to_us, ids), cursor
+    return WorkSelection(body.project, body.job, from_us, to_us, ids), cursor
 
 
 def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:

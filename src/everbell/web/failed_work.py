@@ -17,7 +17,7 @@ from everbell.shapes.input_previews import MAX_INPUT_BYTES, input_previews
 from everbell.usecases import views
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.failed_work import Cursor, Handled, Selection
+from everbell.usecases.runs.failed_work import Cursor, Handled, WorkSelection
 from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page
@@ -32,7 +32,7 @@ _FILTERS = ("job", "name", "project", "from", "to")
 _Step = Callable[[Cursor], Awaitable[Handled]]
 
 
-async def _selection(visit: Visit) -> Selection:
+async def _selection(visit: Visit) -> WorkSelection:
     from_us = visit.instant("from", past=True)
     to_us = visit.period_end()
     run_ids = [visit.text("id")] if visit.text("id") else None
@@ -41,7 +41,7 @@ async def _selection(visit: Visit) -> Selection:
     has_name = job_key is None and bool(visit.text("name"))
     named = await named_jobs(visit, "name", project) if has_name else []
     job_ids = [job.id for job in named]
-    return Selection(project, job_key, from_us, to_us, run_ids, job_ids)
+    return WorkSelection(project, job_key, from_us, to_us, run_ids, job_ids)
 
 
 def _filters(visit: Visit) -> dict[str, str]:

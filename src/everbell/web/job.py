@@ -117,7 +117,9 @@ async def show_job(visit: Visit) -> Response:
         visit,
         "job.html",
         graph_us=graph_us,
-        undone=(await failed_work.count(services, actor, failed_work.Selection(job=job.id))).text,
+        undone=(
+            await failed_work.count(services, actor, failed_work.WorkSelection(job=job.id))
+        ).text,
         graph=graph_us and draw(await slot_graph.graph_at(services, actor, job, graph_us)),
         job=job,
         shown=shown,

@@ -75,7 +75,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         ),
         waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
-        failed_work=await failed_work.summary(services, actor, failed_work.Selection()),
+        failed_work=await failed_work.summary(services, actor, failed_work.WorkSelection()),
         long_runs=await views.long_runs(
             services, await long_runs(store, now_us, project_ids=project_ids)
         ),

@@ -87,7 +87,7 @@ class Handled(msgspec.Struct, frozen=True):
     retrying: int = 0
 
 
-class Selection(NamedTuple):
+class WorkSelection(NamedTuple):
     """Failed work as a caller names it. ``run_ids``: any run of each work; None = all.
 
     ``job_ids``: several jobs in place of ``job``; empty = all.
@@ -101,7 +101,7 @@ class Selection(NamedTuple):
     job_ids: Sequence[int] = ()
 
 
-async def summary(services: Services, actor: Actor, selection: Selection) -> FailedCountOut:
+async def summary(services: Services, actor: Actor, selection: WorkSelection) -> FailedCountOut:
     """Return the count with the first jobs that have expired work. Raises as ``count``."""
     actor.require("read")
     store = services.store
@@ -115,7 +115,7 @@ async def summary(services: Services, actor: Actor, selection: Selection) -> Fai
     return FailedCountOut(**asdict(counted), expired_jobs=expired_jobs)
 
 
-async def count(services: Services, actor: Actor, selection: Selection) -> FailedCount:
+async def count(services: Services, actor: Actor, selection: WorkSelection) -> FailedCount:
     """Count the work that isn't done. Raises ForbiddenError, NotFoundError, ValidationError."""
     actor.require("read")
     return await services.store.count_failed(await _filter(services, actor, selection))
@@ -131,7 +131,7 @@ async def recent_count(services: Services, actor: Actor) -> FailedCount | None:
 
 
 async def list_all(
-    services: Services, actor: Actor, selection: Selection, cursor: Cursor, limit: int
+    services: Services, actor: Actor, selection: WorkSelection, cursor: Cursor, limit: int
 ) -> tuple[list[FailedWork], Cursor | None]:
     """Return a page of failed work, oldest first, and the next cursor. Raises as ``count``."""
     actor.require("read")
@@ -141,7 +141,7 @@ async def list_all(
 async def retry(
     services: Services,
     actor: Actor,
-    selection: Selection,
+    selection: WorkSelection,
     cursor: Cursor,
     *,
     include: Collection[str] = (),
@@ -190,7 +190,12 @@ async def retry(
 
 
 async def dismiss(
-    services: Services, actor: Actor, selection: Selection, cursor: Cursor, *, dry_run: bool = False
+    services: Services,
+    actor: Actor,
+    selection: WorkSelection,
+    cursor: Cursor,
+    *,
+    dry_run: bool = False,
 ) -> Handled:
     """Take a page of failed work off the list. The runs stay. Raises as ``count``.
 
@@ -256,7 +261,9 @@ def _still_running(retries: Sequence[Run]) -> str:
     return f"the retries {ids}{more} are still running; `everbell run cancel` stops them"
 
 
-async def scan(services: Services, actor: Actor, selection: Selection, cursor: Cursor) -> Handled:
+async def scan(
+    services: Services, actor: Actor, selection: WorkSelection, cursor: Cursor
+) -> Handled:
     """List the failed work in a page of the ledger, which an earlier release didn't list.
 
     The times of the selection are those of slots here. Raises as ``count``.
@@ -288,7 +295,7 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     return Handled(added, cursor._replace(after=Place(0, page[-1].key)))
 
 
-async def _filter(services: Services, actor: Actor, selection: Selection) -> WorkFilter:
+async def _filter(services: Services, actor: Actor, selection: WorkSelection) -> WorkFilter:
     """Return the filter for what the actor sees of a selection."""
     project, job_key, from_us, to_us, run_ids, job_ids = selection
     if from_us is not None and to_us is not None and to_us < from_us:
