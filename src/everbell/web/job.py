@@ -113,13 +113,12 @@ async def show_job(visit: Visit) -> Response:
     running = RunFilter(job_id=job.id, states=("running",), future=None)
     is_plain = bool(problems) or not why.slot or (chosen is not None and mark_of(chosen) in _PLAIN)
     bars = visit.choice("bars", BARS, "duration")
+    work_of_job = failed_work.WorkSelection(job=job.id)
     return await page(
         visit,
         "job.html",
         graph_us=graph_us,
-        undone=(
-            await failed_work.count(services, actor, failed_work.WorkSelection(job=job.id))
-        ).text,
+        undone=(await failed_work.count(services, actor, work_of_job)).text,
         graph=graph_us and draw(await slot_graph.graph_at(services, actor, job, graph_us)),
         job=job,
         shown=shown,
