@@ -17,7 +17,6 @@ import msgspec
 
 from everbell.domain import job
 from everbell.domain.job import Definition, Record
-from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.records import LIVING, Node
 
 R = TypeVar("R", bound=Record)
@@ -116,17 +115,9 @@ class Since:
     """They know runs at a later time."""
     LINKED_RUNS: Final = 4
     """They link retries to their work, and list failures."""
-
-    APPENDED_ARGUMENTS: Final = 5
-    """They append a run's arguments to a shell line."""
-    EXCLUDED_TAGS: Final = 5
-    """They read ``!TAG`` in an alert as an exclusion."""
-    NEVER_RAN: Final = 5
-    """They leave slots that never ran out of a bulk retry."""
     STORED_STARTS: Final = 5
     """They store the start of every run that has had a crash."""
-    CLEAR_PHRASES: Final = 6
-    """They store ``the first and last weekday`` with the noun after each ordinal."""
+
     LOST_MACHINES: Final = 7
     """They report the machines that the cluster has lost."""
     PLANNED_HOLDS: Final = 7
@@ -201,9 +192,6 @@ def stored_form(value: Any) -> Any:
 
 def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
     """Yield each field, kind and value of a definition that the format ``known`` doesn't have."""
-    if known < Since.EXCLUDED_TAGS and isinstance(definition.action, job.NotifyAction):
-        excluded = sorted(split_tags(definition.action.tags).excluded)
-        yield from (f"the exclusion `!{tag:.80}`" for tag in excluded)
     yield from _new_fields(definition, fields_of(Definition), "", known)
 
 
@@ -283,9 +271,3 @@ def older_nodes(nodes: Iterable[Node], now_us: int, needed: int = FORMAT) -> lis
     """Return the live nodes whose format is below ``needed``."""
     alive = (node for node in nodes if node.state in LIVING and node.lease_until_us >= now_us)
     return [node for node in alive if node.format < needed and not node.is_agent]
-
-
-def only_newer_serve(nodes: Iterable[Node], now_us: int, needed: int) -> bool:
-    """Return whether every node that may get the next request has at least this format."""
-    older = older_nodes(nodes, now_us, needed)
-    return all(node.is_finishing for node in older)  # such a node takes no requests

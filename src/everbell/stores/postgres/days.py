@@ -16,11 +16,11 @@ from typing import Any
 import asyncpg
 
 from everbell.domain.errors import StoreError, StoreUnavailable
+from everbell.domain.times import DAY_US
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 
-DAY_US = 86_400_000_000
 AHEAD = 7
 """Days after today that get their partitions in advance."""
 NEAR = 400
