@@ -46,7 +46,7 @@ CONVENTIONS = """\
 --   microseconds since the epoch.
 -- - A function locks first, and counts in a later statement. That statement sees everything that
 --   was committed before the lock was taken.
--- - A row that another session has locked is *busy*. It is skipped and left for a later call, so
+-- - A job or run that another session has locked is *busy*. It is left for a later call, so
 --   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
 -- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
 --   passes the batch to the full function.

@@ -1,7 +1,7 @@
 """The locks that changes take on PostgreSQL, and their order. The other databases need none.
 
 Operations on running jobs are one function call each (``schema.sql``). They never wait for a
-row (``finish`` waits at most 20 ms), and leave out rows that another session has locked. So only
+job or run (``finish`` waits at most 20 ms), and skip those that another session has locked. So only
 changes of definitions can wait for each other. They lock in a fixed order: definitions, jobs by id,
 runs by key, then the change counter, which is updated by the commit itself.
 """

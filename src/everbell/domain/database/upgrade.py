@@ -62,7 +62,7 @@ def announce_upgrade(
 def _refuse_older_nodes(where: str, live_nodes: Iterable[LiveNode]) -> None:
     """Raise ConflictError if a node can't run beside this version. Agents of any version can.
 
-    A node can't start on newer tables, so after the upgrade no such node appears.
+    After the upgrade, such a node can't start. One that is suspended beyond its lease isn't seen.
     """
     too_old = VERSIONS[:OLDEST_NODE_FORMAT]
     names = [

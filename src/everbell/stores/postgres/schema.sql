@@ -932,7 +932,7 @@ ALTER TABLE ONLY signing_salts
 --   microseconds since the epoch.
 -- - A function locks first, and counts in a later statement. That statement sees everything that
 --   was committed before the lock was taken.
--- - A row that another session has locked is *busy*. It is skipped and left for a later call, so
+-- - A job or run that another session has locked is *busy*. It is left for a later call, so
 --   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
 -- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
 --   passes the batch to the full function.
@@ -984,7 +984,7 @@ DECLARE
     repeated_claims bigint[];
 BEGIN
     -- 1. Lock the jobs that are still as the node has read them. While a job is locked, none of its
-    -- slots gets a row, and none of its runs enters or leaves the queue.
+    -- slots gets a row, and none of its runs is claimed or returns to the queue.
     IF may_claim() THEN
         locked_jobs := ARRAY(
             SELECT j.id
@@ -1227,10 +1227,11 @@ CREATE FUNCTION claim_queued_runs(
     p_trigger_ids text[]
 ) RETURNS SETOF runs LANGUAGE plpgsql AS $$
 DECLARE
-    has_global_hold boolean := NOT may_claim();
+    has_global_hold boolean;
     job jobs;
     run runs;
 BEGIN
+    has_global_hold := NOT may_claim();
     FOR run IN
         SELECT r.*
         FROM unnest(p_slots, p_job_ids, p_trigger_ids)
@@ -1336,7 +1337,7 @@ DECLARE
     result record;
     claim runs;  -- the run as the node knows it; `run` is the stored row
     locked_jobs bigint[];
-    is_same_attempt boolean;
+    is_same_attempt boolean;  -- NULL if the run has no row, which counts as false
     is_final boolean;
     is_repeated boolean;
 BEGIN
@@ -1406,7 +1407,7 @@ BEGIN
             CONTINUE;
         END IF;
 
-        -- 3. End the run, or claim its next attempt for the same node.
+        -- 3. End the run, or claim its next attempt for the same node. Both need the ended attempt.
         run.state := result.state;
         run.started_us := coalesce(result.started_us, run.started_us);
         run.finished_us := result.finished_us;
@@ -1465,7 +1466,7 @@ END
 $$;
 
 -- The fast path of store_results, for final results without followers or failed work.
--- Only this function waits for locked rows, and briefly: skipping them would be a tenth slower.
+-- It waits briefly for busy runs and jobs, because skipping them would be a tenth slower.
 CREATE FUNCTION store_results_fast(
     p_slots bigint[],
     p_job_ids bigint[],
@@ -1555,7 +1556,8 @@ BEGIN
     ), totals AS (
         SELECT job_id,
             bool_or(effect = 'reset') AS is_reset,
-            count(*) FILTER (WHERE number > coalesce(last_reset, 0)) AS new_failures
+            count(*) FILTER (WHERE effect = 'count' AND number > coalesce(last_reset, 0))
+                AS new_failures
         FROM effects GROUP BY job_id
     )
     UPDATE jobs j SET failures = new_failures + CASE WHEN is_reset THEN 0 ELSE j.failures END
@@ -1689,7 +1691,7 @@ $$;
 
 -- Lists the work of failed runs, and returns how many rows it wrote. stores/work.py has the terms.
 CREATE FUNCTION add_failed_work(
-    p_failures jsonb,  -- from `failures_json` (stores/failed_work.py)
+    p_failed_work jsonb,  -- from `failures_json` (stores/failed_work.py)
     p_updates_last_run boolean  -- whether work that is listed already should show the new run
 ) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
@@ -1711,7 +1713,7 @@ BEGIN
                 (item ->> 3)::bigint AS work_slot_us,
                 item ->> 4 AS work_trigger_id,
                 (item ->> 5)::boolean AS needs_input
-            FROM jsonb_array_elements(p_failures) item
+            FROM jsonb_array_elements(p_failed_work) item
         ) given
         LEFT JOIN LATERAL (
             SELECT * FROM run_links
@@ -2049,7 +2051,7 @@ BEGIN
 END
 $$;
 
--- Queues the runs that follow the end of a run. Those of disabled jobs are recorded as skipped.
+-- Queues the followers of an ended run. For a disabled job, all but manual runs are skipped.
 CREATE FUNCTION queue_followers(
     p_now bigint,
     p_followers jsonb,  -- a list of `NewRun` (domain/run.py)
