@@ -31,7 +31,7 @@ def finisher(store: FakeStore) -> Finisher:
 
 
 def test_flush_waits_for_what_was_taken_before_it_and_not_for_what_comes_after():
-    async def story():
+    async def scenario():
         store = FakeStore()
         store.slow_s = 0.1
         one = finisher(store)
@@ -51,13 +51,13 @@ def test_flush_waits_for_what_was_taken_before_it_and_not_for_what_comes_after()
         assert not one.unstored_jobs()
         await one.stop()
 
-    virtually(run_on_small_cluster())
+    virtually(scenario())
 
 
 def test_an_end_stored_after_the_clock_was_corrected_is_not_in_the_future():
     """Its next attempt and the runs that follow wait as long as planned, not for a wrong time."""
 
-    async def story():
+    async def scenario():
         store, clock = FakeStore(), SimClock(BASE_US)
         one = Finisher(clock, store, Loads(clock))
         run = make_run()
@@ -86,11 +86,11 @@ def test_an_end_stored_after_the_clock_was_corrected_is_not_in_the_future():
         assert [it.due_us for it in first.then] == [BASE_US + 5 * US]
         assert (second.started_us, second.next_due_us) == (BASE_US, None)
 
-    virtually(run_on_small_cluster())
+    virtually(scenario())
 
 
 def test_results_survive_an_unavailable_store_and_are_reported_once():
-    async def story():
+    async def scenario():
         store = FakeStore()
         store.fail = [StoreUnavailable("away"), StoreUnknownOutcome("lost")]
         reported = []
@@ -102,7 +102,7 @@ def test_results_survive_an_unavailable_store_and_are_reported_once():
         assert not one.unstored_jobs()
         await one.stop()
 
-    virtually(run_on_small_cluster())
+    virtually(scenario())
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_the_log_says_why_a_result_was_refused(deleted, said, caplog):
 
 
 def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
-    async def story():
+    async def scenario():
         store = FakeStore()
         store.locked = {1}
         one = finisher(store)
@@ -147,7 +147,7 @@ def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
         assert (one.unstored_jobs() == {1}, len(reported)) == (False, 2)
         await one.stop()
 
-    virtually(run_on_small_cluster())
+    virtually(scenario())
 
 
 def test_a_burst_of_output_is_stored_over_a_slow_link():
@@ -165,7 +165,7 @@ def test_a_burst_of_output_is_stored_over_a_slow_link():
             raise StoreUnknownOutcome(message)
         stored.extend(chunk.offset for chunk in chunks)
 
-    async def story():
+    async def scenario():
         store = FakeStore()
         store.append_output = append_output
         one = finisher(store)
@@ -175,12 +175,12 @@ def test_a_burst_of_output_is_stored_over_a_slow_link():
         await one.stop()
         return store.finished
 
-    assert len(virtually(run_on_small_cluster())) == 1
+    assert len(virtually(scenario())) == 1
     assert stored == [chunk.offset for chunk in burst]
 
 
 def test_a_result_is_never_stored_before_its_output():
-    async def story():
+    async def scenario():
         store, results_before_output = FakeStore(), []
 
         async def append_output(_):
@@ -197,4 +197,4 @@ def test_a_result_is_never_stored_before_its_output():
         await one.stop()
         return results_before_output, len(store.finished)
 
-    assert virtually(run_on_small_cluster()) == ([0, 1], 2)
+    assert virtually(scenario()) == ([0, 1], 2)

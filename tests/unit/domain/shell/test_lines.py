@@ -71,7 +71,7 @@ def test_where_we_are_unsure_nothing_is_appended_and_hints_say_nothing(text):
     ],
 )
 def test_other_programs_keep_their_words(argv, unread):
-    assert deliver(argv, ["-l"]) == ((*argv, "-l"), ("-l",) * unread, False)
+    assert deliver(argv, ["-l"]) == ((*argv, "-l"), ("-l",) * unread)
 
 
 @pytest.mark.parametrize(
