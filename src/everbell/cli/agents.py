@@ -25,7 +25,7 @@ COLUMNS = [
     ("VERSION", "version"),
 ]
 allow_http_option = click.option(
-    "--allow-http", is_flag=True, help="Accept an unencrypted address of the server."
+    "--allow-http", is_flag=True, help="Allow an unencrypted (http://) server URL."
 )
 
 
@@ -107,7 +107,7 @@ def start(*, allow_http: bool, join_only: bool) -> None:
     """Run an agent on this machine. Stop it with Ctrl-C.
 
     The first time, it needs the token from `everbell agent add` in EVERBELL_JOIN. It then keeps its
-    credential in this directory. With --server, it uses another address than the token has.
+    credential in this directory. With --server, it overrides the address in the token.
     """
     from everbell.bootstrap.agent import credential, only_agent, run_agent
     from everbell.config.agent_file import FILE_NAME, write_agent_file

@@ -77,7 +77,7 @@ def restore(key: str, version: int, project: str | None, *, with_action: bool) -
 def erase_actions(key: str, project: str | None, *, yes: bool) -> None:
     """Erase a job's earlier actions.
 
-    Use it if a command, a URL, a variable or the data had a password.
+    Use it if a command, a URL, a variable or the data contained a password.
     """
     api = connect(state(), changes=True)
     job = get_job(api, key, project)

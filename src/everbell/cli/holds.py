@@ -54,7 +54,9 @@ def _options(function: Any) -> Any:
             f" {default_help(Hold, 'then')}.",
         ),
         click.option(
-            "--pause-retries", is_flag=True, help="Also pause retries until the hold ends."
+            "--pause-retries",
+            is_flag=True,
+            help="Also pause automatic retries until the hold ends.",
         ),
     )
     for option in reversed(options):
@@ -66,7 +68,7 @@ def _options(function: Any) -> Any:
 def hold() -> None:
     """Pause a job, a project or everything: no new runs start until the hold is released.
 
-    A hold never stops a running job. A run that fails is still retried during the hold, unless you
+    A hold never stops a running job. Automatic retries continue during the hold, unless you
     add --pause-retries.
     """
 
@@ -162,7 +164,7 @@ def release(hold_id: str | None, missed: str | None) -> None:
     """Release a hold, and decide what to do with the runs missed during it.
 
     NAME is that of the held job or project. Without an argument, it releases the only active hold.
-    Requested runs that waited start, whatever you decide. To cancel a planned hold, give its ID.
+    Manual runs that were waiting start in any case. To cancel a planned hold, give its ID.
     """
     api = connect(state(), changes=True)
     if hold_id is None or not hold_id.isdigit():

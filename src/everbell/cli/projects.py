@@ -101,7 +101,7 @@ def secret(key: str) -> None:
 
 @project.command("rotate-secret")
 @click.argument("key", metavar="PROJECT")
-@click.option("--grace", type=DURATION, help="How long the old secret signs too (default: 1d).")
+@click.option("--grace", type=DURATION, help="How long to sign with both secrets (default: 1d).")
 def rotate_secret(key: str, grace: float | None) -> None:
     """Replace the secret that signs a project's HTTP callbacks, and print the new one."""
     api = connect(state(), changes=True)
@@ -121,7 +121,7 @@ def _print_secret(answer: dict[str, Any]) -> None:
 
 @click.group(cls=LazyGroup)
 def limit() -> None:
-    """Limit how many runs are active at the same time, over all jobs that share a limit."""
+    """Limit the number of concurrent runs across all jobs that share a limit."""
 
 
 @limit.command("list")

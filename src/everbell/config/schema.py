@@ -57,7 +57,7 @@ class Server(Record, frozen=True):
     """Maximum simultaneous connections; one credential can use half of them. Also limited to half
     of the process's file descriptors."""
     idle_timeout: Seconds = 75.0
-    """How long an idle connection stays open. Keep it above that of a load balancer in front."""
+    """How long an idle connection stays open. Keep it above the load balancer's idle timeout."""
     header_timeout: Seconds = 10.0
     """Time limit for receiving the headers of a request."""
     trusted_proxies: tuple[str, ...] = ()
@@ -111,7 +111,7 @@ class Database(Record, frozen=True):
     synchronous: Literal["full", "normal"] = "full"
     """SQLite: `full` survives a power failure, `normal` only a crash of the process."""
     busy_timeout: Seconds = 5.0
-    """How long to wait for a lock of another process."""
+    """How long to wait for a lock held by another process."""
 
     @property
     def lock_wait_s(self) -> float:
@@ -149,7 +149,7 @@ class Cluster(Record, frozen=True):
     connect_timeout: Seconds = 30.0
     """Time limit for connecting to another node."""
     election_timeout: Annotated[float, Meta(ge=0.1, le=5, extra={DURATION: True})] = 0.25
-    """Time without contact to the leader after which the nodes elect a new one, from 0.1 to 5
+    """Time without contact with the leader after which the nodes elect a new one, from 0.1 to 5
     seconds. A longer time prevents needless elections on busy machines, but delays a failover."""
     snapshot_interval: Seconds = 10.0
     """Time between checks whether a snapshot of the database is needed."""
@@ -272,9 +272,9 @@ class Engine(Record, frozen=True):
     misfire_grace: SecondsOrNone = 1.0
     """How late a run may start before the misfire policy of its job applies."""
     max_workers: Positive = 100
-    """Maximum commands, scripts and Python functions at the same time on this node."""
+    """Maximum concurrent commands, scripts and Python functions on this node."""
     max_project_runs: Count = 0
-    """Maximum runs of one project at the same time on this node; 0 = no limit."""
+    """Maximum concurrent runs of one project on this node; 0 = no limit."""
     max_project_output: NotNegative = 1024.0
     """Maximum output in MiB that this node stores per project and day; 0 = no limit."""
     max_queue: Positive = 10000
@@ -298,9 +298,9 @@ class Execution(Record, frozen=True):
     process_timeout: SecondsOrNone = 0.0
     """Time limit for a command, script or Python function; 0 = no limit."""
     retry_max: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
-    """Retries after a failure."""
+    """Automatic retries after a failure."""
     retry_delay: SecondsOrNone = 1.0
-    """Time before a retry."""
+    """Delay before an automatic retry."""
     kill_grace: Seconds = 5.0
     """Time between SIGTERM and SIGKILL when a process is stopped."""
     shutdown_grace: Seconds = 30.0
@@ -322,7 +322,7 @@ class Containers(Record, frozen=True):
         str,
         Meta(pattern=r"^((unix://)?/[^\x00]{1,100}|tcp://([\w.-]+|\[[0-9a-fA-F:]+\]):\d{1,5})?$"),
     ] = ""
-    """Socket of the engine, such as `/var/run/docker.sock`, or `tcp://HOST:PORT` of a proxy for it;
+    """Docker or Podman socket, such as `/var/run/docker.sock`, or `tcp://HOST:PORT` of a proxy;
     empty = no jobs in containers. It gives root access to the machine."""
     labels: bool = False
     """Whether the labels of containers become jobs. A node needs `node.host` for it, an agent
@@ -339,7 +339,7 @@ class Python(Record, frozen=True):
     allow: tuple[str, ...] = ()
     """Modules whose functions jobs can call, besides those that an application registers."""
     threads: Positive = 100
-    """Maximum synchronous functions at the same time; each uses a thread."""
+    """Maximum concurrent synchronous functions; each uses a thread."""
     result_bytes: Positive = 65_536
     """Largest result of a function that is stored, in bytes of JSON."""
     max_blocked: Seconds = 300.0
@@ -362,7 +362,7 @@ class Callbacks(Record, frozen=True):
     payload_max_mb: Amount = 2.0
     """Largest request body in MiB."""
     max_connections: Positive = 1000
-    """Maximum callbacks at the same time on this node."""
+    """Maximum concurrent callbacks on this node."""
     batch_max: Positive = 100
     """Maximum runs in one request, for jobs with `batch`."""
     batch_window: Annotated[float, Meta(ge=0, le=10)] = 0.01
@@ -376,10 +376,10 @@ class Callbacks(Record, frozen=True):
     burst: Positive = 10
     """Maximum requests to a destination in one burst."""
     rates: dict[str, Amount] = msgspec.field(default_factory=dict)
-    """Requests per second from the whole cluster to single destinations, such as
+    """Requests per second from the whole cluster to specific destinations, such as
     `{ "https://api.example.com" = 2 }`. Replaces `rate` and `burst` for them."""
     adapt: bool = True
-    """Whether retries after the status 429 take turns, at the rate that their URL accepts."""
+    """Whether retries after a 429 response are throttled to the rate that their URL accepts."""
 
 
 class Api(Record, frozen=True):
@@ -398,7 +398,7 @@ class Api(Record, frozen=True):
     max_jobs: Positive = 1_000_000
     """Maximum jobs in one project."""
     max_future_runs: Positive = 100_000
-    """Maximum runs of one project that are requested for a later time."""
+    """Maximum deferred runs in one project."""
     max_project_definitions: NotNegative = 1024.0
     """Maximum new and changed jobs, in MiB, that the credentials of one project can store per day;
     0 = no limit."""
@@ -475,7 +475,7 @@ class Telemetry(Record, frozen=True):
     traces_endpoint: str = ""
     """Full URL for OTLP over HTTP, with `/v1/traces`; empty = `OTEL_EXPORTER_OTLP_ENDPOINT`."""
     traces_sample: Annotated[float, Meta(ge=0, le=1)] = 1.0
-    """Share of attempts that are traced, from 0 to 1."""
+    """Fraction of attempts that are traced, from 0 to 1."""
 
 
 class Log(Record, frozen=True):
@@ -505,7 +505,7 @@ class Oidc(Record, frozen=True):
     """Scopes to request besides `openid`; empty = `email`, `profile`, and `groups` if the provider
     offers it."""
     trust_emails: bool = False
-    """Whether emails count without the provider's verification. Only safe if people can't choose
+    """Whether to accept emails that the provider hasn't verified. Only safe if people can't choose
     their address there."""
     sign_out: bool = False
     """Whether signing out also ends the person's session at the provider, if the provider offers

@@ -28,7 +28,7 @@ SHOWN_NAMES = 5
     help="Default: toml; with --json, json.",
 )
 @click.option("--crontab", is_flag=True, help="Write a crontab; comments say what cron can't do.")
-@click.option("--user", metavar="NAME", help="With --crontab: that user's, for this machine.")
+@click.option("--user", metavar="NAME", help="With --crontab: that user's jobs on this machine.")
 @click.option("--system", is_flag=True, help="With --crontab: all users' jobs, as in /etc/cron.d.")
 def export(
     project: str | None,

@@ -68,7 +68,7 @@ _LAYOUT = Layout(
     help="The cron that reads the crontabs (default: the installed one).",
 )
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
-@click.option("--skip-bad", is_flag=True, help="Leave what can't be read, import the rest.")
+@click.option("--skip-bad", is_flag=True, help="Skip what can't be read, import the rest.")
 @click.option(
     "--accept",
     metavar="NAME",
@@ -79,7 +79,7 @@ _LAYOUT = Layout(
 def machine(**options: Any) -> int | None:
     """Import all users' crontabs, /etc/crontab, /etc/cron.d and the enabled timers.
 
-    What packages installed stays where it is. Without --move, nothing changes outside Everbell.
+    Files and timers of packages are left out. Without --move, nothing changes outside Everbell.
     `everbell service uninstall` restores what --move switched off.
     """
     if os.geteuid() != 0:

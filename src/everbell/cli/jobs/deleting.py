@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 @click.command(cls=Command)
 @click.argument("key", metavar="JOB...", nargs=-1, required=True)
 @project_option
-@click.option("--forever", is_flag=True, help="Keep no definition, and erase one that is kept.")
+@click.option(
+    "--forever", is_flag=True, help="Erase the definition, even of an already deleted job."
+)
 @yes_option
 def delete(key: tuple[str, ...], project: str | None, *, forever: bool, yes: bool) -> None:
     """Delete jobs and all their runs.

@@ -27,7 +27,7 @@ ACTION_OPTIONS = (
     click.option(
         "--container",
         metavar="NAME",
-        help="Run the command in this container; without one, start it.",
+        help="Run the command in this container; with no command, start the container.",
     ),
     click.option(
         "--service", metavar="PROJECT/NAME", help="Like --container, for a Compose service."

@@ -169,7 +169,7 @@ _POLICIES = (
         "--retries",
         metavar="N",
         type=field_type(Retry, "max"),
-        help="Number of retries after a failure.",
+        help="Automatic retries after a failure.",
     ),
     click.option("--retry-delay", type=DURATION, help="Wait before the first retry."),
     click.option("--data", metavar="JSON", help="Data for the target; @FILE reads it from FILE."),
@@ -220,7 +220,7 @@ _EXPECT = (
         metavar="N",
         type=int,
         multiple=True,
-        help="An exit code that is success (default: 0). Repeatable.",
+        help="An exit code that means success (default: 0). Repeatable.",
     ),
     click.option("--min-duration", type=DURATION, help="Fail a run that ends sooner."),
     click.option(
@@ -346,7 +346,7 @@ def _show_created(api: Api, answer: dict[str, Any]) -> None:
 @click.option("--no-schedule", is_flag=True, help="Remove the schedule: run only on request.")
 @click.option("--no-override", is_flag=True, help="Remove the override of the schedule.")
 @click.option("--no-exclude", is_flag=True, help="Remove all excluded times.")
-@click.option("--no-on-day-off", is_flag=True, help="Don't move runs off days off.")
+@click.option("--no-on-day-off", is_flag=True, help="Don't move runs to working days.")
 @click.option("--no-check", is_flag=True, help="Remove the check.")
 @click.option("--no-container", is_flag=True, help="Run the new command outside its container.")
 @click.option("--no-then", is_flag=True, help="Start no other jobs.")

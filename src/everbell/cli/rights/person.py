@@ -57,7 +57,7 @@ def list_() -> None:
 @person.command("reset")
 @click.argument("name")
 def reset(name: str) -> None:
-    """End the password and the sessions of NAME, and print a new link."""
+    """Revoke the password and sessions of NAME, and print a new link."""
     api = connect(state(), changes=True)
     _show_link(api, api.call("people_reset", name))
 
@@ -76,7 +76,7 @@ def set_role(name: str, role: str) -> None:
 @click.argument("name")
 @yes_option
 def remove(name: str, *, yes: bool) -> None:
-    """Remove NAME, and end their sessions. Their API keys stay valid, and are named."""
+    """Remove NAME, and end their sessions. Their API keys stay valid, and are listed."""
     api = connect(state(), changes=True)
     confirm(f"Remove `{name}`?", yes=yes)
     answer = api.call("people_remove", name)

@@ -147,7 +147,7 @@ def revoke(name: str) -> None:
     """End all sessions of the person NAME at once, or the session with this id.
 
     A person whom an access rule still matches can sign in again. Their API keys stay valid;
-    the command names those that still work.
+    the command lists those that still work.
     """
     api = connect(state(), changes=True)
     sessions = api.pages("sessions_list", {})["data"]

@@ -158,7 +158,7 @@ def retry(**options: Any) -> None:
 @_dry_run
 @yes_option
 def dismiss(**options: Any) -> None:
-    """Take failed work off the list without doing it, and cancel its waiting retries.
+    """Remove failed work from the list without running it, and cancel its waiting retries.
 
     Its runs stay in the history.
     """

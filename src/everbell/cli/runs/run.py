@@ -115,8 +115,8 @@ def run() -> None:
 )
 @click.option("--node", metavar="NAME", help="Only runs on this node or host.")
 @click.option("--grep", metavar="TEXT", help="Only runs that printed this text; not a pattern.")
-@click.option("--waiting", is_flag=True, help="Only runs that wait, including retries.")
-@click.option("--future", is_flag=True, help="Only runs for a later time, soonest first.")
+@click.option("--waiting", is_flag=True, help="Only waiting runs, including retries.")
+@click.option("--future", is_flag=True, help="Only deferred runs, soonest first.")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(
     job_key: str | None,
@@ -463,7 +463,7 @@ def _show_cancelled(answer: dict[str, Any]) -> None:
 @click.option("--downstream", is_flag=True, help="Also retry the runs that gave up waiting for it.")
 @yes_option
 def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
-    """Retry a run with the same scheduled time and parameters, as a new run.
+    """Retry a run manually, as a new run with the same scheduled time and parameters.
 
     Runs that still wait for it continue when it succeeds.
     """

@@ -136,7 +136,7 @@ def service() -> None:
 @click.option(
     "--sandbox/--no-sandbox",
     default=None,
-    help="Restrict jobs (default), or leave them all rights that they have under cron.",
+    help="Restrict jobs (default), or give them the same privileges as under cron.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show what is missing.")
 @click.option("--yes", "-y", is_flag=True, help="Don't ask.")

@@ -50,7 +50,7 @@ Jobs = Mapping[str, Mapping[str, Any]]
 @click.option(
     "--restore/--no-restore",
     default=None,
-    help="Switch on again what `import machine --move` switched off (default: ask; with -y: do).",
+    help="Re-enable what `import machine --move` disabled (default: ask; with -y: yes).",
 )
 @click.option("--delete-data", is_flag=True, help="Also delete its directory, settings and user.")
 @click.option("--dry-run", is_flag=True, help="Only show the steps.")

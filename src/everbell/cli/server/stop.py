@@ -39,7 +39,7 @@ KILLED_BY_RESTART = frozenset({"0.1.0", "1.0.0"})
 def stop(name: str | None, *, let_finish: bool) -> int | None:
     """Stop the node of this directory (NAME, if there are several).
 
-    Running jobs have execution.shutdown_grace seconds to finish, also those from before a restart.
+    Running jobs have execution.shutdown_grace seconds to finish, even if they predate a restart.
     """
     loaded = state().load_here("stop")
     obstacle = why_not_finishing(loaded.settings)

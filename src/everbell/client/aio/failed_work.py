@@ -82,7 +82,7 @@ class AsyncFailedWorkList:
         progress: Progress | None = None,
         **selection: Unpack[Selection],
     ) -> FailedChange:
-        """Take failed work off the list without doing it."""
+        """Remove failed work from the list without running it."""
         body = _fields(**selection) | {"ids": ids, "dry_run": dry_run}
         return await self._change("failed_dismiss", body, cursor, progress)
 

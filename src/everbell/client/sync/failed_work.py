@@ -83,7 +83,7 @@ class FailedWorkList:
         progress: Progress | None = None,
         **selection: Unpack[Selection],
     ) -> FailedChange:
-        """Take failed work off the list without doing it."""
+        """Remove failed work from the list without running it."""
         body = _fields(**selection) | {"ids": ids, "dry_run": dry_run}
         return self._change("failed_dismiss", body, cursor, progress)
 
