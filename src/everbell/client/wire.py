@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import msgspec
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from everbell.client.base import Action, OtherAction, Page, Record
 from everbell.client.decoders import decoder_of
@@ -23,7 +24,16 @@ from everbell.client.errors import (
     api_error,
 )
 from everbell.client.operations import OPERATIONS, Repeat
-from everbell.client.records import ACTION_KINDS, KNOWN_ACTIONS, Job, JobIn, Project, Run
+from everbell.client.records import (
+    ACTION_KINDS,
+    KNOWN_ACTIONS,
+    Expect,
+    Job,
+    JobIn,
+    JobPatch,
+    Project,
+    Run,
+)
 
 T = TypeVar("T")
 PREFIX = "/api/v1"
@@ -126,7 +136,7 @@ def request(server: Options, ask: Ask) -> Request:
     body = None
     if ask.body is not UNSET:
         sent = definition(ask.body) if isinstance(ask.body, Job) else ask.body
-        body = msgspec.json.encode(sent, enc_hook=_encode_other)
+        body = msgspec.json.encode(_without_empty_rules(sent), enc_hook=_encode_other)
         headers["content-type"] = "application/json"
     if ask.if_match is not None:
         if not ask.if_match:
@@ -173,6 +183,22 @@ def definition(job: Job) -> dict[str, Any]:
     # Not the name, because one with only digits would be read as an id.
     fields["project"] = job.project_uuid
     return {name: value for name, value in fields.items() if name not in unset}
+
+
+def _without_empty_rules(body: Any) -> Any:
+    """Return a body with null for the unused lists of each ``Expect``. The API refuses ``[]``."""
+    if isinstance(body, Expect):
+        return replace(
+            body, codes=body.codes or None, text=body.text or None, no_text=body.no_text or None
+        )
+    if isinstance(body, JobIn | JobPatch):
+        return replace(body, expect=_without_empty_rules(body.expect))
+    if isinstance(body, list | tuple):
+        return [_without_empty_rules(item) for item in body]
+    if isinstance(body, Mapping):
+        parts = {key: _without_empty_rules(body[key]) for key in ("jobs", "expect") if key in body}
+        return {**body, **parts}
+    return body
 
 
 def _text(value: Any) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.client import (
     AsyncClient,
@@ -31,6 +32,7 @@ from everbell.client import (
     VersionMismatch,
     WaitTimeout,
 )
+from everbell.client.records import Expect
 
 pytestmark = pytest.mark.timeout(120)
 TOMORROW = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
@@ -88,6 +90,30 @@ def test_changes_are_meant_for_a_version(face: Any) -> None:
     again = face.do(lambda c: c.jobs.replace(made, made))
     assert (again.timeout, again.tags) == (5, ("a",))
     assert face.do(lambda c: c.jobs.resolve(made)).parked == ""
+
+
+@pytest.mark.parametrize(
+    "send",
+    [
+        pytest.param(lambda jobs, job, new: jobs.create(new), id="create"),
+        pytest.param(lambda jobs, job, new: jobs.create([new]), id="create many"),
+        pytest.param(lambda jobs, job, new: jobs.apply([new]), id="apply"),
+        pytest.param(
+            lambda jobs, job, new: jobs.replace(job, replace(job, name=new.name)), id="replace"
+        ),
+        pytest.param(
+            lambda jobs, job, new: jobs.change(job, JobPatch(name=new.name, expect=new.expect)),
+            id="change",
+        ),
+    ],
+)
+def test_an_expectation_needs_only_one_rule(face, send):
+    job = face.do(lambda client: client.jobs.create(script("true", expect={"codes": [0, 24]})))
+    new = script("true", expect=Expect(codes=(0, 24)))
+
+    face.do(lambda client: send(client.jobs, job, new))
+
+    assert face.do(lambda client: client.jobs.get(new.name)).expect == Expect(codes=(0, 24))
 
 
 def test_projects_have_etags_too(face: Any) -> None:
