@@ -48,8 +48,8 @@ def receiver():
 def guide(start, **values):
     """Return the command of "Go back" that has this start, with values for its placeholders."""
     pages = ("docs/how-to/upgrade.md", "docs/reference/upgrade-archive.md")
-    endings = [(ROOT / page).read_text().partition("\n## Go back")[2] for page in pages]
-    section = "\n".join(ending.partition("\n## ")[0] for ending in endings)
+    sections = [part for page in pages for part in (ROOT / page).read_text().split("\n## ")]
+    section = "\n".join(part for part in sections if part.startswith("Go back"))
     [command] = set(re.findall(rf"`({re.escape(start)} [^`]+)`", section))
     return [values.get(word, word) for word in shlex.split(command)]
 
