@@ -483,7 +483,11 @@ class RunStore(Protocol):
         room: Capacity | None = None,
         labels: Collection[str] | None = None,
     ) -> list[Run]:
-        """Claim queued runs. ``room`` None = no limit."""
+        """Claim queued runs. ``room`` None = no limit.
+
+        Of projects with equally many active runs, the one with the oldest queued run starts. On
+        SQLite and rqlite, that includes runs that can't start, because an index then suffices.
+        """
         ...
 
     @property

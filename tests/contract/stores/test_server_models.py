@@ -13,7 +13,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
-from support.contracts.model import Model
+from support.contracts.model import Model, OracleOfSqlite
 from support.effort import EFFORT
 from support.postgres_server import PostgresServer
 from support.rqlite_cluster import RqliteCluster
@@ -29,6 +29,8 @@ def test_random_verbs(request: pytest.FixtureRequest, engine: str) -> None:
         loop = runner.get_loop()
 
         class ServerModel(Model):
+            oracle = Model.oracle if opened is _postgres else OracleOfSqlite
+
             def open(self) -> Store:
                 self.database = opened(server)
                 return loop.run_until_complete(self.database.__aenter__())

@@ -77,14 +77,28 @@ def _finish_one(model: Any, **values: Any) -> None:
     model.finish_one(**values)
 
 
+class OracleOfSqlite(MemoryStore):
+    """Orders projects as SQLite and rqlite do; see ``RunStore.take_queued``."""
+
+    def _waiting_since_us(self, first_takeable, keys):
+        return min(
+            run.due_us
+            for run in self._data.unfinished()
+            if run.state == "queued" and run.project_id == first_takeable.project_id
+            if keys is None or run.key in keys
+        )
+
+
 class Model(RuleBasedStateMachine):
     """Both stores get the same calls; their tokens may be different numbers."""
+
+    oracle = MemoryStore
 
     def __init__(self) -> None:
         super().__init__()
         self.other = self.open()
         self.tokens: dict[int, int] = {0: 0}
-        self.memory: Store = MemoryStore()
+        self.memory: Store = self.oracle()
         self.now = 100
         self.names = 0
         self.runs: list[Run] = []

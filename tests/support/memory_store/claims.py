@@ -152,10 +152,18 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             if run.due_us <= now_us and (keys is None or run.key in keys):
                 waiting.setdefault(job.project_id, []).append((run, job))
         queues = [
-            ProjectQueue(project_id, pairs[0][0].due_us, self._taking(node, now_us, pairs, left))
+            ProjectQueue(
+                project_id,
+                self._waiting_since_us(pairs[0][0], keys),
+                self._taking(node, now_us, pairs, left),
+            )
             for project_id, pairs in waiting.items()
         ]
         return list(islice(take_turns(queues, left), limit))
+
+    def _waiting_since_us(self, first_takeable: Run, keys: Sequence[RunKey] | None) -> int:
+        """Return the time that orders the run's project among those with as many active runs."""
+        return first_takeable.due_us
 
     def _taking(
         self, node: str, now_us: int, waiting: Iterable[tuple[Run, Job]], left: Capacity

@@ -5,7 +5,7 @@ from hypothesis import settings
 
 from everbell.ports.store import Store
 from everbell.stores.sqlite import SqliteStore
-from support.contracts.model import Model
+from support.contracts.model import Model, OracleOfSqlite
 from support.effort import EFFORT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 * EFFORT)]
@@ -13,6 +13,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 * EFFORT)]
 
 class SqliteModel(Model):
     """The default engine, without its threads."""
+
+    oracle = OracleOfSqlite
 
     def open(self) -> Store:
         store: Store = SqliteStore.in_memory()
