@@ -86,6 +86,7 @@ async def copy_runs(site: Installation, count: int, at_s: int) -> None:
     values = {"count": count, "at_us": at_s * 1_000_000}
     if url := site.env.get("EVERBELL_DATABASE_URL"):
         connection = await asyncpg.connect(url)
+        await connection.execute("SET search_path = everbell")  # a trigger of `runs` reads `jobs`
         await connection.execute(_COPY.format(runs="everbell.runs", **values))
         await connection.close()
     else:
