@@ -165,8 +165,10 @@ def on_each_database(names: list[str], usual_on_rqlite: Iterable[str] = ALWAYS_L
 async def execute(store: Any, *statements: str) -> None:
     if isinstance(store, PostgresStore):
         connection = await store._pool.take()
-        await connection.execute(";".join(statements))
-        store._pool.release(connection)
+        try:
+            await connection.execute(";".join(statements))
+        finally:
+            store._pool.release(connection)
     else:
         await store._writer.call(lambda sql: [sql.execute(text) and None for text in statements])
 
@@ -191,6 +193,8 @@ async def add_blocked(store: Store, cause: Cause, job_count: int, run_count: int
     columns["lane_hash"] = "lane_hash + n" if cause.has_many_lanes else "lane_hash"
     if not isinstance(store, PostgresStore):  # which has these in another table
         columns |= dict.fromkeys(("uuid", "name", "folded_name"), "'copy' || n")
+    # Not a join: with the statistics of an emptied table, PostgreSQL would try each pair of rows.
+    job_id = f"{FIRST_COPY} + n % {job_count}"
     await execute(
         store,
         f"INSERT INTO jobs ({', '.join(columns)}) SELECT {', '.join(columns.values())}"
@@ -200,8 +204,10 @@ async def add_blocked(store: Store, cause: Cause, job_count: int, run_count: int
         f"""INSERT INTO runs (
             slot_us, job_id, trigger_id, project_id, version, state, cause, due_us, line, lane_hash
         )
-        SELECT {NOW - SEC} + n, id, '', 1, 1, 'queued', 'schedule', {NOW - SEC} + n, line, lane_hash
-        FROM {numbers(run_count)} CROSS JOIN jobs WHERE id = {FIRST_COPY} + n % {job_count}""",
+        SELECT {NOW - SEC} + n, {job_id}, '', 1, 1, 'queued', 'schedule', {NOW - SEC} + n,
+            (SELECT line FROM jobs WHERE id = {job_id}),
+            (SELECT lane_hash FROM jobs WHERE id = {job_id})
+        FROM {numbers(run_count)}""",
         *cause.sql,
     )
     return lane_of(1, job.definition)
