@@ -558,7 +558,7 @@ def _backlog_stall(
     since_us = _series_start_us(facts, min(owed_since_us), done_us)
 
     if not facts.unfinished:
-        last = dropped[-1]
+        last = dropped[-1]  # only unfinished runs wait, so what is owed here is a dropped run
         cause = f"its latest run was {last.state}: {reason_text(last)}"
         stall = _stall(job, "missed", since_us, cause, last)
         return replace(stall, hint=f"everbell job run {quote(job.name)}")

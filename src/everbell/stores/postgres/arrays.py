@@ -103,12 +103,15 @@ def keys(run_keys: Iterable[RunKey]) -> list[Sequence[Any]]:
     return columns(((key.slot_us, key.job_id, key.trigger_id) for key in run_keys), 3)
 
 
-def fences(runs: Sequence[Run]) -> dict[str, list[Any]]:
+def key_arguments(run_keys: Iterable[RunKey]) -> dict[str, Sequence[Any]]:
+    """Return the keys of runs as arguments for ``call``."""
+    return dict(zip(("p_slots", "p_job_ids", "p_trigger_ids"), keys(run_keys), strict=True))
+
+
+def fences(runs: Sequence[Run]) -> dict[str, Sequence[Any]]:
     """Return the fences of runs as arguments for ``call``: key, attempt and token."""
     return {
-        "p_slots": [run.key.slot_us for run in runs],
-        "p_job_ids": [run.key.job_id for run in runs],
-        "p_trigger_ids": [run.key.trigger_id for run in runs],
+        **key_arguments(run.key for run in runs),
         "p_attempts": [run.attempt for run in runs],
         "p_tokens": [run.token for run in runs],
     }

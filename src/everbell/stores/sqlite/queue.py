@@ -130,10 +130,21 @@ def _queue_queries(index: str, condition: str) -> _QueueQueries:
 _LANE = waiting.LANE.format("runs")
 _LANES = "<lanes>"
 """Stands for a list of lane numbers in a query."""
+_LANES_OF_RUNS = f"SELECT {_LANE} FROM runs WHERE state = 'queued' AND project_id = :project"
+_QUEUED_LANES = f"""
+    WITH RECURSIVE lanes (number) AS (
+        SELECT ({_LANES_OF_RUNS} ORDER BY {_LANE} LIMIT 1)
+        UNION ALL
+        SELECT ({_LANES_OF_RUNS} AND {_LANE} > number ORDER BY {_LANE} LIMIT 1)
+        FROM lanes WHERE number IS NOT NULL
+    )
+    SELECT number FROM lanes WHERE number IS NOT NULL
+"""
+"""The distinct lanes of a project's queued runs, with one index lookup for each."""
 _ALL_LANES = _queue_queries("runs_queued_of", "true")
 _ONLY_LANES = _queue_queries("runs_in_lane", f"{_LANE} IN ({_LANES})")
 _OTHER_LANES = _queue_queries(
-    "runs_in_lane", f"{_LANE} IN ({waiting.lanes_of(':project')} AND number NOT IN ({_LANES}))"
+    "runs_in_lane", f"{_LANE} IN ({_QUEUED_LANES} AND number NOT IN ({_LANES}))"
 )
 _BY_KEYS = _candidates_query("""
     SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS trigger_name
