@@ -139,7 +139,8 @@ async def test_a_full_limit_loses_no_work_in_a_database_outage(world, settings, 
         for run in await world.ledger(backlog.job):
             assert run.state == "succeeded"
             assert run.attempt == world.arrived[path].count(run.id)
-    if "callbacks.rate" in settings:
+    has_few_requests = mix in (["batch"], ["thread"])
+    if "callbacks.rate" in settings and not has_few_requests:
         # Of four requests in a row, two may be a burst. The other two wait for the rate.
         every_third_s = world.requests[SICK][::3]
         assert shortest_gap_s(every_third_s) > 2 / settings["callbacks.rate"] - 0.05
