@@ -110,13 +110,6 @@ def _body(tz: str | None, quiet_hours: str | None, **rules: Any) -> dict[str, An
     return body
 
 
-def _note_unknown_jobs(api: Api, stored_alert: dict[str, Any]) -> None:
-    for job in stored_alert["action"]["jobs"]:
-        query = {"name": job, "project": stored_alert["project"], "limit": 1}
-        if not api.call("jobs_list", query=query)["data"]:
-            note(f"there is no job `{job}` yet")
-
-
 def _say_covered(api: Api, stored_alert: dict[str, Any]) -> None:
     """Say how many jobs an alert covers. The server itself warns if there is none."""
     with contextlib.suppress(BadRequest, Invalid):  # a server before 1.4
@@ -182,7 +175,6 @@ def create(name: str, project: str | None, **options: Any) -> None:
     if project:
         body["project"] = project
     answer = api.call("jobs_create", body=body) if options["on"] else _create_usual(api, body)
-    _note_unknown_jobs(api, answer["data"])
     show_notes(answer)
     if state().form != "table":
         print_answer(answer, COLUMNS)
@@ -204,7 +196,6 @@ def edit(key: str, project: str | None, **options: Any) -> None:
     api = connect(state(), changes=True)
     stored_alert = _get_alert(api, key, project)
     answer = api.call("jobs_change", stored_alert["id"], body=_body(**options))
-    _note_unknown_jobs(api, answer["data"])
     show_changed(answer, "changed")
     _say_covered(api, answer["data"])
 

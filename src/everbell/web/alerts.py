@@ -21,7 +21,7 @@ from everbell.shapes.job import Draft, as_body, patched, to_draft
 from everbell.shapes.merge_patch import Body
 from everbell.usecases.alerts import alerts, coverage, deliveries
 from everbell.usecases.alerts.deliveries import Delivery
-from everbell.usecases.jobs import jobs, patches
+from everbell.usecases.jobs import job_warnings, jobs, patches
 from everbell.usecases.recent import Pause
 from everbell.usecases.runs import runs
 from everbell.web.alert_fields import EVENTS, FIELDS, shown_body
@@ -170,6 +170,16 @@ def _new_draft(visit: Visit, blank: Draft) -> Draft:
     return draft
 
 
+async def _done(visit: Visit, verb: str, alert: Job) -> Response:
+    """Go to the page of an alert that was just stored, and show its coverage and its warnings."""
+    message = f"{verb} {alert.name}"
+    # If the alert covers no job, a warning says so.
+    if job_count := await coverage.covered(visit.services, visit.actor, alert):
+        message += f". It covers {covered_text(job_count)}"
+    visit.warnings += await job_warnings.of_jobs(visit.services, visit.actor, [alert])
+    return visit.done(message, "alerts", alert.id)
+
+
 @Route("GET POST", "alerts/new", Needs("create alerts", "write"), long_fields=_LISTS)
 async def create_alert(visit: Visit) -> Response:
     """Create an alert."""
@@ -182,8 +192,7 @@ async def create_alert(visit: Visit) -> Response:
             [job] = await jobs.create(visit.services, visit.actor, [draft])
         except ConflictError as error:
             raise invalid("name", error.message) from None
-        message = f"Created {job.name}. It covers {await _covered(visit, job)}"
-        return visit.done(message, "alerts", job.id)
+        return await _done(visit, "Created", job)
 
     name, *others = _fields(blank)
     fields = (name, await project_field(visit), *others)
@@ -200,8 +209,7 @@ async def edit_alert(visit: Visit) -> Response:
 
     async def save(edited: set[str]) -> Response:
         saved = await save_patch(visit, job, await compute(_patch, visit, job, edited))
-        message = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"
-        return visit.done(message, "alerts", job.id)
+        return await _done(visit, "Saved", saved)
 
     owner = job.definition.owner
     text = f"It comes from `{owner}`, which can undo your changes." if owner else ""

@@ -48,6 +48,14 @@ def test_a_misspelled_tag_gets_a_warning(shop):
     assert "the tag `nosiy`, which no job has" in shop.err
 
 
+@pytest.mark.parametrize("others", ["", "--job backup", "--tag db --tag nosiy"])
+def test_a_misspelled_job_gets_one_warning(shop, others):
+    assert shop("alert", "create", "ops", *TO, "--job", "bakcup", *others.split()) == 0
+
+    assert "names the job `bakcup`, which doesn't exist" in shop.err
+    assert shop.err.count("bakcup") == 1
+
+
 def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(shop, tmp_path):
     shop("doctor")
     assert "failures of 3 enabled jobs: backup, vacuum, mails" in shop.out

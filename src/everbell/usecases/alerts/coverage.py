@@ -86,7 +86,7 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
             warnings.append(f"{name} covers no job, so it reports no job's failure")
         elif unused := await _unused_tags(store, alert, others):
             warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
-        elif unknown := await _unknown_names(store, alert, others):
+        if unknown := await _unknown_names(store, alert, others):
             warnings.append(f"{name} names the job `{unknown[0]:.80}`, which doesn't exist")
     return warnings
 
