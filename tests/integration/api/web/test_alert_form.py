@@ -1,4 +1,4 @@
-"""The form of an alert says which jobs it covers, and shows the warnings of the other interfaces."""
+"""The form of an alert says how many jobs it covers, and shows the warnings about it."""
 
 import pytest
 
