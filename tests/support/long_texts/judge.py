@@ -16,6 +16,9 @@ MAX_GROWTH = 20
 """How many times the CPU time ten times the input may cost."""
 MAX_EVENT_LOOP = 50
 """How long a request may occupy the event loop, in loops of ``support.cpu``: about 150 ms."""
+HUGE = 1_000_000
+"""A longer text may occupy the event loop twice as long. Scanning 8 MB for secrets takes 40 loops
+on an idle machine, which would leave no margin on a busy one."""
 MEASUREMENTS = 3
 """Only the cheapest of these counts, because a garbage collection can hit any request."""
 SMALLEST = 50
@@ -65,7 +68,7 @@ async def _problem_at(site: Site, text: Input, filling: Filling, size: int) -> s
         cost = await site.measure(requests)
         if cost.status == 500:
             return "status 500"
-        problem = _blocking(cost, len(requests))
+        problem = _blocking(cost, len(requests), size)
         if not problem and cost.cpu_s > NOTICEABLE_S:
             tenth = await site.measure(_fitting(text, filling, size // 10))
             problem = _growth(cost, tenth)
@@ -89,8 +92,11 @@ def max_event_loop_s() -> float:
     return MAX_EVENT_LOOP * loop_s()
 
 
-def _blocking(cost: Cost, request_count: int) -> str:
-    if cost.event_loop_s <= request_count * max_event_loop_s():
+def _blocking(cost: Cost, request_count: int, size: int) -> str:
+    allowed_s = request_count * max_event_loop_s()
+    if size > HUGE:
+        allowed_s *= 2
+    if cost.event_loop_s <= allowed_s:
         return ""
     return f"occupies the event loop for {cost.event_loop_s:.2f} s"
 
