@@ -46,7 +46,7 @@ def test_a_new_alert_also_reports_short_runs(alerts):
 
 def test_a_job_that_does_not_exist_is_mentioned(cli, alerts):
     alerts("--job", "bakcup")
-    assert "there is no job `bakcup`" in cli.err
+    assert "names the job `bakcup`, which doesn't exist" in cli.err
 
 
 @pytest.mark.parametrize("option", ["--job", "--tag", "--quiet-hours"])
