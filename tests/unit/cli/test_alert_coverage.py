@@ -48,9 +48,9 @@ def test_a_misspelled_tag_gets_a_warning(shop):
     assert "the tag `nosiy`, which no job has" in shop.err
 
 
-@pytest.mark.parametrize("others", ["", "--job backup", "--tag db --tag nosiy"])
+@pytest.mark.parametrize("others", ["", "--job backup", "--job vacum", "--tag db --tag nosiy"])
 def test_a_misspelled_job_gets_one_warning(shop, others):
-    assert shop("alert", "create", "ops", *TO, "--job", "bakcup", *others.split()) == 0
+    assert shop("alert", "create", "ops", *TO, *others.split(), "--job", "bakcup") == 0
 
     assert "names the job `bakcup`, which doesn't exist" in shop.err
     assert shop.err.count("bakcup") == 1

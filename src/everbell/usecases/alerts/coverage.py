@@ -23,6 +23,8 @@ ALERTS_MAX = 50
 """How many alerts are checked for a job; each may take a search by tag."""
 NAMES_MAX = 200
 """How many names of an alert are looked up for a warning, so that the query stays small."""
+UNKNOWN_NAMES_SHOWN = 5
+"""How many unknown jobs of an alert get a warning, so that a long list doesn't fill the screen."""
 TAGS_MAX = 10
 """How many tags of an alert are checked; each takes such a search."""
 NAMED = 5
@@ -86,8 +88,11 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
             warnings.append(f"{name} covers no job, so it reports no job's failure")
         elif unused := await _unused_tags(store, alert, others):
             warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
-        if unknown := await _unknown_names(store, alert, others):
-            warnings.append(f"{name} names the job `{unknown[0]:.80}`, which doesn't exist")
+        unknown = await _unknown_names(store, alert, others)
+        warnings += [
+            f"{name} names the job `{job_name:.80}`, which doesn't exist"
+            for job_name in unknown[:UNKNOWN_NAMES_SHOWN]
+        ]
     return warnings
 
 
