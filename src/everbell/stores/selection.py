@@ -43,13 +43,22 @@ _FULL_JOBS = f"""
         SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
     ) busy
     GROUP BY job
-    HAVING count(*) + {places.queued_retries_of_job("job")} >= (
+    -- Both searches for queued runs use a range and an order, which need an index that begins with
+    -- the job. Otherwise, with outdated statistics, PostgreSQL may read the queue for each job.
+    HAVING count(*) + (
+        SELECT count(*) FROM (
+            SELECT job_id FROM runs WHERE job_id BETWEEN job AND job AND {places.IS_QUEUED_RETRY}
+            ORDER BY job_id
+        ) retries
+    ) >= (
         SELECT max_active FROM jobs WHERE id = job
         -- The test message of an alert may start although the alert is full.
-        AND NOT (line = {ALERTS} AND EXISTS (
-            SELECT 1 FROM runs
-            WHERE job_id = job AND state = 'queued' AND {conditions.IS_TEST.format(job="jobs")}
-        ))
+        AND NOT (line = {ALERTS} AND (
+            SELECT job_id FROM runs
+            WHERE job_id BETWEEN job AND job AND state = 'queued'
+            AND {conditions.IS_TEST.format(job="jobs")}
+            ORDER BY job_id LIMIT 1
+        ) IS NOT NULL)
     )
 """
 """The project and id of each full job. It starts from the active runs, not from the queue."""

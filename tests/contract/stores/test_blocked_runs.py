@@ -275,6 +275,18 @@ async def test_an_agent_is_offered_a_free_run_behind_blocked_runs(store: Store, 
     assert [run.key.job_id for run in await store.bound_queue(["host=a"], NOW)] == [free.id]
 
 
+async def analyze_as_empty(store: PostgresStore) -> None:
+    """Let the statistics say that there are no jobs and no runs."""
+    await execute(
+        store,
+        "SET LOCAL session_replication_role = replica",  # so that no reference is checked
+        *(f"CREATE TEMP TABLE old_{name} AS TABLE {name}" for name in ("jobs", "runs")),
+        *(f"DELETE FROM {name}" for name in ("jobs", "runs")),
+        "ANALYZE jobs, runs",
+        *(f"INSERT INTO {name} TABLE old_{name}" for name in ("jobs", "runs")),
+    )
+
+
 @pytest.mark.parametrize(("cause", "reads_max"), [("quarantine", 2), ("retries_above_a_limit", 10)])
 async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_there_are_none(
     url: str, con: Any, cause: str, reads_max: int
@@ -289,17 +301,37 @@ async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_the
 
     try:
         await add_blocked(store, CAUSES[cause], job_count, job_count)
-        await execute(
-            store,
-            "SET LOCAL session_replication_role = replica",  # so that no reference is checked
-            *(f"CREATE TEMP TABLE old_{name} AS TABLE {name}" for name in ("jobs", "runs")),
-            *(f"DELETE FROM {name}" for name in ("jobs", "runs")),
-            "ANALYZE jobs, runs",
-            *(f"INSERT INTO {name} TABLE old_{name}" for name in ("jobs", "runs")),
-        )
+        await analyze_as_empty(store)
         before = await job_rows_read()
         assert len(await store.take_queued("n1", NOW, 50)) == CAUSES[cause].startable_count
         assert job_count <= await job_rows_read() - before <= reads_max * job_count
+    finally:
+        await store.close()
+
+
+@pytest.mark.parametrize("cause", ["full_alerts", "retry", "retry_beside_a_run"])
+async def test_the_queue_is_not_read_for_each_job_although_the_statistics_say_that_it_is_empty(
+    url: str, con: Any, cause: str
+) -> None:
+    job_count = 2000
+    store = await PostgresStore.open(url, connections=1)
+
+    try:
+        await store.heartbeat(node("other"))
+        await add_blocked(store, CAUSES[cause], job_count, job_count)
+        await analyze_as_empty(store)
+
+        await store.take_queued("n1", NOW, 50)
+
+        await execute(store, "SELECT pg_stat_force_next_flush()")
+        # These indexes don't begin with the job, so a search for a job reads them whole.
+        query = """
+            SELECT sum(idx_scan) FROM pg_stat_user_indexes WHERE indexrelname IN (
+                'runs_by_waiting_from', 'runs_queued', 'runs_queued_of', 'runs_in_lane',
+                'runs_in_line'
+            )
+        """
+        assert await con.fetchval(query) < job_count / 2
     finally:
         await store.close()
 

@@ -114,7 +114,13 @@ _UNBLOCKED = f"""
     )
     -- The lists above lack the jobs that only queued retries fill. An outage can leave very many.
     AND (attempt > 1 OR coalesce({MAX_ACTIVE} > (
-        SELECT count(*) FROM runs WHERE job_id = jobs.id AND state = 'queued' AND attempt > 1
+        -- A range with this order needs an index that begins with the job. With an equality and
+        -- outdated statistics, the plan may read the whole queue for each job.
+        SELECT count(*) FROM (
+            SELECT FROM runs
+            WHERE job_id BETWEEN jobs.id AND jobs.id AND state = 'queued' AND attempt > 1
+            ORDER BY job_id
+        ) retries
     ), true))
 """
 """The candidates of a project after a position, except those that are known to be blocked."""
