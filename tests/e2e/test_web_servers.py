@@ -119,6 +119,19 @@ def test_uwsgi_without_threads_names_the_line_that_fixes_it(home):
 
 
 @pytest.mark.deep
+def test_the_threads_of_a_node_leave_the_reload_signal_to_uwsgi(home):
+    shop = home / "shop.py"
+    report = "import signal; return str(signal.pthread_sigmask(signal.SIG_BLOCK, []))"
+    shop.write_text(shop.read_text().replace('print("ordering")', report))
+    command = SERVERS["uwsgi-lazy"].replace("{workers}", "1")
+
+    with WebServer(command, home, "sqlite:///shop.db") as server:
+        blocked_signals = server.request("/restock/bell")
+
+    assert "SIGHUP" in blocked_signals
+
+
+@pytest.mark.deep
 def test_a_master_can_wait_for_a_run_during_its_import(home):
     with (home / "flask_web.py").open("a") as file:
         file.write("print(restock.run_now_sync(count=7).result_sync(60), flush=True)")

@@ -192,6 +192,7 @@ class Background:
 
     def _serve(self) -> None:
         """Run the node, and restart it after each failure, until it should end."""
+        servers.block_reload_signal()
         if self._stop_requested.wait(self._delay_s):
             return
         self._on_delay_passed()

@@ -14,6 +14,7 @@ import contextlib
 import importlib
 import multiprocessing
 import os
+import signal
 import sys
 import threading
 import traceback
@@ -114,6 +115,18 @@ def at_exit(stop: Callable[[], None]) -> None:
     uwsgi = _uwsgi()
     if uwsgi is not None:
         _extend_hook(uwsgi, "atexit", stop)
+
+
+def block_reload_signal() -> None:
+    """Keep uWSGI's signal for a reload away from this thread, and from the threads that it starts.
+
+    With the option ``threads``, uWSGI's handler crashes the worker if it runs in another thread
+    than uWSGI's own.
+    """
+    has_request_threads = "threads" in getattr(_uwsgi(), "opt", {})
+    # Under gevent, a thread can be a greenlet of the main thread, which must receive the signal.
+    if has_request_threads and threading.get_native_id() != os.getpid():
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
 
 
 def _gunicorn_master() -> Process:
