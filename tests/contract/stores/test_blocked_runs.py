@@ -231,6 +231,9 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
     run_count = LONG if EFFORT > 1 or name in ALWAYS_LONG else SHORT
     job_count = run_count if shape == "many_jobs" else 1
     lane = await add_blocked(store, cause, job_count, run_count)
+    if isinstance(store, PostgresStore):
+        # Otherwise the plans depend on when autovacuum saw the tables of earlier tests.
+        await execute(store, "ANALYZE jobs, runs, job_limits")
     room = cause.room(lane)
     if cause.is_foreign:
         room.without_jobs = frozenset(range(FIRST_COPY, FIRST_COPY + job_count))
