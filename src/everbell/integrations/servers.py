@@ -120,8 +120,8 @@ def at_exit(stop: Callable[[], None]) -> None:
 def block_reload_signal() -> None:
     """Keep uWSGI's signal for a reload away from this thread, and from the threads that it starts.
 
-    With the option ``threads``, uWSGI's handler crashes the worker if it runs in another thread
-    than uWSGI's own.
+    With the option ``threads``, uWSGI's handler crashes the worker if it runs in a thread that
+    uWSGI didn't start.
     """
     has_request_threads = "threads" in getattr(_uwsgi(), "opt", {})
     # Under gevent, a thread can be a greenlet of the main thread, which must receive the signal.

@@ -23,11 +23,10 @@ ALERTS_MAX = 50
 """How many alerts are checked for a job; each may take a search by tag."""
 NAMES_MAX = 200
 """How many names of an alert are looked up for a warning, so that the query stays small."""
-UNKNOWN_NAMES_SHOWN = 5
-"""How many unknown jobs of an alert get a warning, so that a long list doesn't fill the screen."""
 TAGS_MAX = 10
 """How many tags of an alert are checked; each takes such a search."""
 NAMED = 5
+"""How many jobs are named if no alert covers them, or if they don't exist."""
 _THIS_MACHINE = ("", "localhost", "127.0.0.1", "::1")
 """Values of ``notifications.smtp.host``; without a host, mail goes through sendmail."""
 
@@ -91,7 +90,7 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
         unknown = await _unknown_names(store, alert, others)
         warnings += [
             f"{name} names the job `{job_name:.80}`, which doesn't exist"
-            for job_name in unknown[:UNKNOWN_NAMES_SHOWN]
+            for job_name in unknown[:NAMED]
         ]
     return warnings
 
