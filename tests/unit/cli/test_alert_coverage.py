@@ -48,12 +48,23 @@ def test_a_misspelled_tag_gets_a_warning(shop):
     assert "the tag `nosiy`, which no job has" in shop.err
 
 
-@pytest.mark.parametrize("others", ["", "--job backup", "--job vacum", "--tag db --tag nosiy"])
+@pytest.mark.parametrize("others", ["", "--job backup", "--tag db --tag nosiy"])
 def test_a_misspelled_job_gets_one_warning(shop, others):
     assert shop("alert", "create", "ops", *TO, *others.split(), "--job", "bakcup") == 0
 
     assert "names the job `bakcup`, which doesn't exist" in shop.err
     assert shop.err.count("bakcup") == 1
+
+
+@pytest.mark.parametrize(
+    ("count", "listed"), [(2, "`j0` and `j1`"), (7, "`j0`, `j1`, `j2`, `j3`, `j4` and 2 more")]
+)
+def test_several_unknown_jobs_share_one_warning(shop, count, listed):
+    options = [f"--job=j{number}" for number in range(count)]
+
+    assert shop("alert", "create", "ops", *TO, *options) == 0
+
+    assert f"names the jobs {listed}, which don't exist" in shop.err
 
 
 def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(shop, tmp_path):

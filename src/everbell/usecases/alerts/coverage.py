@@ -14,6 +14,7 @@ from everbell.domain.amounts import count
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.selectors import COUNTED, split_tags
+from everbell.domain.schedule.words import join_words
 from everbell.ports.store import JobFilter, Page, Store
 from everbell.usecases.context import Actor, Services
 
@@ -87,12 +88,18 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
             warnings.append(f"{name} covers no job, so it reports no job's failure")
         elif unused := await _unused_tags(store, alert, others):
             warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
-        unknown = await _unknown_names(store, alert, others)
-        warnings += [
-            f"{name} names the job `{job_name:.80}`, which doesn't exist"
-            for job_name in unknown[:NAMED]
-        ]
+        if unknown := await _unknown_names(store, alert, others):
+            warnings.append(f"{name} names {_unknown_jobs_text(unknown)}")
     return warnings
+
+
+def _unknown_jobs_text(names: list[str]) -> str:
+    listed = [f"`{name:.80}`" for name in names[:NAMED]]
+    if len(names) == 1:
+        return f"the job {listed[0]}, which doesn't exist"
+    if len(names) > NAMED:
+        listed.append(f"{len(names) - NAMED} more")
+    return f"the jobs {join_words(listed)}, which don't exist"
 
 
 async def _unknown_names(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:
