@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 
 SMALL = Amounts()
 LARGE = Amounts(*(100 * amount for amount in SMALL))
+MANY_JOBS = Amounts(idle_jobs=10_000)
 
 
 def assert_at_most_twice(small, large):
@@ -21,12 +22,21 @@ def assert_at_most_twice(small, large):
         assert after.total() <= 2 * before.total(), (activity, (after - before).most_common(3))
 
 
+def assert_no_growth(measure):
+    """``measure`` gets a file name and amounts, and returns the costs of each activity."""
+    small = measure("small.db", SMALL)
+    assert_at_most_twice(small, measure("large.db", LARGE))
+
+    del small["job list"]  # it counts the jobs
+    assert_at_most_twice(small, measure("jobs.db", MANY_JOBS))
+
+
 @pytest.mark.system
 def test_on_sqlite(tmp_path):
     def steps(name, amounts):
         return {key: activity.steps for key, activity in observe(tmp_path / name, amounts).items()}
 
-    assert_at_most_twice(steps("small.db", SMALL), steps("large.db", LARGE))
+    assert_no_growth(steps)
 
 
 def test_a_poll_reads_only_the_index_of_overdue_held_runs(tmp_path):
@@ -43,6 +53,8 @@ def test_on_postgresql(tmp_path, postgres_server):
         asyncio.run(copy_to_postgres(tmp_path / name, url))
         with psycopg.connect(url, autocommit=True) as connection:
             connection.execute("VACUUM ANALYZE")  # otherwise, autovacuum could change the plans
+            # As in tables that are in use, so that index-only scans have no advantage.
+            connection.execute("UPDATE pg_class SET relallvisible = 0")
         return {key: asyncio.run(rows_read(url, each.calls)) for key, each in activities.items()}
 
-    assert_at_most_twice(rows("small.db", SMALL), rows("large.db", LARGE))
+    assert_no_growth(rows)

@@ -32,16 +32,19 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
+from everbell.usecases.alerts import alerts
 from everbell.usecases.database.migration import move
 from everbell.usecases.offload import InPlace
 from everbell.usecases.projects.projects import make_default
 from support.asgi import AsgiClient
+from support.contracts.making import new_job
 from support.nodes import until
 
 JOBS = 200
 HOUR_US = 3600 * US
-SETTLE_S = 125
-"""A node cleans up at its start, and reads some things only in its first minutes."""
+SETTLE_S = (alerts.STOPPED_EVERY - 0.5) * alerts.PERIOD_S
+"""A node cleans up at its start, and reads some things only in its first minutes. The minute after
+this time includes a search for parked jobs."""
 STEPS = 10
 """SQLite reports its progress after this many steps."""
 ACTION = {"kind": "http", "url": "https://example.com/"}
@@ -57,7 +60,7 @@ OTHER_SESSIONS = (
 
 
 class Amounts(NamedTuple):
-    """How much of each kind of data a database has, besides its jobs."""
+    """How much of each kind of data a database has, besides the jobs that have its runs."""
 
     history: int = 50
     future_runs: int = 50
@@ -67,6 +70,8 @@ class Amounts(NamedTuple):
     dead_nodes: int = 10
     overdue_held_runs: int = 0
     """Each poll still reads their index, so they have a test of their own."""
+    idle_jobs: int = 0
+    """`job list` counts them for its total, so they are compared separately."""
 
 
 class Call(NamedTuple):
@@ -145,6 +150,7 @@ async def _observe(path, amounts):
     client = AsgiClient(create_api(node), local=True)
     await program.prepare(node.services)
     await _add_jobs(client, amounts.projects)
+    await _add_idle_jobs(store, amounts.idle_jobs, start_us)
     await _add_runs(store, amounts, start_us)
     await _add_dead_nodes(store, node.engine, amounts.dead_nodes, start_us)
     await node.engine.start()
@@ -197,6 +203,12 @@ async def _add_jobs(client, projects):
     ]
     for job in (*special, *plain):
         await post("/jobs", job)
+
+
+async def _add_idle_jobs(store, count, now_us):
+    far_us = now_us + 1000 * HOUR_US
+    jobs = [new_job(f"idle{number}", schedule=FAR, cursor=far_us) for number in range(count)]
+    await store.add_jobs(jobs, now_us)
 
 
 async def _add_runs(store, amounts, now_us):

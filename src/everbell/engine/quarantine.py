@@ -49,8 +49,8 @@ SEARCHES = 2
 class _SearchBudget:
     """How many more times this node searches for quarantined jobs.
 
-    A search reads all jobs, so the node only searches after a sign that some may be quarantined.
-    Each of these signs renews the budget:
+    A search also reads all parked jobs, so the node only searches after a sign that a job may be
+    quarantined. Each of these signs renews the budget:
 
     - The node has started, or has a new id after being declared dead.
     - The run loop has found a due job that this node can't plan.

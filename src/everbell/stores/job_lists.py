@@ -47,7 +47,6 @@ def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
     for term, value in (
         ("enabled = {}", where.enabled),
         ("id > {}", where.after or None),
-        ("(parked <> '' OR quarantined <> '') = {}", where.parked),
         # The second part allows the partial index of copies.
         ("copy_of = {} AND copy_of <> 0", where.copy_of or None),
         ("run_on = {}", where.run_on),
@@ -86,6 +85,8 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         )
     terms = {
         is_failing: where.failing,
+        "(parked <> '' OR quarantined <> '')": where.parked,
+        _IS_WORKING: where.parked is False,
         conditions.NOTIFIES: where.notifies,
         f"NOT {conditions.NOTIFIES}": where.without_alerts,
         "run_on <> ''": where.bound,

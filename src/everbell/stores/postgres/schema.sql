@@ -805,6 +805,8 @@ CREATE INDEX jobs_due ON jobs USING btree (next_slot_us, id) WHERE (enabled AND 
 
 CREATE INDEX jobs_failing ON jobs USING btree (id) WHERE (failures > 0);
 
+CREATE INDEX jobs_parked ON jobs USING btree (id) WHERE ((parked <> ''::text) OR (quarantined <> ''::text));
+
 CREATE INDEX nodes_by_state ON nodes USING btree (state, started_us);
 
 CREATE INDEX nodes_crashed ON nodes USING btree (state) WHERE has_crashed;

@@ -115,7 +115,7 @@ async def _send(services: Services, job: Job, news: _News) -> None:
 
 
 async def keep_stopped_in_view(store: Store, now_us: int) -> None:
-    """Make searches check parked and quarantined jobs, which no index lists. Raises StoreError.
+    """Make the searches for stalls check parked and quarantined jobs. Raises StoreError.
 
     It also deletes what is remembered about jobs that no longer exist.
     """
