@@ -28,7 +28,10 @@ DIFFERENCES = {
         # Twin.make_up retries such a job, as its owner would.
         (
             "A hold or an outage covers its time",
-            "Its policy decides. If it doesn't run, it is listed as failed work.",
+            (
+                "After an outage, the misfire policy decides whether it runs. After a hold,"
+                " `--then` or `--missed` decides. If it doesn't run, it is listed as failed work."
+            ),
             "It starts late.",
         ),
         # RunAtTime.redo retries the run.
@@ -51,7 +54,10 @@ DIFFERENCES = {
         # Twin.on_timed_hold waits until the nodes trust their clock.
         (
             "All worker nodes were down",
-            "A timed hold may end up to ten minutes late, while the nodes confirm the time.",
+            (
+                "A timed hold may end up to ten minutes late, while the nodes [confirm that their"
+                " clocks are correct](../explanation/delivery.md#wrong-clocks)."
+            ),
             "A timed hold ends on time.",
         ),
     ),
