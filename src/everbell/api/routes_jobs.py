@@ -143,7 +143,7 @@ async def create_jobs(call: Call) -> Response:
         raise error from None
     shown = await views.jobs(call.services, call.actor, created, are_new=not is_replay)
     notes += await job_warnings.of_jobs(call.services, call.actor, created)
-    notes += job_warnings.of_new(job.definition for job in created)
+    notes += await job_warnings.of_new(call.services, [job.definition for job in created])
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     if is_earlier_route and not is_array:
         extra |= earlier_routes.created_fields(created[0].id)

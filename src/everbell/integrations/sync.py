@@ -213,7 +213,7 @@ class StoredJobs:
             for job in await jobs.create(self._services, self._actor, batch, checks_needs=False):
                 _warn_if_ended(job)
             definitions = [draft.definition for draft in batch]
-            for warning in await self._services.offload.run(job_warnings.of_new, definitions):
+            for warning in await job_warnings.of_new(self._services, definitions):
                 self._services.warn(warning)
 
     async def _create_project(self) -> Project:

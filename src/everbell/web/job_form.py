@@ -220,7 +220,7 @@ async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
     messages = [f"{verb} {job.name}"]
     if verb != "Saved":
-        messages += job_warnings.of_new([job.definition])
+        messages += await job_warnings.of_new(visit.services, [job.definition])
     if visit.text("do") == "run" and job.definition.on_each:
         messages.append("not started, because it runs on each machine")
     if parts or visit.text("back"):

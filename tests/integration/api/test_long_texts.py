@@ -4,6 +4,7 @@ The routes and their fields come from the product's tables, so a new one is test
 ``make test`` tries a part of them with medium sizes, and ``make test-deep`` all up to their limits.
 """
 
+import json
 import shlex
 import time
 import zlib
@@ -15,7 +16,7 @@ from everbell.web import job_fields
 from support.cpu import loop_s
 from support.effort import EFFORT
 from support.long_texts import api_inputs, judge, page_inputs, syntax
-from support.long_texts.site import MAX_BODY, Site
+from support.long_texts.site import MAX_BODY, Request, Site
 from support.long_texts.syntax import Filling
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.system]
@@ -91,6 +92,18 @@ async def test_whole_bodies_and_headers(site):
 
 async def test_the_bus(site):
     await check(site, api_inputs.bus_inputs(site))
+
+
+@pytest.mark.parametrize("path", ["/jobs", "/apply"])
+async def test_the_scripts_of_many_new_jobs_are_not_parsed_on_the_event_loop(site, path):
+    action = {"kind": "script", "text": "a|" * 10_000}
+    jobs = [{"name": f"piped{number}", "action": action} for number in range(10)]
+    body = json.dumps(jobs if path == "/jobs" else {"jobs": jobs}).encode()
+
+    cost = await site.measure([Request("POST", path, body, site.login | api_inputs.JSON)])
+
+    assert cost.status < 400
+    assert cost.event_loop_s < cost.cpu_s / 2
 
 
 async def reader(site, place):

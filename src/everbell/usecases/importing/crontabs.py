@@ -198,7 +198,7 @@ def _advice(bodies: Sequence[Body]) -> list[Remark]:
         with contextlib.suppress(UserError):
             draft, _ = to_draft(body)
             definitions.append(draft.definition)
-    return [Remark("warning", text) for text in job_warnings.of_new(definitions)]
+    return [Remark("warning", text) for text in job_warnings.compute_advice(definitions)]
 
 
 async def convert(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import blocked_by, repair_for
-from everbell.domain.errors import ScheduleError
+from everbell.domain.errors import LimitError, ScheduleError
 from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.job_rules import actions_of
@@ -85,8 +85,16 @@ def _of_definitions(services: Services, jobs: Sequence[Job]) -> list[list[str]]:
     ]
 
 
-def of_new(definitions: Iterable[Definition]) -> list[str]:
+async def of_new(services: Services, definitions: Sequence[Definition]) -> list[str]:
     """Return advice that is given only once, when jobs are created."""
+    try:
+        return await services.offload.run(compute_advice, definitions)
+    except LimitError:
+        return []  # the jobs may be stored already, so advice must not fail the request
+
+
+def compute_advice(definitions: Iterable[Definition]) -> list[str]:
+    """Return the advice of ``of_new``. It parses scripts, so don't call it on the event loop."""
     advice = []
     for definition in definitions:
         name = f"job `{definition.name:.80}`"
@@ -110,9 +118,10 @@ async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[st
     stored = [step.job for step in planned.steps if step.job is not None]
     removed = [step.job for step in planned.steps if step.job and step.what == "remove"]
     changed = list(_changed_jobs(planned))
+    added = [step.draft.definition for step in planned.steps if step.draft and not step.job]
     return [
         *await of_jobs(services, actor, [*changed, *planned.kept]),
-        *of_new(step.draft.definition for step in planned.steps if step.draft and not step.job),
+        *await of_new(services, added),
         *(note for step in planned.steps for note in step.notes),
         *await removal_notes(services.store, removed, stored),
         *await services.offload.run(lost_reference_notes, removed, changed),

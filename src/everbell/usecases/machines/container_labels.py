@@ -245,7 +245,7 @@ async def _store(
     )
     await apply.apply(services, LABELS, request)
     if stored is None:
-        for advice in job_warnings.of_new([draft.definition]):
+        for advice in await job_warnings.of_new(services, [draft.definition]):
             log.warning("%s", advice)
     for field in ("schedule", "action"):
         if stored and getattr(stored.definition, field) != getattr(draft.definition, field):
