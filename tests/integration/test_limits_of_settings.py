@@ -162,7 +162,7 @@ async def test_a_node_works_at_the_limits_of_its_settings(
             for job in started if starts_runs else ():
                 while not (node.engine.failed.is_set() or await has_result(services, job)):
                     await asyncio.sleep(0.01)
-        await until_available(node.engine.retention.step)
+        await until_available(node.engine.retention.delete_batch)
         client = AsgiClient(node.api, local=True)
         for path in ("/verify", "/runs", "/failed-work", f"/jobs/{job.id}/why"):
             answer = await until_available(get, client, path)

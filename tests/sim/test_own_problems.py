@@ -5,15 +5,17 @@ import contextlib
 import dataclasses
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.bootstrap import node_start
+from everbell.bootstrap.assembly import not_ready_reason
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
-from everbell.domain.errors import DiskFull, StoreUnavailable
+from everbell.domain.errors import DiskFull, StoreCorrupt, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
@@ -353,6 +355,38 @@ async def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(w
 
     for watch in watches:
         watch.cancel()
+
+
+@with_receivers()
+async def test_an_error_in_retention_is_reported_and_stops_nothing(world):
+    await add_alert(world, "ops", "alert")
+    errors = [StoreCorrupt("no table"), StoreUnavailable("no privilege"), KeyError("a bug")]
+
+    async with watched(world):
+        for error in errors:
+            with patch.object(world.node.dependencies.store, "purge", side_effect=error):
+                world.node.retention.wake()
+                await world.clock.sleep(200)
+                assert not_ready_reason(world.node) == ""
+                assert world.node.may_claim()
+            await world.clock.sleep(200)
+
+    assert heard(world, "alert") == len(errors) * [
+        "Everbell node db1 can't delete old history",
+        "Everbell node db1 can delete old history again",
+    ]
+
+
+@with_receivers()
+async def test_an_outage_of_the_database_is_no_problem_of_retention(world):
+    await add_alert(world, "ops", "alert")
+
+    async with watched(world):
+        world.node.retention.wake()
+        await outage(world, 185)
+        await world.clock.sleep(200)
+
+    assert heard(world, "alert") == [DOWN, BACK]
 
 
 LOST = "Everbell node db2 is missing from the cluster"

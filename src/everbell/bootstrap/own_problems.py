@@ -66,6 +66,11 @@ def own_problems(
     problems = disk.problems()
     if python is not None:
         problems = [*python.problems(), *problems]
+    if engine.retention.problem:
+        problems = [
+            *problems,
+            ServerProblem("cannot_delete_history", name, engine.retention.problem),
+        ]
     if lasted_s <= engine.settings.node.lease:
         return problems
     return [ServerProblem("cannot_write", name, detail, lasted_s), *problems]

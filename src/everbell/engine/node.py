@@ -243,6 +243,7 @@ class NodeEngine:
             store,
             history_days=settings.engine.history_days,
             audit_days=settings.api.audit_days,
+            is_database_down=lambda: self.heartbeat.outage is not None,
         )
         # Encrypts the API responses that releases before 1.3 stored as plain text.
         self._answer_encryption = AnswerEncryption(clock, dependencies)

@@ -10,10 +10,14 @@ Every scheduler and worker runs this service. It doesn't matter which of them de
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable
+
 from everbell.core.ledger import note_deletion
 from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.runs import link_earlier_runs
 from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import StoreError
 from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.records import name_scope
 from everbell.domain.run import RunKey
@@ -23,16 +27,21 @@ from everbell.engine.service import Service
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import Store
 
+log = logging.getLogger(__name__)
+
 BATCH_PAUSE_S = 0.1
 """Pause before the next batch, if there is one."""
 WRONG_CLOCK_S = 5.0
 """Pause while the clock is wrong."""
+ERROR_PAUSE_S = 60.0
+"""Pause after an error. Deleting isn't urgent, but the problem should end soon after its cause."""
 
 
 class Retention(Service):
     """Deletes ended runs and audit entries that are older than the settings allow.
 
     It uses the earliest possible time: a clock that is ahead would delete recent history.
+    An error doesn't stop the node, because jobs can run without this service.
     """
 
     name = "retention"
@@ -46,20 +55,53 @@ class Retention(Service):
         store: Store,
         history_days: float,
         audit_days: float,
+        is_database_down: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(clock)
         self._store = store
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
+        self._is_database_down = is_database_down
+        self.problem = ""
+        """The latest error, if the work of a period has failed twice and isn't done yet."""
+        self._has_failed = False
         self._noted_us = 0
         """The start of the history that this node has last stored."""
         self._is_purging = False
         """Whether the last step has deleted a full batch of a table, so that more may be left."""
+        self._is_history_purged = False
+        """Whether only other tables have batches left in this period."""
         self._last_work: RunKey | None = None
         """Where the next page of failed work begins; None = at the first page."""
 
     async def step(self) -> float:
         """Delete one batch; return the seconds until the next one."""
+        try:
+            pause_s = await self.delete_batch()
+        except StoreError as error:
+            log.warning("can't delete old history: %s", error)
+            self._note_failure(error.message)
+        except Exception as error:  # service loop: reported as a problem of the server
+            log.exception("can't delete old history")
+            self._note_failure(f"{type(error).__name__}; see the node's log")
+        else:
+            if pause_s == self.period_s:  # until then, the part that has failed may still come
+                self._has_failed = False
+                self.problem = ""
+            return pause_s
+        return min(ERROR_PAUSE_S, self.period_s)
+
+    def _note_failure(self, detail: str) -> None:
+        # A table that keeps failing must not end the work on the history.
+        self._is_purging = False
+        if self._is_database_down():  # that is reported as a problem of its own
+            return
+        if self._has_failed:  # a single failure may be a lost connection
+            self.problem = detail
+        self._has_failed = True
+
+    async def delete_batch(self) -> float:
+        """Do the work of ``step``. Raises StoreError."""
         if not self.clock.agrees_with_database():
             return min(WRONG_CLOCK_S, self.period_s)
         now_us = self.clock.certain_us()
@@ -67,6 +109,7 @@ class Retention(Service):
         # 1. Settled work. First, because work whose successful retry was deleted would count as
         #    expired.
         if not self._is_purging:
+            self._is_history_purged = False
             has_more_work = await self._forget_settled_work()
             if has_more_work:
                 return BATCH_PAUSE_S
@@ -90,8 +133,12 @@ class Retention(Service):
         if day_start_us != self._noted_us:
             await note_deletion(self._store, day_start_us, now_us)
             self._noted_us = day_start_us
+        history_rows = 0
+        if not self._is_history_purged:  # a new purge would wait for refused locks again
+            history_rows = await self._store.purge(day_start_us, PURGE_MAX)
+            self._is_history_purged = history_rows < PURGE_MAX
         return max(
-            await self._store.purge(day_start_us, PURGE_MAX),
+            history_rows,
             await self._store.purge_audit(audit_start_us, PURGE_MAX),
             await self._store.purge_credentials(now_us, PURGE_MAX),
             await self._store.purge_deleted_jobs(now_us - KEPT_US, PURGE_MAX),

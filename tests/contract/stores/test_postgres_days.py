@@ -257,3 +257,42 @@ async def test_output_of_many_days_is_read_by_key(store: PostgresStore) -> None:
     assert newest[job.id][0] == runs[-1]
     await store.delete_job(job.id)
     assert await store.list_runs(RunFilter(), 9) == []
+
+
+@pytest.mark.parametrize("parent", ["ended_runs", "attempts", "output"])
+async def test_a_listed_partition_may_be_missing(store: PostgresStore, con: Any, parent) -> None:
+    """Logical replication copies the list of partitions, but doesn't create their tables."""
+    today = await con.fetchval(TODAY)
+    await store._days.ahead()
+    await con.execute("SELECT make_day_2($1)", today - 40)
+    name_of_day = "SELECT name FROM partitions WHERE parent = $1 AND from_us = $2"
+
+    for day in (today - 40, today + 2):
+        await con.execute(f"DROP TABLE {await con.fetchval(name_of_day, parent, day * DAY_US)}")
+        await store.purge((today - 30) * DAY_US, 9)
+
+        assert await con.fetchval("SELECT min(from_us) FROM partitions") > (today - 30) * DAY_US
+        assert today + 2 in await days(con, parent)
+
+
+async def test_a_refused_lock_is_tried_again_only_after_the_last_batch(
+    store: PostgresStore, con: Any, monkeypatch
+) -> None:
+    monkeypatch.setattr("everbell.stores.postgres.days.LOCK_TRIES", 1)
+    job = await add_job(store)
+    day = NOW // DAY_US - 40
+    await con.execute("SELECT make_day_2($1)", day)
+    for number in range(2):
+        await ended(store, job, day * DAY_US + number)
+    await store._days.ahead()
+
+    async with con.transaction():
+        await con.execute("LOCK TABLE output IN ACCESS SHARE MODE")  # as pg_dump does
+        assert await store.purge(NOW + DAY_US, 1) == 1
+
+    assert await store.purge(NOW + DAY_US, 1) == 1
+    assert await store.purge(NOW + DAY_US, 1) == 0
+    assert day in await days(con)
+
+    await store.purge(NOW + DAY_US, 1)
+    assert day not in await days(con)

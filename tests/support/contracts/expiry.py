@@ -236,7 +236,7 @@ async def run_retention(store: Store, history_days: float, audit_days: float) ->
     """Let retention work until it pauses for its whole period."""
     clock = Mock(certain_us=lambda: TODAY)
     service = Retention(clock, store, history_days, audit_days)
-    while await service.step() < service.period_s:
+    while await service.delete_batch() < service.period_s:
         pass
 
 

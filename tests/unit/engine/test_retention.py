@@ -1,8 +1,11 @@
 """What is forgotten, and when."""
 
+from unittest.mock import AsyncMock
+
 from everbell.domain.audit import AuditEntry
 from everbell.domain.times import DAY_US
 from everbell.engine.retention import Retention
+from everbell.ports.audit import PURGE_MAX
 from support.contracts.making import NOW, project
 from support.memory_store import MemoryStore
 
@@ -71,3 +74,16 @@ async def test_nothing_is_forgotten_by_a_clock_that_is_not_right():
     clock.is_right = True
     await retention.step()
     assert await store.list_audit(None, 10) == []
+
+
+async def test_a_backlog_of_audit_entries_does_not_repeat_the_purge_of_runs():
+    store = MemoryStore()
+    store.purge = AsyncMock(return_value=0)
+    store.purge_audit = AsyncMock(side_effect=[PURGE_MAX, PURGE_MAX, 0, 0])
+    retention = Retention(Clock(), store, history_days=30.0, audit_days=30.0)
+
+    for period in (1, 2):
+        while await retention.step() < 1:
+            pass
+
+        assert store.purge.await_count == period

@@ -1,4 +1,4 @@
-"""Problems of the server itself, which stop jobs although nothing is wrong with them. Pure."""
+"""Problems of the server itself, as opposed to those of its jobs. Pure."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ ServerCode = Literal[
     "cannot_write",
     "low_disk",
     "cannot_start_python",
+    "cannot_delete_history",
     "offline",
     "lost_machine",
     "second_instance",
@@ -23,6 +24,7 @@ _TROUBLES: dict[ServerCode, str] = {
     "cannot_write": "can't write to the database",
     "low_disk": "is running out of disk space",
     "cannot_start_python": "can't start its own Python",
+    "cannot_delete_history": "can't delete old history",
     "offline": "is offline",
     "lost_machine": "is missing from the cluster",
     "second_instance": "has a second instance",

@@ -136,6 +136,9 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
         "this node sends no chat messages, and runs no functions in subprocesses",
         "can start its own Python again",
     ),
+    "cannot_delete_history": _NodeWording(
+        "jobs continue, but the database keeps growing", "can delete old history again"
+    ),
     "lost_machine": _NodeWording(
         "the other machines do its work, except for jobs that are bound to it",
         "is back, or was replaced or removed",
@@ -182,7 +185,8 @@ class Message(NamedTuple):
         if self.node is not None:
             if self.node.is_over:
                 return "success"
-            return "warning" if self.node.problem == "low_disk" else "failure"
+            do_jobs_continue = self.node.problem in {"low_disk", "cannot_delete_history"}
+            return "warning" if do_jobs_continue else "failure"
         levels = {level_of(event["event"]) for event in self.events} | self.unlisted_levels
         # ``Level`` lists the most serious one first.
         return next((level for level in get_args(Level) if level in levels), "info")

@@ -35,8 +35,12 @@ SWEEP_BATCHES_MAX = 10
 _TODAY_AND_PARTITIONS = f"""
     SELECT
         floor(extract(epoch FROM now()) / 86400)::bigint AS today,
-        array_agg(from_us / {DAY_US}) AS days  -- NULL if there are none
-    FROM partitions WHERE parent = 'ended_runs'
+        ARRAY(
+            SELECT from_us / {DAY_US} FROM partitions WHERE parent = 'ended_runs'
+            EXCEPT
+            -- After logical replication, a listed table may be missing.
+            SELECT from_us / {DAY_US} FROM partitions WHERE to_regclass(name) IS NULL
+        ) AS days
 """
 _HAS_ENDED = f"state NOT IN {rows.UNFINISHED_STATES}"
 _KEYS_TO_SWEEP = f"""
@@ -66,6 +70,9 @@ class Days:
         self._today = 0
         self._known: set[int] = set()
         self._last_swept_key: tuple[int, int, str] = arrays.LOWEST
+        self.was_lock_refused = False
+        """Whether locks have kept a partition from being created or dropped since the last batch
+        of the previous purge."""
 
     async def ahead(self, days: int = AHEAD) -> None:
         """Create the partitions of today and the coming days, by the clock of the server.
@@ -74,7 +81,7 @@ class Days:
         """
         row = await self._session.fetch_one(_TODAY_AND_PARTITIONS)
         self._today = row["today"]
-        self._known = set(row["days"] or ())
+        self._known = set(row["days"])
         await self._make(range(self._today, self._today + days + 1))
 
     async def ensure_partitions(self, slots: Iterable[int]) -> None:
@@ -104,6 +111,7 @@ class Days:
             except StoreUnavailable as error:
                 if not isinstance(error.__cause__, asyncpg.LockNotAvailableError):
                     raise
+        self.was_lock_refused = True
         return None
 
     async def drop(self, before_us: int) -> int:

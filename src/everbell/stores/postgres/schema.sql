@@ -1813,6 +1813,7 @@ DECLARE
     child text;
 BEGIN
     PERFORM pg_advisory_xact_lock(1163281970);
+    PERFORM forget_missing_partitions();
     FOREACH whole IN ARRAY ARRAY['output', 'attempts', 'ended_runs'] LOOP
         CONTINUE WHEN EXISTS (SELECT 1 FROM partitions p WHERE p.parent = whole
             AND p.from_us < high AND p.to_us > low);
@@ -1840,6 +1841,7 @@ DECLARE
     oldest partitions;
     kept_names text[] := '{}';
 BEGIN
+    PERFORM forget_missing_partitions();
     gone := 0;
     LOOP
         SELECT * INTO oldest FROM partitions p
@@ -2093,6 +2095,18 @@ $$;
 CREATE FUNCTION has_done_work(p_state text, p_started_us bigint) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT p_state = 'succeeded' OR (p_state = 'skipped' AND p_started_us IS NOT NULL)
+$$;
+
+-- Deletes the rows of `partitions` whose table doesn't exist. Logical replication leaves such rows,
+-- because it copies rows but creates no tables.
+CREATE FUNCTION forget_missing_partitions() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    -- Unlike to_regclass(), this reads the catalog and the list in the same snapshot.
+    DELETE FROM partitions p WHERE NOT EXISTS (
+        SELECT FROM pg_class
+        WHERE relname = p.name::name AND relnamespace = 'everbell'::regnamespace
+    );
+END
 $$;
 
 -- Whether a partition has a range of slots that ends at or after an instant. It reads the partition
