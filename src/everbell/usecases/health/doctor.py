@@ -154,10 +154,8 @@ def check_nodes(
     else:
         yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
     for problem in problems:
-        if problem.code == "cannot_start_python":
+        if problem.code in {"cannot_start_python", "cannot_delete_history"}:
             yield Finding(BAD, "nodes", problem.title, problem.detail)
-        elif problem.code == "cannot_delete_history":
-            yield Finding(WARN, "nodes", problem.title, problem.detail)
     for role in missing_roles(nodes, now_us):
         text = f"no node has the role {role}, so {WITHOUT_ROLE[role]}"
         has_agent = any(is_alive(agent, now_us) for agent in agents.values())
