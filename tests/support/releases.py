@@ -45,6 +45,7 @@ RELEASES = (
     Release("ccf67b6216315df80dcb63829c2f01ca2232682a", format=4),
     Release("011b1ba1851173b37e0ada0c8a9a3bb4caf7619e", format=5),
     Release("477198ba89ad4e02c7671d5e2aa42f8da6f24b5d", format=6),
+    Release("ba61c0e53b1d0ec021e913ca70af77b728fc9bc9", format=7),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
 from everbell.ports.observer import Change
 from everbell.usecases import holds
 from everbell.usecases.audit import audited_store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services, missing
 
 
@@ -27,7 +25,7 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
     """Plan to hold everything, a project or a job from ``from_us`` until ``end``.
 
     Raises ForbiddenError, ValidationError, NotFoundError, and ConflictError if another plan of
-    this target overlaps, or an older node is alive.
+    this target overlaps.
     """
     actor.require("write")
     if end is None:
@@ -45,7 +43,6 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
         then=end.then,
         pause_retries=pause_retries,
     )
-    await require_format(services, actor, "a planned hold", Since.PLANNED_HOLDS)
     project_id = await holds.project_of(services, plan)
     store = audited_store(services, actor, "hold.plan", project_id=project_id)
     stored = await store.add_planned_hold(plan)

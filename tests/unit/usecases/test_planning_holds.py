@@ -2,13 +2,11 @@
 
 import pytest
 
-from everbell.domain.cluster.formats import Since
-from everbell.domain.errors import ConflictError, ValidationError
+from everbell.domain.errors import ValidationError
 from everbell.domain.job import US
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
-from support.contracts.making import node
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import run_on_small_cluster
 
@@ -24,15 +22,6 @@ async def plan(small, start_s=10, end_s=20):
 def test_an_impossible_window_is_refused(start_s, end_s):
     with pytest.raises(ValidationError):
         run_on_small_cluster(lambda small: plan(small, start_s, end_s), nodes=0)
-
-
-def test_no_plan_is_stored_while_a_node_would_ignore_it():
-    async def tell(small):
-        await small.store.heartbeat(node(lease=BASE_US + 9 * US, format=Since.PLANNED_HOLDS - 1))
-        with pytest.raises(ConflictError, match="older version"):
-            await plan(small)
-
-    run_on_small_cluster(tell, nodes=0)
 
 
 def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():

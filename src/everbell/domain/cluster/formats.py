@@ -58,6 +58,7 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
     {job.PythonAction: "of own_kwargs"},
     {},
     {},
+    {},
 )
 """The records and fields that each released format added."""
 
@@ -85,10 +86,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
     {},
     {},
     {},
+    {},
 )
 """The choices that each released format added, for fields that have choices."""
 
-VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.", "1.5.")
+VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.", "1.5.", "1.6.")
 """How the versions of each released format begin."""
 
 FORMAT = len(_FIELDS)
@@ -117,11 +119,6 @@ class Since:
     """They link retries to their work, and list failures."""
     STORED_STARTS: Final = 5
     """They store the start of every run that has had a crash."""
-
-    LOST_MACHINES: Final = 7
-    """They report the machines that the cluster has lost."""
-    PLANNED_HOLDS: Final = 7
-    """They start no runs in the window of a planned hold."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))

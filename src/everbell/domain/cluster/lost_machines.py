@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.cluster.formats import Since
 from everbell.domain.job import US, Record
 from everbell.domain.machines.machines import has_directory
 from everbell.domain.records import Node
@@ -72,10 +71,6 @@ def _is_new_since(crash_us: int, lives: Sequence[Node], crashed_ids: Collection[
 
 
 def reporter(nodes: Sequence[Node], now_us: int) -> Node | None:
-    """Return the oldest live node that can report lost machines; None = there is none."""
-    able = [
-        node
-        for node in nodes
-        if node.is_up and is_online(node, now_us) and node.format >= Since.LOST_MACHINES
-    ]
-    return min(able, key=lambda node: (node.started_us, node.id), default=None)
+    """Return the oldest live node, which reports lost machines; None = there is none."""
+    live = [node for node in nodes if node.is_up and is_online(node, now_us)]
+    return min(live, key=lambda node: (node.started_us, node.id), default=None)
