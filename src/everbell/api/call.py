@@ -74,6 +74,11 @@ class Call:
         return str(self.request.path_params["id"])
 
     @property
+    def is_own_command_line(self) -> bool:
+        """Whether the caller is the command line of this version."""
+        return self.request.headers.get("user-agent") == f"everbell-cli/{__version__}"
+
+    @property
     def format(self) -> int:
         """The format that the caller's program can read."""
         return reader_format(self.request.headers.get("user-agent", ""), __version__)

@@ -33,6 +33,7 @@ from everbell.shapes.times import iso
 from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
+from everbell.usecases.ledger import ledger
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.pipelines import slot_graph
@@ -42,6 +43,8 @@ from everbell.usecases.runs.repeats import after_storing
 MAX_OFFSET = 1 << 60
 MAX_LINES = 1000
 LINES_BYTES = 500_000
+SEARCH_S = 1.0
+"""Well below the 5 s after which the command line gives up on a node and searches again itself."""
 _INCLUDED = ("node_name", "work")
 _EVENT_ID = re.compile(r"(?:([0-9]{1,7})-)?([0-9]{1,18})\Z")
 
@@ -108,6 +111,12 @@ async def list_runs(call: Call) -> Response:
     if text := call.typed("grep"):
         stored_runs, lines, last_key = await text_search.runs_with(
             call.services, call.actor, where, text, limit=limit, before=before
+        )
+        next_cursor = last_key.id if last_key else None
+    elif call.is_own_command_line and not where.future:
+        # Other programs get full pages, because they may take a short one for the last.
+        stored_runs, last_key = await ledger.search(
+            call.services, call.actor, where, limit, before, within_s=SEARCH_S
         )
         next_cursor = last_key.id if last_key else None
     else:

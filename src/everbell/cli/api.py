@@ -60,7 +60,8 @@ class Api:
         self.on_call: Callable[[str, Any, Mapping[str, Any]], None] | None = None
         """Receives the operation, body and query of each successful ``call``."""
         address = (url or "http://localhost") + wire.PREFIX
-        options = wire.Options(address, dict(headers or {}), TIMEOUT_S, 0)
+        own_headers = {**(headers or {}), "user-agent": f"everbell-cli/{__version__}"}
+        options = wire.Options(address, own_headers, TIMEOUT_S, 0)
         self._core = Core(options, transport)
 
     def call(
@@ -190,9 +191,8 @@ def _remote(state: State, url: str, timeout: float | None) -> Api:
     except ValueError:
         message = f"`{url}` is not a server address"
         raise UsageError(message, hint="example: http://127.0.0.1:9091") from None
-    headers = {**options.headers, "user-agent": f"everbell-cli/{__version__}"}
     address = options.url.removesuffix(wire.PREFIX)
-    return Api(Transport(TIMEOUT_S, None, stream_s=timeout), address, headers)
+    return Api(Transport(TIMEOUT_S, None, stream_s=timeout), address, options.headers)
 
 
 def _credential(state: State, url: str) -> tuple[str | None, str | None]:

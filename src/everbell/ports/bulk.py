@@ -39,6 +39,13 @@ class Revision(NamedTuple):
     old: bytes
 
 
+class AttemptKey(NamedTuple):
+    """Identifies one attempt of a run."""
+
+    run: RunKey
+    attempt: int
+
+
 class BulkStore(Protocol):
     """A list of answers has one for each item, in the same order."""
 
@@ -79,4 +86,12 @@ class BulkStore(Protocol):
         self, attempt_by_run: Mapping[RunKey, int], size_bytes: int
     ) -> dict[RunKey, list[OutputChunk]]:
         """Do ``read_output`` for the last ``size_bytes`` of one attempt of each run."""
+        ...
+
+    async def output_sizes(self, attempts: Sequence[AttemptKey]) -> list[int]:
+        """Return the offset at which the output of each attempt ends; 0 = it has none."""
+        ...
+
+    async def read_outputs(self, size_by_attempt: Mapping[AttemptKey, int]) -> list[bytes]:
+        """Return the output of each attempt, up to a size that ``output_sizes`` has returned."""
         ...

@@ -182,6 +182,8 @@ class CommonStore(ABC):
     read_input = _reads(history.read_input)
     read_inputs = _reads(history.read_inputs)
     output_ends = _reads(output.output_ends)
+    output_sizes = _reads(output.output_sizes)
+    read_outputs = _reads(output.read_outputs)
     attempts = _reads(history.attempts)
     count_runs = _reads(history.count_runs)
     sum_runs = _reads(history.sum_runs)

@@ -60,7 +60,7 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
     if where.without_alerts:
         terms.append(f"job_id NOT IN {conditions.ALERT_IDS}")
     if where.running_at_us is not None:
-        terms.append(_ran_during(where.running_at_us, where.running_at_us + MINUTE_US))
+        terms.append(_ran_during(where.running_at_us, where, parameters))
     if before is not None:
         terms.append(_follows(before, where, parameters))
     return " AND ".join(terms)
@@ -91,12 +91,18 @@ def _has_state(states: tuple[State, ...], parameters: Parameters) -> str:
     return f"state IN ({literals or 'NULL'})"
 
 
-def _ran_during(from_us: int, until_us: int) -> str:
-    """Return the condition that the last or an earlier attempt of a run ran between two times."""
-    return f"""slot_us < {until_us:d} AND (
+def _ran_during(from_us: int, where: RunFilter, parameters: Parameters) -> str:
+    """Return the condition that the last or an earlier attempt of a run ran during a minute."""
+    until_us = from_us + MINUTE_US
+    # With the filter's own bounds, a search in parts reads each run and attempt only once.
+    last_us = until_us - 1 if where.to_us is None else min(where.to_us, until_us - 1)
+    is_in_period = f"slot_us <= {parameters.add(last_us)}"
+    if where.from_us is not None:
+        is_in_period += f" AND slot_us >= {parameters.add(where.from_us)}"
+    return f"""{is_in_period} AND (
         started_us < {until_us:d} AND (finished_us >= {from_us:d} OR state = 'running')
         OR ({rows.KEY}) IN (
-            SELECT {rows.KEY} FROM attempts WHERE slot_us < {until_us:d}
+            SELECT {rows.KEY} FROM attempts WHERE {is_in_period}
             AND started_us < {until_us:d} AND finished_us >= {from_us:d}
         )
     )"""

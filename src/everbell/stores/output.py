@@ -1,12 +1,13 @@
-"""The shared operation (``stores.sql``) on output. Each database's ``output`` has the others."""
+"""The shared operations (``stores.sql``) on output. Each database's ``output`` has the others."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import astuple
 
 from everbell.domain.run import RunKey
+from everbell.ports.bulk import AttemptKey
 from everbell.ports.output import OutputChunk
 from everbell.stores import rows
 from everbell.stores.sql import Sql
@@ -54,3 +55,32 @@ def _last_bytes(chunks: list[OutputChunk], size_bytes: int) -> list[OutputChunk]
     ordered = sorted(chunks, key=lambda chunk: chunk.offset)
     end = ordered[-1].offset + len(ordered[-1].data) if ordered else 0
     return rows.window(ordered, end - size_bytes, size_bytes)
+
+
+async def output_sizes(sql: Sql, attempts: Sequence[AttemptKey]) -> list[int]:
+    """See BulkStore.output_sizes."""
+    query = f"""
+        SELECT ({_SIZE}) FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt item")} ORDER BY g.item
+    """
+    given = rows.json_list(
+        (*astuple(key.run), key.attempt, item) for item, key in enumerate(attempts)
+    )
+    return [size or 0 for [size] in await sql.rows(query, given)]
+
+
+async def read_outputs(sql: Sql, size_by_attempt: Mapping[AttemptKey, int]) -> list[bytes]:
+    """See BulkStore.read_outputs."""
+    is_wanted = f"{_is_of_given_attempt('o')} AND o.start < g.size"
+    query = f"""
+        SELECT g.item, o.data FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt size item")}
+        {sql.dialect.lookup("output", "o", is_wanted)}
+        ORDER BY o.start
+    """
+    given = rows.json_list(
+        (*astuple(key.run), key.attempt, size, item)
+        for item, (key, size) in enumerate(size_by_attempt.items())
+    )
+    outputs: list[list[bytes]] = [[] for _ in size_by_attempt]
+    for item, data in await sql.rows(query, given):
+        outputs[item].append(data)
+    return [b"".join(chunks) for chunks in outputs]

@@ -103,3 +103,10 @@ async def test_doctor_of_failing_jobs_with_followers(world, counted):
         assert "failing: a, b" in finding.found
 
     assert await growth(counted, add_job, check) == 0
+
+
+async def test_search_of_output(world, counted):
+    async def search():
+        assert (await world.local.get("/runs?grep=absent")).data == []
+
+    assert await growth(counted, lambda name: add_failing_job(world, name), search) == 0

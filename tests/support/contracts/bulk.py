@@ -12,6 +12,7 @@ from everbell.core.batching.store import RUNS_OF_JOB_MAX
 from everbell.domain.alerts.spells import spell_scope
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import UNFINISHED, RunKey
+from everbell.ports.bulk import AttemptKey
 from everbell.ports.health import PendingReport
 from everbell.ports.store import RunFilter
 from support.contracts.history import chunk
@@ -169,3 +170,22 @@ class BulkContract:
 
         cases = product((long, retried, silent), (1, 2), (1, 2, 4, 7, 9, 99))
         await assert_same_answers(store, read_end, cases)
+
+    async def test_outputs_are_read_up_to_their_measured_sizes(self, store):
+        job = await add_job(store)
+        retried, silent = [(await claimed(store, job)).key for _ in range(2)]
+        await store.append_output(
+            [
+                chunk(retried, 10, "é".encode()),  # after bytes that were dropped
+                chunk(retried, 0, b"\x00\xff"),
+                chunk(retried, 0, b"second", attempt=2),
+            ]
+        )
+        attempts = [AttemptKey(retried, 2), AttemptKey(silent, 1), AttemptKey(retried, 1)]
+
+        sizes = await store.output_sizes(attempts)
+        await store.append_output([chunk(retried, 6, b"later", attempt=2)])
+        outputs = await store.read_outputs(dict(zip(attempts, sizes, strict=True)))
+
+        assert sizes == [6, 0, 12]
+        assert outputs == [b"second", b"", b"\x00\xff\xc3\xa9"]

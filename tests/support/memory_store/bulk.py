@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -66,3 +67,14 @@ class MemoryBulk:
             key: await self.read_output(key, attempt, -size_bytes, size_bytes)
             for key, attempt in attempt_by_run.items()
         }
+
+    async def output_sizes(self, attempts):
+        ends = [await self.read_output(*attempt, -1, 1) for attempt in attempts]
+        return [chunks[-1].offset + len(chunks[-1].data) if chunks else 0 for chunks in ends]
+
+    async def read_outputs(self, size_by_attempt):
+        outputs = []
+        for attempt, size in size_by_attempt.items():
+            chunks = await self.read_output(*attempt, 0, sys.maxsize)
+            outputs.append(b"".join(chunk.data for chunk in chunks if chunk.offset < size))
+        return outputs

@@ -17,6 +17,7 @@ from everbell.domain.job import (
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
+from everbell.ports.bulk import AttemptKey
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
@@ -29,9 +30,10 @@ JOBS_PER_PAGE = 1000
 MOST_RUNS = 2000
 MOST_BYTES = 16 << 20
 MOST_S = 1.0
-"""A search of output ends after the run with which it reaches one of these."""
-_RUNS_PER_PAGE = 200
+"""A search of output ends after the batch of runs with which it reaches one of these."""
+_RUNS_PER_PAGE = 500
 _PIECE_BYTES = 262_144
+"""The output that is read and searched at once: of several runs, or a part of one."""
 _AROUND = 60
 
 
@@ -127,16 +129,32 @@ async def runs_with(
         return is_spent or len(runs) == limit or looked_at >= MOST_RUNS
 
     while True:
-        part, before = await ledger.search(services, actor, where, _RUNS_PER_PAGE, before)
-        for run in part:
-            looked_at += 1
-            if line := await search.line(run):
-                runs.append(run)
-                lines[run.id] = line
-            if is_enough() and run is not part[-1]:
-                return FoundRuns(runs, lines, run.key)
+        page_size = min(_RUNS_PER_PAGE, MOST_RUNS - looked_at)
+        part, before = await ledger.search(services, actor, where, page_size, before)
+        for batch in await search.batches(part):
+            line_by_run = await search.lines(batch)
+            for run in batch.runs:
+                looked_at += 1
+                if line := line_by_run.get(run.key):
+                    runs.append(run)
+                    lines[run.id] = line
+                may_stop = len(runs) == limit or run is batch.runs[-1]
+                if may_stop and is_enough() and run is not part[-1]:
+                    return FoundRuns(runs, lines, run.key)
         if before is None or is_enough():
             return FoundRuns(runs, lines, before)
+
+
+class _Batch(NamedTuple):
+    """Consecutive runs, and the bytes of each attempt that has output, latest attempt first."""
+
+    runs: list[Run]
+    size_by_attempt: dict[AttemptKey, int]
+
+
+def _started_attempts(run: Run) -> list[AttemptKey]:
+    latest = run.attempt if run.started_us is not None else run.attempt - 1
+    return [AttemptKey(run.key, attempt) for attempt in range(latest, 0, -1)]
 
 
 class _Output:
@@ -147,13 +165,46 @@ class _Output:
         self._wanted = wanted
         self.read_bytes = 0
 
-    async def line(self, run: Run) -> str:
-        """Return a line with the text, from the latest attempt that has one; "" = none has."""
-        has_started = run.started_us is not None
-        for attempt in range(run.attempt if has_started else run.attempt - 1, 0, -1):
-            if line := await self._in_attempt(run.key, attempt):
-                return line
-        return ""
+    async def batches(self, runs: Sequence[Run]) -> list[_Batch]:
+        """Split runs into batches of up to ``_PIECE_BYTES``. A run with more output is alone."""
+        attempts = [attempt for run in runs for attempt in _started_attempts(run)]
+        sizes = await self._services.store.output_sizes(attempts)
+        sizes_by_run: dict[RunKey, dict[AttemptKey, int]] = {run.key: {} for run in runs}
+        for attempt, size in zip(attempts, sizes, strict=True):
+            if size:
+                sizes_by_run[attempt.run][attempt] = size
+        batches = list[_Batch]()
+        batch_bytes = 0
+        for run in runs:
+            size_by_attempt = sizes_by_run[run.key]
+            run_bytes = sum(size_by_attempt.values())
+            if not batches or batch_bytes + run_bytes > _PIECE_BYTES:
+                batches.append(_Batch([], {}))
+                batch_bytes = 0
+            batches[-1].runs.append(run)
+            batches[-1].size_by_attempt.update(size_by_attempt)
+            batch_bytes += run_bytes
+        return batches
+
+    async def lines(self, batch: _Batch) -> dict[RunKey, str]:
+        """Return a line of each run that printed the text, from the latest attempt that did."""
+        attempts = list(batch.size_by_attempt)
+        batch_bytes = sum(batch.size_by_attempt.values())
+        if 0 < batch_bytes <= _PIECE_BYTES:
+            self.read_bytes += batch_bytes
+            outputs = await self._services.store.read_outputs(batch.size_by_attempt)
+            return await self._services.offload.run(self._in_outputs, attempts, outputs)
+        for key, attempt in attempts:  # of a single run
+            if line := await self._in_attempt(key, attempt):
+                return {key: line}
+        return {}
+
+    def _in_outputs(self, attempts: list[AttemptKey], outputs: list[bytes]) -> dict[RunKey, str]:
+        line_by_run: dict[RunKey, str] = {}
+        for attempt, output in zip(attempts, outputs, strict=True):
+            if line := self._shown_line(output.decode(errors="replace")):
+                line_by_run.setdefault(attempt.run, line)
+        return line_by_run
 
     async def _in_attempt(self, key: RunKey, attempt: int) -> str:
         decode = codecs.getincrementaldecoder("utf-8")("replace").decode

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.times import DAY_US
+from everbell.domain.times import DAY_US, MINUTE_US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause
@@ -103,17 +103,25 @@ async def read_in_parts(
 
 
 async def search(
-    services: Services, actor: Actor, where: RunFilter, limit: int, before: RunKey | None = None
+    services: Services,
+    actor: Actor,
+    where: RunFilter,
+    limit: int,
+    before: RunKey | None = None,
+    *,
+    within_s: float = SEARCH_S,
 ) -> Found:
-    """Return up to ``limit`` runs, or those that are found within a moment. Raises ForbiddenError.
+    """Return up to ``limit`` runs, or those that are found in time. Raises ForbiddenError.
 
     No index finds a rare state, so the database reads every run until it has enough.
     """
     where = _visible(actor, where)
     clock = services.clock
     now_us = clock.now_us()
-    until_s = clock.monotonic() + SEARCH_S
+    until_s = clock.monotonic() + within_s
     to_us = min(now_us, where.to_us or now_us)
+    if where.running_at_us is not None:
+        to_us = min(to_us, where.running_at_us + MINUTE_US)
     if before:
         to_us = min(to_us, before.slot_us)
     history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
@@ -122,6 +130,9 @@ async def search(
     from_us = to_us if has_index else min(to_us, oldest_us)
     runs: list[Run] = []
     last_us = where.to_us
+    # Of two upper bounds, SQLite may start at the later one, so keep `before` and this one equal.
+    if before and (last_us is None or before.slot_us < last_us):
+        last_us = before.slot_us
     pace = _Pace()
     while True:
         began_s = clock.monotonic()
@@ -138,3 +149,4 @@ async def search(
             return Found(runs, RunKey(first_us, 0))
         pace.on_query(clock.monotonic() - began_s)
         to_us = last_us = first_us - 1
+        before = None

@@ -133,11 +133,12 @@ async def recorded(
     where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us, future=None)
     counts = await ledger.count(services, actor, where, step_us, pause)
     stretches = [_stretch(job, count) for count in counts]
-    where = RunFilter(
-        project_ids=actor.project_ids, job_id=job.id, to_us=from_us - 1, triggers=tuple(PLANNED)
-    )
-    earlier = await services.store.list_runs(where, 1)
-    stretches += [Stretch.of(run) for run in earlier if (run.until_us or 0) >= from_us]
+    if job.ranged_until_us >= from_us:  # an earlier range may reach into the period
+        where = RunFilter(
+            project_ids=actor.project_ids, job_id=job.id, to_us=from_us - 1, triggers=tuple(PLANNED)
+        )
+        earlier = await services.store.list_runs(where, 1)
+        stretches += [Stretch.of(run) for run in earlier if (run.until_us or 0) >= from_us]
     return sorted(stretches, key=lambda stretch: stretch.first_us)
 
 

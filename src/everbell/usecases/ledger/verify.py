@@ -30,7 +30,10 @@ PAGE_ROWS = 500
 FEW_FROM = 10
 """From this many jobs on, one query for all of them is tried first."""
 FEW_ROWS = 40
-"""A job with this many runs or versions gets its own queries. A daily job keeps 30 runs."""
+"""A job with this many versions, or runs in the period, gets its own queries.
+
+A daily job has 30 runs in the longest period of the overview.
+"""
 REQUEST_WORK = 50_000
 """Slots and runs after which a request ends; the next request continues from its cursor."""
 REQUEST_JOBS = 500
@@ -124,16 +127,16 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     has_more = True
     prefetched: dict[int, _Prefetched] = {}
     while work_left > 0 and jobs < REQUEST_JOBS:
+        after_us = max(services.clock.now_us() - history_us, deleted_us, (request.from_us or 0) - 1)
         # 1. Take the next job, or the one at which the last request stopped.
         if not queue:
             queue = await _next_jobs(services, actor, request, cursor)
-            prefetched = await _prefetch(services.store, queue)
+            prefetched = await _prefetch(services.store, queue, after_us, to_us)
         if not queue:
             has_more = False
             break
         job = queue.pop(0)
-        oldest_us = max(services.clock.now_us() - history_us, deleted_us)
-        first_us = max(oldest_us, job.created_us - 1, (request.from_us or 0) - 1)
+        first_us = max(after_us, job.created_us - 1)
         if cursor is not None and cursor.job_id == job.id and cursor.from_us is not None:
             first_us = max(first_us, cursor.from_us)
         else:
@@ -187,22 +190,31 @@ def _position(job: Job) -> tuple[int, int | None]:
 
 
 class _Prefetched(Record, frozen=True):
-    """All versions of a job, and all its runs, newest first; None = they haven't been read."""
+    """All versions of a job, and the runs that its check needs, newest first; None = not read."""
 
     versions: Sequence[JobVersion] | None = None
     runs: Sequence[Run] | None = None
 
 
-async def _prefetch(store: Store, jobs: Sequence[Job]) -> dict[int, _Prefetched]:
-    """Read the versions and the runs of the jobs that have few, with one query for each kind."""
+async def _prefetch(
+    store: Store, jobs: Sequence[Job], after_us: int, to_us: int
+) -> dict[int, _Prefetched]:
+    """Read the versions and a period's runs of the jobs that have few, for all jobs at once."""
     if len(jobs) < FEW_FROM:
         return {}
     versions = {job.id: [_first_version(job)] for job in jobs if job.version == 1}
     if edited_ids := [job.id for job in jobs if 1 < job.version < FEW_ROWS]:
         versions |= await store.versions_of_jobs(edited_ids)
-    from_any_slot = {job.id: None for job in jobs}
-    newest = await store.runs_of_jobs(from_any_slot, RunFilter(future=None), FEW_ROWS)
+    from_us_by_job = {job.id: after_us + 1 for job in jobs}
+    newest = await store.runs_of_jobs(from_us_by_job, RunFilter(to_us=to_us, future=None), FEW_ROWS)
     complete = {job_id: runs for job_id, runs in newest.items() if len(runs) < FEW_ROWS}
+    # Only these jobs can have an earlier range that reaches into the period.
+    ranged_ids = [job.id for job in jobs if job.id in complete and job.ranged_until_us > after_us]
+    if ranged_ids:
+        where = RunFilter(to_us=after_us, triggers=("schedule", "catch_up"))
+        earlier = await store.runs_of_jobs(dict.fromkeys(ranged_ids), where, BEFORE_MAX)
+        for job_id, runs in earlier.items():
+            complete[job_id] += runs
     return {
         job.id: _Prefetched(versions=versions.get(job.id), runs=complete.get(job.id))
         for job in jobs
@@ -313,10 +325,8 @@ class _JobCheck:
             twice=set_back(versions),
             open_us=self._job.next_slot_us if self._job.enabled else None,
         )
-        where = RunFilter(job_id=self._job.id, to_us=at_us, triggers=("schedule", "catch_up"))
-        for run in reversed(await self._list(where, BEFORE_MAX)):
-            if run.until_us and run.until_us > at_us:
-                account.resume(run)
+        for run in await self._ranges_across(at_us):
+            account.resume(run)
         while at_us < self._to_us:
             slots = await self._compute(account.slots, at_us, self._to_us, PAGE_SLOTS)
             runs = await self._runs(at_us, slots.until_us)
@@ -334,6 +344,14 @@ class _JobCheck:
         self.resumed = account.resumed
         self._add(_unreadable(account, versions))
         self.ended_us = at_us
+
+    async def _ranges_across(self, at_us: int) -> list[Run]:
+        """Return the ranges that have begun at a time and end after it, oldest first."""
+        if self._job.ranged_until_us <= at_us:
+            return []
+        where = RunFilter(job_id=self._job.id, to_us=at_us, triggers=("schedule", "catch_up"))
+        earlier = await self._list(where, BEFORE_MAX)
+        return [run for run in reversed(earlier) if run.until_us and run.until_us > at_us]
 
     async def _runs(self, after_us: int, until_us: int) -> list[Run]:
         """Return the planned and the unfinished runs of a time range, oldest first."""

@@ -33,9 +33,10 @@ async def pages(client, url, field):
 
 
 @pytest.mark.parametrize("most_runs", [1, 2, 100])
-async def test_a_search_in_parts_finds_each_run_once(world, monkeypatch, most_runs):
+@pytest.mark.parametrize("piece_bytes", [8, 50, 1000])
+async def test_a_search_in_parts_finds_each_run_once(world, monkeypatch, most_runs, piece_bytes):
     monkeypatch.setattr(text_search, "MOST_RUNS", most_runs)
-    monkeypatch.setattr(text_search, "_PIECE_BYTES", 8)
+    monkeypatch.setattr(text_search, "_PIECE_BYTES", piece_bytes)
     job = await world.job(name="backup", overlap="allow", max_running=20)
     outputs = {
         (b"tar: DISK F\xc3", b"\x9cLL (99.*%)\n"): True,
