@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct
+
 from everbell.domain.job import JobVersion
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Run, RunKey
@@ -39,7 +41,7 @@ class Revision(NamedTuple):
     old: bytes
 
 
-class AttemptKey(NamedTuple):
+class AttemptKey(Struct, frozen=True, gc=False):
     """Identifies one attempt of a run."""
 
     run: RunKey

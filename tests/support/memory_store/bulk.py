@@ -69,12 +69,12 @@ class MemoryBulk:
         }
 
     async def output_sizes(self, attempts):
-        ends = [await self.read_output(*attempt, -1, 1) for attempt in attempts]
+        ends = [await self.read_output(key.run, key.attempt, -1, 1) for key in attempts]
         return [chunks[-1].offset + len(chunks[-1].data) if chunks else 0 for chunks in ends]
 
     async def read_outputs(self, size_by_attempt):
         outputs = []
-        for attempt, size in size_by_attempt.items():
-            chunks = await self.read_output(*attempt, 0, sys.maxsize)
+        for key, size in size_by_attempt.items():
+            chunks = await self.read_output(key.run, key.attempt, 0, sys.maxsize)
             outputs.append(b"".join(chunk.data for chunk in chunks if chunk.offset < size))
         return outputs

@@ -194,9 +194,9 @@ class _Output:
             self.read_bytes += batch_bytes
             outputs = await self._services.store.read_outputs(batch.size_by_attempt)
             return await self._services.offload.run(self._in_outputs, attempts, outputs)
-        for key, attempt in attempts:  # of a single run
-            if line := await self._in_attempt(key, attempt):
-                return {key: line}
+        for key in attempts:  # of a single run
+            if line := await self._in_attempt(key.run, key.attempt):
+                return {key.run: line}
         return {}
 
     def _in_outputs(self, attempts: list[AttemptKey], outputs: list[bytes]) -> dict[RunKey, str]:
