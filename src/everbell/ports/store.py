@@ -223,7 +223,11 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
         ...
 
     async def delete_job(self, job_id: int, expected_version: int | None = None) -> None:
-        """Delete a job and everything that belongs to it. Raises NotFoundError."""
+        """Delete a job and everything that belongs to it. Raises NotFoundError.
+
+        A long history may follow the job in further transactions. If one of those fails, the call
+        still succeeds. ``purge`` then deletes the rest, as it does after a crash.
+        """
         ...
 
     async def has_several_projects(self) -> bool:
@@ -589,7 +593,8 @@ class RunStore(Protocol):
         """Delete up to ``limit`` expired rows from each table of the history.
 
         Returns the most rows that one table has lost. More may be left unless that is below
-        ``limit``. A store that drops whole days may exceed the limit.
+        ``limit``. A store that drops whole days may exceed the limit. A store that ends its batch
+        early, to keep the transaction short, returns ``limit``.
         """
         ...
 

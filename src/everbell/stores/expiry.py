@@ -116,6 +116,7 @@ WITHOUT_RULE = {
     "guard": "always empty",
     "holds": _BY_USERS,
     "planned_holds": "a plan becomes a hold or a release when its time comes",
+    "job_cleanups": "deleted with the last batch of its job's history",
     "job_limits": _WITH_JOB,
     "job_versions": "the history of a job's edits, which is deleted with that job",
     "jobs": _BY_USERS,

@@ -181,6 +181,8 @@ RECREATED = frozenset(
     }
 )
 """Tables that nodes fill again after a migration."""
+CLEANUPS_TABLE = "job_cleanups"
+"""SQLite's list of deleted jobs whose history remains. PostgreSQL gets neither of the two."""
 STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
 """What SQLite's ANALYZE stores for its query planner."""
 UNSET = frozenset(
@@ -238,7 +240,7 @@ def shapes(
         copied = [name for name in columns if (part.name, name) not in UNSET]
         part_shapes.append(Shape(part, tuple(copied), tuple(columns[name] for name in copied)))
     for table, names in source.items():
-        if table not in {*CARRIED_FROM, *RECREATED, *STATISTICS_TABLES}:
+        if table not in {*CARRIED_FROM, *RECREATED, CLEANUPS_TABLE, *STATISTICS_TABLES}:
             problems += [
                 f"{table}.{name} would be lost" for name in names if (table, name) not in taken
             ]

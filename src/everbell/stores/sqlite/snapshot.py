@@ -10,9 +10,10 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.database.migration import COUNTED, PARTS, Digest, Row, Shape, digester
+from everbell.domain.database.migration import COUNTED, PARTS, Digest, Part, Row, Shape, digester
 from everbell.domain.times import DAY_US
 from everbell.ports.migration import Sequences
+from everbell.stores.expiry import RUN_TABLES
 from everbell.stores.sqlite.connection import connect, migrate
 from everbell.stores.sqlite.errors import translated
 
@@ -69,11 +70,8 @@ class SqliteSnapshot:
 
     def count(self, shape: Shape) -> int:
         """See Snapshot."""
-        part = shape.part
         with translated(self._path):
-            return int(
-                self._db.execute(f"SELECT count(*) FROM {part.source} WHERE {part.where}").get
-            )
+            return int(self._db.execute(f"SELECT count(*) FROM {_rows_of(shape.part)}").get)
 
     def rows(self, shape: Shape) -> Iterator[list[Row]]:
         """See Snapshot."""
@@ -82,7 +80,7 @@ class SqliteSnapshot:
             part.renamed[name].expression if name in part.renamed else f'"{name}"'
             for name in shape.columns
         )
-        query = f"SELECT {named} FROM {part.source} WHERE {part.where} ORDER BY {part.order}"
+        query = f"SELECT {named} FROM {_rows_of(part)} ORDER BY {part.order}"
         batch: list[Row] = []
         size = 0
         heavy = part.name in _LARGE_ROW_TABLES
@@ -156,6 +154,14 @@ class SqliteSnapshot:
     def close(self) -> None:
         """See Snapshot."""
         self._db.close()
+
+
+def _rows_of(part: Part) -> str:
+    """Return what follows FROM to read a part, without the remaining history of deleted jobs."""
+    source = f"{part.source} WHERE {part.where}"
+    if part.table in RUN_TABLES:
+        return f"{source} AND job_id NOT IN (SELECT job_id FROM job_cleanups)"
+    return source
 
 
 def digests_of(path: Path) -> dict[str, Digest]:

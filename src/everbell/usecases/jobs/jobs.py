@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -432,6 +433,11 @@ async def delete(
         await store.delete_job(job.id, expected)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
+    except asyncio.CancelledError:
+        # A long history takes seconds after the job is gone. Nodes delete the rest, and its copies.
+        if not await services.store.get_jobs([job.id]):
+            await deletions.record(services, actor, job, deleted_us)
+        raise
     await deletions.record(services, actor, job, deleted_us)
     await lingering.warn_after_deletion(services, job)
     services.hints.changed(Change(jobs=(job.id,)))

@@ -285,7 +285,8 @@ async def scan(
     listings = {
         run.key: listing_of(run, definitions.get(run.key.job_id), run.state) for run in page
     }
-    candidates = [run for run in page if listings[run.key] != "no"]
+    job_ids = {job.id for job in owners}  # the runs of a deleted job may remain for a while
+    candidates = [run for run in page if listings[run.key] != "no" and run.key.job_id in job_ids]
     added = 0
     await link_earlier_runs(store, [run.key for run in candidates])
     for audited, runs in _by_project(services, actor, "scan", candidates):
