@@ -10,6 +10,8 @@ from everbell.stores.finished import finished_terms
 from everbell.stores.sql import Parameters
 
 _IS_WORKING = "parked = '' AND quarantined = ''"
+MENTIONS_BOOT = """definition LIKE '%"@reboot"%'"""
+"""The condition of the index ``definitions_boot``. Each job with that tag meets it."""
 
 
 def order_by(order: JobOrder, dialect: Dialect) -> str:
@@ -89,7 +91,7 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         _IS_WORKING: where.parked is False,
         conditions.NOTIFIES: where.notifies,
         f"NOT {conditions.NOTIFIES}": where.without_alerts,
-        "run_on <> ''": where.bound,
+        "run_on <> ''": where.bound or where.run_on,
         "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
         "copy_of = 0": where.without_copies,
         f"jobs.id IN ({chained})": where.with_followers,

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from everbell.domain.database.stored import fitting
 from everbell.domain.job import Job
+from everbell.domain.machines.machines import AT_BOOT
 from everbell.ports.store import JobFilter, JobOrder, Page
 from everbell.stores import rows
 from everbell.stores.dialect import POSTGRES
-from everbell.stores.job_lists import count_query, is_after, job_terms, order_by
+from everbell.stores.job_lists import MENTIONS_BOOT, count_query, is_after, job_terms, order_by
 from everbell.stores.postgres.jobs import get_jobs
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Parameters
@@ -30,6 +31,8 @@ async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[lis
     parameters = Parameters(POSTGRES)
     of_definitions = _definition_terms(where, parameters)
     of_jobs = job_terms(where, parameters)
+    if where.tag == AT_BOOT:
+        of_jobs.append(f"id = ANY (ARRAY(SELECT job_id FROM definitions WHERE {MENTIONS_BOOT}))")
     if page.after:
         of_jobs.append(is_after(page.after, where.order, parameters))
     # Two forms of the same condition. The plain one lets PostgreSQL follow an index until the page
