@@ -35,7 +35,15 @@ from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare, remove_statistics
 from everbell.stores.rqlite.unreachable import read_unreachable, store_unreachable
 from everbell.stores.selection import Key
-from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
+from everbell.stores.sqlite import (
+    active_runs,
+    cluster,
+    history,
+    job_cleanups,
+    ledger,
+    output,
+    queue,
+)
 from everbell.stores.sqlite.errors import translate, translated
 from everbell.stores.sqlite.shared import run_shared
 from everbell.stores.sqlite.sql_store import SqlStore
@@ -194,6 +202,16 @@ class RqliteStore(SqlStore):
     async def append_output(self, chunks: Sequence[OutputChunk]) -> None:
         """See OutputStore."""
         await self._uncounted.call(lambda sql: output.append_output(sql, chunks))
+
+    # --- deletions ---
+
+    async def _delete_batch(self, job_id: int) -> bool:
+        # `_strong` doesn't wake the nodes, and never takes a new clean-up for an ended one.
+        return await self._strong.call(lambda sql: job_cleanups.delete_batch(sql, job_id))
+
+    async def _pause_after_batch(self, batch_s: float) -> None:
+        # A run needs several requests in a row. On a slow cluster, they need a longer pause too.
+        await self._client.clock.sleep(batch_s)
 
     # --- cluster ---
 
