@@ -84,6 +84,12 @@ async def add_failures(sql: Sql, failures: Sequence[tuple[RunKey, Listing]]) -> 
 # --- reading ---
 
 
+def _as_column(condition: str) -> str:
+    # Outside a WHEN or WHERE, the SQLite of rqlite evaluates both sides of each AND. It would then
+    # read the job's history for each row.
+    return f"CASE WHEN {condition} THEN 1 ELSE 0 END"
+
+
 async def list_failed(
     sql: Sql, where: WorkFilter, limit: int, after: Place | None = None
 ) -> list[FailedWork]:
@@ -91,7 +97,8 @@ async def list_failed(
     dialect = sql.dialect
     parameters = Parameters(dialect)
     query = f"""
-        SELECT {_PLACE}, {is_retrying(dialect)}, coalesce(octet_length(r.input), 0), {rows.RUN_OF_R}
+        SELECT {_PLACE}, {_as_column(is_retrying(dialect))},
+            coalesce(octet_length(r.input), 0), {rows.RUN_OF_R}
         FROM {_source(where, parameters)} {join_run(dialect, LAST_RUN)}
         WHERE {_condition(where, parameters, after)}
         ORDER BY {_PLACE} LIMIT {limit:d}
@@ -237,7 +244,7 @@ async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dic
     """See WorkStore.settled_work."""
     start = after or RunKey(0, 0)
     query = f"""
-        SELECT {WORK}, {_is_settled(sql.dialect)} FROM failed_work w
+        SELECT {WORK}, {_as_column(_is_settled(sql.dialect))} FROM failed_work w
         WHERE (job_id, slot_us, trigger_id) > ($1, $2, $3)
         ORDER BY job_id, slot_us, trigger_id LIMIT $4
     """
