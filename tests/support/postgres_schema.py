@@ -50,9 +50,8 @@ CONVENTIONS = """\
 --   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
 -- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
 --   passes the batch to the full function.
--- - Three idioms make the planner look up each row by its key, even if it planned while the tables
---   were empty: `x = ANY (ARRAY[y])` for `x = y`, a subquery with `LIMIT 1` for a join or EXISTS,
---   and `state || ''`, which rules out the partial indexes on that column."""
+-- - Rows are found by their keys, whatever the statistics say. lookups.py explains the forms for
+--   that: `OFFSET 0`, `ctid` and `state || ''`."""
 
 _FUNCTION = re.compile(
     r"""

@@ -54,6 +54,8 @@ class Requirement(NamedTuple):
 
 def postgres_programs() -> Path | None:
     """Return the directory with the programs of PostgreSQL's server, if it is installed."""
+    if chosen := os.environ.get("TEST_POSTGRES_BIN"):
+        return Path(chosen)
     places = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
     if pg_ctl := shutil.which("pg_ctl", path=PROGRAM_PATH):
         places.append(Path(pg_ctl).resolve().parent)

@@ -15,11 +15,14 @@ from everbell.stores.sql import Parameters, Sql
 
 async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
     """See RunStore.bound_queue."""
-    parameters = Parameters(sql.dialect)
+    dialect = sql.dialect
+    parameters = Parameters(dialect)
     now = parameters.add(now_us)
+    executing = places.executing_of_job(dialect, "jobs.id", now)
+    with_job = dialect.lookup("jobs", "jobs", "id = job")
     query = f"""
         WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
-        full_limits AS MATERIALIZED ({places.FULL_LIMITS}),
+        full_limits AS MATERIALIZED ({places.full_limits(dialect)}),
         -- The jobs with one of the labels, and how many more of their runs may be active.
         bound AS MATERIALIZED (
             SELECT id AS job,
@@ -30,22 +33,22 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
                         SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
                     )
                 ) THEN 0
-                ELSE coalesce(max_active - {places.taken_of_job("jobs.id")}, {BOUND_MAX})
+                ELSE coalesce(max_active - {places.taken_of_job(dialect, "jobs.id")}, {BOUND_MAX})
                 END AS room,
-                CASE WHEN {places.queued_retries_of_job("jobs.id")} = 0 THEN 0
-                ELSE coalesce(max_active - {places.executing_of_job("jobs.id", now)}, {BOUND_MAX})
+                CASE WHEN {places.queued_retries_of_job(dialect, "jobs.id")} = 0 THEN 0
+                ELSE coalesce(max_active - {executing}, {BOUND_MAX})
                 END AS room_for_retries
-            FROM with_queued_runs CROSS JOIN jobs
-            WHERE id = job AND run_on {parameters.one_of(labels, "text")}
+            FROM with_queued_runs {with_job}
+            WHERE run_on {parameters.one_of(labels, "text")}
         ),
         -- Their runs that can start, numbered for each job; its retries are numbered separately.
         of_job AS (
             SELECT {ORDER}, jobs.project_id, jobs.version, run_on,
                 CASE WHEN attempt > 1 THEN room_for_retries ELSE room END AS room,
                 row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {ORDER}) AS place
-            FROM bound CROSS JOIN jobs CROSS JOIN runs
+            FROM bound {with_job} {dialect.join_runs_of_job("job")}
             WHERE (room > 0 OR room_for_retries > 0)
-            AND id = job AND job_id = job AND state = 'queued'
+            AND state = 'queued'
             AND {conditions.NOT_FUTURE.format(now)} AND due_us <= {now} AND {conditions.TAKEABLE}
         ),
         -- For each label and project, the jobs take turns.

@@ -53,13 +53,13 @@ def is_plannable(dialect: Dialect) -> str:
 
 
 JOBS_WITH_QUEUED_RUNS = """with_queued_runs (job) AS (
-    SELECT min(job_id) FROM runs WHERE state = 'queued'
+    SELECT (SELECT job_id FROM runs WHERE state = 'queued' ORDER BY job_id LIMIT 1)
     UNION ALL
-    SELECT (SELECT min(job_id) FROM runs WHERE state = 'queued' AND job_id > job)
+    SELECT (SELECT job_id FROM runs WHERE state = 'queued' AND job_id > job ORDER BY job_id LIMIT 1)
     FROM with_queued_runs WHERE job IS NOT NULL
 )"""
 """The ids of these jobs, for use after WITH RECURSIVE. Each takes one lookup in an index, however
-many runs it has."""
+many runs it has. For min(), PostgreSQL would read the whole queue if it took that for empty."""
 
 # --- runs ---
 

@@ -41,6 +41,24 @@ class Dialect(NamedTuple):
         matches = f"SELECT * FROM {table} {alias} WHERE {condition} OFFSET 0"
         return f"CROSS JOIN LATERAL ({matches}) {alias}"
 
+    def runs_of_job(self, job: str, sqlite_index: str = "") -> str:
+        """Return a subquery for a job's rows in ``runs``, whatever the statistics say.
+
+        ``job`` is an expression for its id. Conditions outside the subquery choose the index.
+        """
+        if self.is_sqlite:
+            by_index = self.indexed_by(sqlite_index) if sqlite_index else ""
+            return f"(SELECT * FROM runs {by_index} WHERE job_id = {job})"
+        # Only an index that begins with the job has this order. With `=`, PostgreSQL would drop the
+        # order, and might read the whole queue by another index.
+        return f"(SELECT * FROM runs WHERE job_id BETWEEN {job} AND {job} ORDER BY job_id)"
+
+    def join_runs_of_job(self, job: str) -> str:
+        """Return a join with ``runs_of_job``, under the alias ``r``."""
+        if self.is_sqlite:
+            return self.lookup("runs", "r", f"r.job_id = {job}")
+        return f"CROSS JOIN LATERAL {self.runs_of_job(job)} r"
+
     def from_hex(self, text: str) -> str:
         """Return the bytes that a text has in hexadecimal form: JSON has no type for bytes."""
         return f"unhex({text})" if self.is_sqlite else f"decode({text}, 'hex')"
@@ -48,10 +66,6 @@ class Dialect(NamedTuple):
     def indexed_by(self, index: str) -> str:
         """Return the words after a table's name that make SQLite use an index."""
         return f"INDEXED BY {index}" if self.is_sqlite else ""
-
-    def unindexed(self, column: str) -> str:
-        """Return a column in a form for which SQLite uses no index."""
-        return f"+{column}" if self.is_sqlite else column
 
 
 SQLITE = Dialect(

@@ -208,13 +208,13 @@ async def sum_runs(sql: Sql, where: RunFilter) -> dict[int, RunSums]:
     )
     # The columns after the job are the fields of RunSums.
     query = f"""
-        SELECT job_id, count(*), count(*) FILTER (WHERE {has_failed}),
+        SELECT +job_id, count(*), count(*) FILTER (WHERE {has_failed}),
             count({took_us}), sum({took_us}), sum(cpu_ms), max(memory_bytes)
         FROM {sql.dialect.ledger}
         WHERE state IN {rows.FINAL_STATES} AND (started_us IS NOT NULL OR {has_failed})
         AND {matches(where, parameters)}
-        -- With the index of jobs, SQLite would read the whole ledger.
-        GROUP BY {sql.dialect.unindexed("job_id")}
+        -- Without the `+`, the database may read the whole ledger by the index of jobs.
+        GROUP BY +job_id
     """
     return {
         job_id: RunSums(*(int(value or 0) for value in sums))

@@ -27,6 +27,7 @@ COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, paus
 # the planner doesn't see it. The parameters are the hold's id, its beginning and its end.
 _CAME_DUE_IN_HOLD = f"""
     state = 'queued' AND attempt = 1 AND cause = 'schedule'
+    AND {conditions.WAITING_FROM} = 0  -- its index leaves out the future runs
     -- The + keeps SQLite from searching the whole ledger by its key.
     AND +slot_us < $3
     AND EXISTS (

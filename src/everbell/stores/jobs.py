@@ -41,12 +41,12 @@ async def jobs_with_work(sql: Sql, ids: Sequence[int]) -> dict[int, bool]:
     query = f"""
         SELECT id, next_slot_us IS NOT NULL
             OR EXISTS (
-                SELECT 1 FROM runs {dialect.indexed_by("runs_waiting")}
-                WHERE job_id = jobs.id AND state = 'queued'
+                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_waiting")} own
+                WHERE state = 'queued'
             )
             OR EXISTS (
-                SELECT 1 FROM runs {dialect.indexed_by("runs_active")}
-                WHERE job_id = jobs.id AND state IN {rows.ACTIVE_STATES}
+                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_active")} own
+                WHERE state IN {rows.ACTIVE_STATES}
             )
         FROM jobs WHERE id {parameters.one_of(ids)}
     """

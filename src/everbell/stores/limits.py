@@ -48,7 +48,9 @@ async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Lim
 
 
 async def _list(sql: Sql, condition: str, *values: Any) -> list[Limit]:
-    in_use = places.TAKEN_OF_LIMIT if await sql.has_table("lingering") else places.ACTIVE_OF_LIMIT
+    has_lingering = await sql.has_table("lingering")
+    count = places.taken_of_limit if has_lingering else places.active_of_limit
+    in_use = count(sql.dialect)
     query = f"""
         SELECT project_id, name, {places.MAXIMUM}, {in_use}, {_JOBS}
         FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) l

@@ -19,6 +19,7 @@ from copy import copy
 from typing import NamedTuple
 
 from everbell.stores import conditions, rows, waiting
+from everbell.stores.dialect import Dialect
 
 _IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
@@ -37,40 +38,41 @@ def _is_executing(now: str) -> str:
 # --- a job; `job` is an expression for its id, and `now` one for the current time ---
 
 
-def _runs_of_job(job: str, condition: str) -> str:
-    return f"(SELECT count(*) FROM runs own WHERE own.job_id = {job} AND {condition})"
+def _runs_of_job(dialect: Dialect, job: str, condition: str) -> str:
+    return f"(SELECT count(*) FROM {dialect.runs_of_job(job)} own WHERE {condition})"
 
 
-def queued_retries_of_job(job: str) -> str:
+def queued_retries_of_job(dialect: Dialect, job: str) -> str:
     """Return the expression for how many retries of a job are queued."""
-    return _runs_of_job(job, IS_QUEUED_RETRY)
+    return _runs_of_job(dialect, job, IS_QUEUED_RETRY)
 
 
-def first_attempts_of_job(job: str, until: str) -> str:
+def first_attempts_of_job(dialect: Dialect, job: str, until: str) -> str:
     """Return the expression for how many runs of a job are queued without a place, up to a slot.
 
     Followers whose delay lasts beyond that time don't count (``run_rules.is_delayed_follower``).
     """
     is_delayed = f"{conditions.IS_FOLLOWER} AND attempt = 1 AND due_us > {until}"
     # A difference, because SQLite's index of a job's queued runs doesn't have their attempts.
-    queued = _runs_of_job(job, f"state = 'queued' AND slot_us <= {until} AND NOT ({is_delayed})")
-    retries = _runs_of_job(job, f"{IS_QUEUED_RETRY} AND slot_us <= {until}")
+    is_queued = f"state = 'queued' AND slot_us <= {until} AND NOT ({is_delayed})"
+    queued = _runs_of_job(dialect, job, is_queued)
+    retries = _runs_of_job(dialect, job, f"{IS_QUEUED_RETRY} AND slot_us <= {until}")
     return f"({queued} - {retries})"
 
 
-def runs_with_place(job: str) -> str:
+def runs_with_place(dialect: Dialect, job: str) -> str:
     """Return the expression for how many runs of a job have a place; without lingering work."""
-    return f"({_runs_of_job(job, _IS_ACTIVE)} + {queued_retries_of_job(job)})"
+    return f"({_runs_of_job(dialect, job, _IS_ACTIVE)} + {queued_retries_of_job(dialect, job)})"
 
 
-def taken_of_job(job: str) -> str:
+def taken_of_job(dialect: Dialect, job: str) -> str:
     """Return the expression for how many places of a job are taken."""
-    return f"({runs_with_place(job)} + {waiting.OF_JOB.format(job)})"
+    return f"({runs_with_place(dialect, job)} + {waiting.OF_JOB.format(job)})"
 
 
-def executing_of_job(job: str, now: str) -> str:
+def executing_of_job(dialect: Dialect, job: str, now: str) -> str:
     """Return the expression for how many places of a job count against a retry."""
-    return f"({_runs_of_job(job, _is_executing(now))} + {waiting.OF_JOB.format(job)})"
+    return f"({_runs_of_job(dialect, job, _is_executing(now))} + {waiting.OF_JOB.format(job)})"
 
 
 # --- the shared limit `l`: any row with the columns `project_id` and `name` ---
@@ -83,49 +85,66 @@ MAXIMUM = """coalesce(
 _KEEPS_LIMIT = f"""
     {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
 """
-# Not EXISTS: for that, PostgreSQL may read the whole table instead of the index.
-_IS_ANY_RETRY_QUEUED = f"(SELECT min(job_id) FROM runs WHERE {IS_QUEUED_RETRY}) IS NOT NULL"
-# Not a join: with outdated statistics, PostgreSQL would compare every job with every retry. This
-# form visits each job of the limit, so it is skipped in the usual case, without retries.
-_RETRIES_OF_LIMIT = f"""CASE WHEN {_IS_ANY_RETRY_QUEUED} THEN (
-    SELECT CAST(coalesce(sum({_runs_of_job("u.job_id", _KEEPS_LIMIT)}), 0) AS bigint)
-    FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name
-) ELSE 0 END"""
+# For EXISTS or min(), PostgreSQL may read the whole queue instead of the index of retries.
+_IS_ANY_RETRY_QUEUED = (
+    f"(SELECT job_id FROM runs WHERE {IS_QUEUED_RETRY} ORDER BY job_id LIMIT 1) IS NOT NULL"
+)
+_JOBS_OF_LIMIT = "job_limits u WHERE u.project_id = l.project_id AND u.name = l.name"
+_MANY_JOBS = 200
+"""For a limit with more jobs, it is usually cheaper to visit each active run than each job."""
 
 
-def _runs_of_limit(condition: str) -> str:
-    # A join, so that PostgreSQL can start from the active runs if the limit has many jobs.
-    return f"""(
-        SELECT count(*) FROM job_limits u CROSS JOIN runs r
-        WHERE u.project_id = l.project_id AND u.name = l.name
-        AND r.job_id = u.job_id AND {condition}
-    )"""
+def _sum_over_jobs(dialect: Dialect, condition: str) -> str:
+    of_job = _runs_of_job(dialect, "u.job_id", condition)
+    return f"(SELECT CAST(coalesce(sum({of_job}), 0) AS bigint) FROM {_JOBS_OF_LIMIT})"
 
 
-ACTIVE_OF_LIMIT = _runs_of_limit(_IS_ACTIVE)
-TAKEN_OF_LIMIT = f"({ACTIVE_OF_LIMIT} + {_RETRIES_OF_LIMIT} + {waiting.OF_LIMIT})"
-"""How many places of the limit are taken."""
+def _limits_of_runs(dialect: Dialect) -> str:
+    """Return a join of each run ``r`` with each limit ``u`` of its job."""
+    return f"runs r {dialect.lookup('job_limits', 'u', 'u.job_id = r.job_id')}"
 
 
-def executing_of_limit(now: str) -> str:
+def active_of_limit(dialect: Dialect, condition: str = _IS_ACTIVE) -> str:
+    """Return the expression for how many runs of the limit are active, or meet a stricter rule."""
+    if dialect.is_sqlite:
+        return _sum_over_jobs(dialect, condition)
+    return f"""CASE WHEN EXISTS (SELECT FROM {_JOBS_OF_LIMIT} OFFSET {_MANY_JOBS}) THEN (
+        SELECT count(*) FROM {_limits_of_runs(dialect)}
+        WHERE {condition} AND u.project_id = l.project_id AND u.name = l.name
+    ) ELSE {_sum_over_jobs(dialect, condition)} END"""
+
+
+def taken_of_limit(dialect: Dialect) -> str:
+    """Return the expression for how many places of the limit are taken."""
+    # This visits each job of the limit, so it is skipped in the usual case, without retries.
+    retries = _sum_over_jobs(dialect, _KEEPS_LIMIT)
+    retries_if_any = f"CASE WHEN {_IS_ANY_RETRY_QUEUED} THEN {retries} ELSE 0 END"
+    return f"({active_of_limit(dialect)} + {retries_if_any} + {waiting.OF_LIMIT})"
+
+
+def executing_of_limit(dialect: Dialect, now: str) -> str:
     """Return the expression for how many places of the limit count against a retry."""
-    return f"({_runs_of_limit(_is_executing(now))} + {waiting.OF_LIMIT})"
+    return f"({active_of_limit(dialect, _is_executing(now))} + {waiting.OF_LIMIT})"
 
 
-FULL_LIMITS = f"""
-    SELECT project_id, name FROM (
-        SELECT u.project_id, u.name, 1 AS taken FROM runs r CROSS JOIN job_limits u
-        WHERE {_IS_ACTIVE} AND u.job_id = r.job_id
-        UNION ALL
-        -- This part starts from the limits, because an outage can leave very many retries.
-        SELECT u.project_id, u.name, {_runs_of_job("u.job_id", _KEEPS_LIMIT)} FROM job_limits u
-        WHERE {_IS_ANY_RETRY_QUEUED}
-        UNION ALL
-        SELECT used.*, 1 FROM ({waiting.USED_LIMITS}) used
-    ) l
-    GROUP BY project_id, name HAVING sum(taken) >= {MAXIMUM}
-"""
-"""All limits without a free place. It reads no run that waits for its first attempt."""
+def full_limits(dialect: Dialect) -> str:
+    """Return the query for all limits without a free place.
+
+    It reads no run that waits for its first attempt.
+    """
+    return f"""
+        SELECT project_id, name FROM (
+            SELECT u.project_id, u.name, 1 AS taken FROM {_limits_of_runs(dialect)}
+            WHERE {_IS_ACTIVE}
+            UNION ALL
+            -- This part starts from the limits, because an outage can leave very many retries.
+            SELECT u.project_id, u.name, {_runs_of_job(dialect, "u.job_id", _KEEPS_LIMIT)}
+            FROM job_limits u WHERE {_IS_ANY_RETRY_QUEUED}
+            UNION ALL
+            SELECT used.*, 1 FROM ({waiting.USED_LIMITS}) used
+        ) l
+        GROUP BY project_id, name HAVING sum(taken) >= {MAXIMUM}
+    """
 
 
 class LimitName(NamedTuple):

@@ -77,7 +77,7 @@ async def recall_many(sql: Sql, recalls: Sequence[Recall]) -> list[list[Remember
     dialect = sql.dialect
     given = dialect.given("item scope:text key:text since")
     select = f"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
-    is_recent = f"{dialect.unindexed('r.at_us')} >= g.since"
+    is_recent = "+r.at_us >= g.since"  # the index of times would read the values of all scopes
     query = f"""
         {select} {dialect.lookup("remembered", "r", "r.scope = g.scope")}
         WHERE g.key IS NULL AND {is_recent}
@@ -100,8 +100,8 @@ async def recall(
     parameters = Parameters(dialect)
     conditions = [
         f"scope {parameters.one_of(scopes, 'text')}",
-        # The index of times would read the values of all scopes.
-        f"{dialect.unindexed('at_us')} >= {parameters.add(since_us)}",
+        # Without the `+`, the index of times would read the values of all scopes.
+        f"+at_us >= {parameters.add(since_us)}",
     ]
     if key is not None:
         conditions.append(f"key = {parameters.add(key)}")

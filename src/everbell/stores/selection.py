@@ -23,6 +23,7 @@ import msgspec
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
 from everbell.stores import conditions, places, rows, waiting
+from everbell.stores.dialect import Dialect
 from everbell.stores.places import LimitName, Tally
 from everbell.stores.sql import Parameters, Sql
 
@@ -35,39 +36,6 @@ ORDER = "due_us, slot_us, job_id, trigger_id"
 """The order of a project's queue."""
 BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 """A position in front of all runs."""
-
-_FULL_JOBS = f"""
-    SELECT (SELECT project_id FROM jobs WHERE id = job) AS project, job FROM (
-        SELECT job_id AS job FROM runs WHERE state IN {rows.ACTIVE_STATES}
-        UNION ALL
-        SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
-    ) busy
-    GROUP BY job
-    -- Both searches for queued runs use a range and an order, which need an index that begins with
-    -- the job. Otherwise, with outdated statistics, PostgreSQL may read the queue for each job.
-    HAVING count(*) + (
-        SELECT count(*) FROM (
-            SELECT job_id FROM runs WHERE job_id BETWEEN job AND job AND {places.IS_QUEUED_RETRY}
-            ORDER BY job_id
-        ) retries
-    ) >= (
-        SELECT max_active FROM jobs WHERE id = job
-        -- The test message of an alert may start although the alert is full.
-        AND NOT (line = {ALERTS} AND (
-            SELECT job_id FROM runs
-            WHERE job_id BETWEEN job AND job AND state = 'queued'
-            AND {conditions.IS_TEST.format(job="jobs")}
-            ORDER BY job_id LIMIT 1
-        ) IS NOT NULL)
-    )
-"""
-"""The project and id of each full job. It starts from the active runs, not from the queue."""
-# One text for each project: for each row, SQLite's writer would have to wait for the GIL.
-_FULL_JOBS_BY_PROJECT = f"""
-    SELECT project, {{concatenate}}(CAST(job AS text), ',') FROM ({_FULL_JOBS}) full_jobs
-    GROUP BY project
-"""
-
 
 LIST_PARAMETERS = ("left_out", "filled_limits", "left_out_retries", "filled_limits_retries")
 """The names in ``page_parameters`` whose values are lists."""
@@ -111,6 +79,31 @@ class _Full(msgspec.Struct):
     is_loaded: bool = False
     job_ids: dict[int, list[int]] = {}
     limit_names: dict[int, list[str]] = {}
+
+
+def _full_jobs_query(dialect: Dialect) -> str:
+    """Return the query for each project's full jobs. It starts from active runs, not the queue."""
+    # One text for each project: for each row, SQLite's writer would have to wait for the GIL.
+    concatenate = "group_concat" if dialect.is_sqlite else "string_agg"
+    return f"""
+        SELECT project, {concatenate}(CAST(job AS text), ',') FROM (
+            SELECT (SELECT project_id FROM jobs WHERE id = job) AS project, job FROM (
+                SELECT job_id AS job FROM runs WHERE state IN {rows.ACTIVE_STATES}
+                UNION ALL
+                SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
+            ) busy
+            GROUP BY job
+            HAVING count(*) + {places.queued_retries_of_job(dialect, "job")} >= (
+                SELECT max_active FROM jobs WHERE id = job
+                -- The test message of an alert may start although the alert is full.
+                AND NOT (line = {ALERTS} AND EXISTS (
+                    SELECT 1 FROM {dialect.runs_of_job("job")} own
+                    WHERE state = 'queued' AND {conditions.IS_TEST.format(job="jobs")}
+                ))
+            )
+        ) full_jobs
+        GROUP BY project
+    """
 
 
 def room_or_unlimited(room: Capacity | None) -> Capacity:
@@ -161,19 +154,17 @@ class SelectedRuns:
         full = self._already_full
         if full.is_loaded:
             return
-        concatenate = "group_concat" if sql.dialect.is_sqlite else "string_agg"
-        query = _FULL_JOBS_BY_PROJECT.format(concatenate=concatenate)
-        for project_id, job_ids in await sql.rows(query):
+        for project_id, job_ids in await sql.rows(_full_jobs_query(sql.dialect)):
             full.job_ids[project_id] = list(map(int, job_ids.split(",")))
-        for project_id, name in await sql.rows(places.FULL_LIMITS):
+        for project_id, name in await sql.rows(places.full_limits(sql.dialect)):
             full.limit_names.setdefault(project_id, []).append(name)
         full.is_loaded = True
 
     async def _load_jobs(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
-        executing = places.executing_of_job("jobs.id", parameters.add(self._now_us))
+        executing = places.executing_of_job(sql.dialect, "jobs.id", parameters.add(self._now_us))
         query = f"""
-            SELECT id, {places.taken_of_job("jobs.id")}, {executing}
+            SELECT id, {places.taken_of_job(sql.dialect, "jobs.id")}, {executing}
             FROM jobs WHERE id {parameters.one_of(job_ids)}
         """
         counts = await sql.rows(query, *parameters.values)
@@ -185,13 +176,14 @@ class SelectedRuns:
 
     async def _load_limits(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
+        executing = places.executing_of_limit(sql.dialect, parameters.add(self._now_us))
         query = f"""
             WITH named AS MATERIALIZED (
                 SELECT job_id, project_id, name FROM job_limits
                 WHERE job_id {parameters.one_of(job_ids)}
             ), counted AS MATERIALIZED (  -- so a limit is counted once, however many jobs name it
-                SELECT project_id, name, {places.MAXIMUM} AS most, {places.TAKEN_OF_LIMIT} AS taken,
-                    {places.executing_of_limit(parameters.add(self._now_us))} AS executing
+                SELECT project_id, name, {places.MAXIMUM} AS most,
+                    {places.taken_of_limit(sql.dialect)} AS taken, {executing} AS executing
                 FROM (SELECT DISTINCT project_id, name FROM named) l
             )
             SELECT job_id, project_id, name, most - taken, most - executing

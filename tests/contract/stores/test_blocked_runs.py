@@ -232,8 +232,7 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
     job_count = run_count if shape == "many_jobs" else 1
     lane = await add_blocked(store, cause, job_count, run_count)
     if isinstance(store, PostgresStore):
-        # Otherwise the plans depend on when autovacuum saw the tables of earlier tests.
-        await execute(store, "ANALYZE jobs, runs, job_limits")
+        await analyze_as_empty(store)  # the worst case, whatever autovacuum has seen before
     room = cause.room(lane)
     if cause.is_foreign:
         room.without_jobs = frozenset(range(FIRST_COPY, FIRST_COPY + job_count))
@@ -283,7 +282,10 @@ async def analyze_as_empty(store: PostgresStore) -> None:
     await execute(
         store,
         "SET LOCAL session_replication_role = replica",  # so that no reference is checked
-        *(f"CREATE TEMP TABLE old_{name} AS TABLE {name}" for name in ("jobs", "runs")),
+        *(
+            f"CREATE TEMP TABLE old_{name} ON COMMIT DROP AS TABLE {name}"
+            for name in ("jobs", "runs")
+        ),
         *(f"DELETE FROM {name}" for name in ("jobs", "runs")),
         "ANALYZE jobs, runs",
         *(f"INSERT INTO {name} TABLE old_{name}" for name in ("jobs", "runs")),
@@ -350,7 +352,6 @@ async def test_a_claim_does_not_visit_each_job_of_its_limit(url: str, con: Any) 
 
     try:
         await add_blocked(store, CAUSES["limit_that_fills"], job_count, 50)
-        await execute(store, "ANALYZE jobs, runs, job_limits")
         before = await scans_of_runs()
         assert len(await store.take_queued("n1", NOW, 50)) == 1
         assert await scans_of_runs() - before < job_count

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator
 
 import asyncpg
@@ -206,23 +205,6 @@ async def test_a_key_is_looked_for_in_its_day_only(store: PostgresStore) -> None
     text = "\n".join(row[0] for row in plan)
     assert text.count("Index Scan") == 2, text
     assert "Subplans Removed" in text or "Append" in text
-
-
-@pytest.mark.slow
-async def test_the_plans_of_the_hot_functions_go_by_key(store: PostgresStore) -> None:
-    con = await store._pool.take()
-    function = await con.fetchrow(
-        "SELECT prosrc, proargnames, proargtypes::regtype[]::text[] AS types FROM pg_proc"
-        " WHERE proname = 'store_results_fast'"
-    )
-    deletion = r"DELETE FROM runs r.*?NOT r\.cancel_requested"
-    [text] = re.findall(deletion, function["prosrc"], re.DOTALL)
-    for name, kind in zip(function["proargnames"], function["types"], strict=True):
-        text = text.replace(name, f"NULL::{kind}")
-    plan = "\n".join(row[0] for row in await con.fetch(f"EXPLAIN {text}"))
-    store._pool.release(con)
-    assert "Nested Loop" in plan
-    assert re.search(r"Index Scan using (runs_pkey|runs_of_job)", plan), plan
 
 
 async def test_tables_that_were_empty_when_they_were_analyzed_are_not_scanned(

@@ -28,20 +28,6 @@ RUN_IN = ", ".join(f"(run).{name}" for name in _RUN)
 """The columns of a row that a function returns as ``run``: ``(run).slot_us, ...``."""
 RUN_AFTER_FIRST = slice(1, None)
 """The run in a row that has one other column in front of ``RUN_IN``."""
-BY_KEY = (
-    "r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job]) AND r.trigger_id = a.trigger"
-)
-"""Joins ``runs r`` with the given rows ``a``.
-
-Written so that the planner can only look up each row by its key. With plain equality it may read
-the whole index for each row, if statistics are from a time when the table was nearly empty.
-"""
-BY_FENCE = f"{BY_KEY} AND r.attempt = a.attempt AND r.token = a.token"
-"""Like ``BY_KEY``, but matches the whole fence of a run: its key, attempt and token.
-
-The token is a number that only increases for a job. A takeover gets a larger token, so a late
-write for the attempt that was taken over matches no row.
-"""
 LOWEST = (-(2**63), 0, "")
 """Sorts before the key of every run."""
 _RUN_ARRAYS = [f"${number}::{kind}[]" for number, kind in enumerate(_RUN_TYPES.values(), 1)]
@@ -109,7 +95,11 @@ def key_arguments(run_keys: Iterable[RunKey]) -> dict[str, Sequence[Any]]:
 
 
 def fences(runs: Sequence[Run]) -> dict[str, Sequence[Any]]:
-    """Return the fences of runs as arguments for ``call``: key, attempt and token."""
+    """Return the fences of runs as arguments for ``call``: key, attempt and token.
+
+    The token is a number that only increases for a job. A takeover gets a larger token, so a late
+    write for the attempt that was taken over matches no row.
+    """
     return {
         **key_arguments(run.key for run in runs),
         "p_attempts": [run.attempt for run in runs],

@@ -18,7 +18,7 @@ import asyncpg
 from everbell.domain.errors import StoreError, StoreUnavailable
 from everbell.domain.times import DAY_US
 from everbell.stores import rows
-from everbell.stores.postgres import arrays
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.session import NeedsFullPath, Session
 
 AHEAD = 7
@@ -53,7 +53,7 @@ _MOVE_TO_ENDED_RUNS = f"""
     WITH moved AS (
         DELETE FROM runs r
         USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot, job, trigger)
-        WHERE r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger
+        WHERE {lookups.IS_GIVEN_RUN}
         AND {_HAS_ENDED}
         RETURNING {rows.RUN_OF_R}, r.input
     )

@@ -17,6 +17,7 @@ from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import Share
 from everbell.stores import conditions, places, rows
 from everbell.stores.dialect import POSTGRES
+from everbell.stores.postgres import lookups
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import named
 
@@ -28,14 +29,14 @@ _IS_IN_SHARE = f"(run_on <> '' OR get_bit(:shards::bytea, (id % {SHARDS})::int) 
 
 
 def _due_query(jobs: str) -> str:
-    """Return the query for the due jobs among ``jobs``."""
+    """Return the query for the due jobs among ``jobs``, which have the alias ``j``."""
     return f"""
         SELECT id, version, project_id, next_slot_us,
-            {places.taken_of_job("j.id")},
-            {places.first_attempts_of_job("j.id", ":until")},
+            {places.taken_of_job(POSTGRES, "j.id")},
+            {places.first_attempts_of_job(POSTGRES, "j.id", ":until")},
             -- When any hold was last released.
             (SELECT max(until_us) FROM releases)
-        FROM {jobs} j
+        FROM {jobs}
         WHERE {_IS_PLANNABLE}
         AND next_slot_us > :after AND next_slot_us <= :until
         -- The jobs of other nodes only if they are overdue.
@@ -46,11 +47,8 @@ def _due_query(jobs: str) -> str:
     """
 
 
-_DUE = _due_query("jobs")
-# The LIMIT makes PostgreSQL look up each id, instead of scanning all due jobs.
-_DUE_AMONG = _due_query(
-    "unnest(:among::bigint[]) a (job), LATERAL (SELECT * FROM jobs WHERE id = a.job LIMIT 1)"
-)
+_DUE = _due_query("jobs j")
+_DUE_AMONG = _due_query(f"unnest(:among::bigint[]) a (job) {lookups.GIVEN_JOB}")
 _RELEASES = f"""
     SELECT jobs.id, from_us, until_us, choice, set_back_us, earlier
     FROM jobs JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
@@ -71,9 +69,8 @@ _FIRST_FOR_SHARE = f"""
     ), first.next_slot_us + :behind)
     FROM ({_FIRST_CURSOR}) AS first
 """
-# The inner LIMIT makes PostgreSQL look up each run's job, instead of comparing it with all jobs.
 _FIRST_QUEUED = f"""
-    SELECT due_us FROM runs r, LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+    SELECT due_us FROM runs r {lookups.JOB_OF_RUN}
     WHERE state = 'queued' AND due_us <= :until AND {conditions.TAKEABLE} AND {_MATCHES_LABELS}
     ORDER BY due_us LIMIT 1
 """

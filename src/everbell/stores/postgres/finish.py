@@ -20,7 +20,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.store import Finish, Finished
 from everbell.stores import rows
 from everbell.stores.failed_work import failures_json, failures_of
-from everbell.stores.postgres import arrays
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.errors import unstorable
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
@@ -46,6 +46,12 @@ _END_PARAMETERS = arrays.from_literals(
     p_waited_for="text",
 )
 _END = f"SELECT store_results_fast({_END_PARAMETERS})"
+_MAY_RETRY = f"""
+    r.attempt = a.attempt AND r.token = a.token  -- it wasn't taken over
+    AND r.token > 0
+    AND r.state || '' IN {rows.ACTIVE_STATES}
+    AND NOT r.cancel_requested  -- cancelled and locked runs are left for `store_results`
+"""
 _RETRY = f"""
     WITH locked AS MATERIALIZED (
         SELECT a.*, r.node
@@ -56,13 +62,7 @@ _RETRY = f"""
             slot, job, trigger, attempt, token, state, started, finished, code, error, due,
             waited_for
         )
-        JOIN runs r ON {arrays.BY_FENCE}
-        AND r.token > 0
-        -- `|| ''` makes PostgreSQL find each run by its key, not by the index of active runs.
-        AND r.state || '' IN {rows.ACTIVE_STATES}
-        -- Cancelled and locked runs are left for `store_results`.
-        AND NOT r.cancel_requested
-        FOR NO KEY UPDATE OF r SKIP LOCKED
+        {lookups.locked_run(_MAY_RETRY)}
     ), ended_attempts AS (
         INSERT INTO attempts (
             slot_us, job_id, trigger_id, attempt, token, node, state,
@@ -79,7 +79,7 @@ _RETRY = f"""
         state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),
         due_us = a.due, claimed_us = $1, started_us = NULL, waited_for = a.waited_for,
         interruptions = r.interruptions + (a.state = 'cancelled')::int
-    FROM locked a WHERE {arrays.BY_KEY}
+    FROM locked a WHERE {lookups.IS_GIVEN_RUN}
     RETURNING a.token AS old_token, r.token AS new_token
 """
 

@@ -1,8 +1,7 @@
 """Stores the lane of each job and queued run (``stores.waiting``), and what a run waited for.
 
 Both statements skip locked rows, because nodes call them while they start runs (``stores.locks``).
-A lane's number is stored in two columns, ``line`` and ``lane_hash``. ``arrays.BY_KEY`` explains
-``= ANY (ARRAY[...])``.
+A lane's number is stored in two columns, ``line`` and ``lane_hash``.
 """
 
 from __future__ import annotations
@@ -12,36 +11,36 @@ from collections.abc import Mapping, Sequence
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import Lane
 from everbell.stores import rows
-from everbell.stores.postgres import arrays
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.transaction import PostgresSql
 
+_IS_OUTDATED = "id = a.job AND (j.line, j.lane_hash) <> (a.line, a.lane_hash)"
+_IS_STILL_CLAIMED = f"r.token = a.token AND r.state || '' IN {rows.ACTIVE_STATES}"
 _SET_LANES = f"""
     WITH outdated_jobs AS MATERIALIZED (
-        SELECT id, a.line, a.lane_hash
-        FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, line, lane_hash)
-        JOIN jobs j ON id = ANY (ARRAY[a.job])
-        WHERE j.line <> a.line OR j.lane_hash <> a.lane_hash
+        SELECT a.* FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, line, lane_hash)
+        {POSTGRES.lookup("jobs", "j", _IS_OUTDATED)}
         FOR NO KEY UPDATE OF j SKIP LOCKED
     ), updated_jobs AS (
-        UPDATE jobs j SET line = o.line, lane_hash = o.lane_hash
-        FROM outdated_jobs o WHERE j.id = ANY (ARRAY[o.id])
+        UPDATE jobs j SET line = a.line, lane_hash = a.lane_hash
+        FROM outdated_jobs a WHERE {lookups.IS_GIVEN_JOB}
     ), their_runs AS MATERIALIZED (
-        SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger, o.line, o.lane_hash
-        FROM outdated_jobs o JOIN runs r ON job_id = ANY (ARRAY[o.id]) WHERE state = 'queued'
+        SELECT slot_us AS slot, trigger_id AS trigger, a.*
+        FROM outdated_jobs a {POSTGRES.join_runs_of_job("a.job")}
+        WHERE state = 'queued'
         FOR NO KEY UPDATE OF r SKIP LOCKED
     )
     UPDATE runs r SET line = a.line, lane_hash = a.lane_hash
-    FROM their_runs a WHERE {arrays.BY_KEY}
+    FROM their_runs a WHERE {lookups.IS_GIVEN_RUN}
 """
 _SET_WAITED_FOR = f"""
     WITH locked AS MATERIALIZED (
         SELECT a.* FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[], $5::text[])
             AS a (slot, job, trigger, token, waited_for)
-        JOIN runs r ON {arrays.BY_KEY} AND r.token = a.token
-            AND r.state || '' IN {rows.ACTIVE_STATES}  -- `|| ''`: by key, not by the partial index
-        FOR NO KEY UPDATE OF r SKIP LOCKED
+        {lookups.locked_run(_IS_STILL_CLAIMED)}
     )
-    UPDATE runs r SET waited_for = a.waited_for FROM locked a WHERE {arrays.BY_KEY}
+    UPDATE runs r SET waited_for = a.waited_for FROM locked a WHERE {lookups.IS_GIVEN_RUN}
 """
 
 

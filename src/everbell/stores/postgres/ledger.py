@@ -13,7 +13,7 @@ from everbell.ports.store import Marked, Verdict
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.history import get_run
-from everbell.stores.postgres import arrays
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
@@ -39,15 +39,8 @@ _STILL_CLAIMED = f"""
     SELECT {rows.KEY}
     FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])
         WITH ORDINALITY AS a (slot, job, trigger, token, place)
-    CROSS JOIN LATERAL (
-        SELECT * FROM runs r
-        WHERE r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger
-        LIMIT 1
-    ) r
-    WHERE r.token = a.token
-    -- `|| ''` prevents the planner from using the partial index on active runs. Rows are found by
-    -- their key, one by one, even if the plan was made while the table was empty.
-    AND r.state || '' IN {rows.ACTIVE_STATES}
+    {lookups.GIVEN_RUN}
+    WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES}
     ORDER BY a.place
 """
 _CANCEL_FLAGS = f"""

@@ -1,9 +1,4 @@
-"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``.
-
-Some conditions look odd because they leave PostgreSQL only one plan: to find each run by its key.
-``|| ''`` and ``+ 0`` hide a column from the other indexes. ``arrays.BY_KEY`` explains
-``= ANY (ARRAY[...])``.
-"""
+"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``."""
 
 from __future__ import annotations
 
@@ -13,25 +8,19 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait
 from everbell.stores import needs, rows
-from everbell.stores.postgres import arrays
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 
+_WAITS = f"state || '' = 'queued' AND {needs.WAITS}"
+# The run becomes due now ($1), but not before its slot, and never later than it was.
 _ADVANCE = f"""
     WITH locked AS MATERIALIZED (
         SELECT a.* FROM unnest($2::bigint[], $3::bigint[], $4::text[]) AS a (slot, job, trigger)
-        CROSS JOIN LATERAL (
-            SELECT 1 FROM runs
-            WHERE slot_us = slot AND job_id = job AND trigger_id = trigger
-            AND state || '' = 'queued'
-            -- The run becomes due now ($1), but not before its slot, and never later than it was.
-            AND due_us > greatest($1, slot_us)
-            AND {needs.WAITS}
-            FOR NO KEY UPDATE SKIP LOCKED
-        ) r
+        {lookups.locked_run(f"{_WAITS} AND due_us > greatest($1, slot_us)")}
     )
-    UPDATE runs SET due_us = greatest($1, slot_us) FROM locked
-    WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = trigger
+    UPDATE runs r SET due_us = greatest($1, slot_us) FROM locked a WHERE {lookups.IS_GIVEN_RUN}
     RETURNING 1
 """
 _MOVE_WAITS = f"""
@@ -40,18 +29,11 @@ _MOVE_WAITS = f"""
             $1::bigint[], $2::bigint[], $3::text[],
             $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[]
         ) AS a (slot, job, trigger, old_due, old_version, new_due, new_version)
-        CROSS JOIN LATERAL (
-            SELECT 1 FROM runs
-            WHERE slot_us = slot AND job_id = job AND trigger_id = trigger
-            AND state || '' = 'queued'
-            -- The run hasn't changed since the caller read it.
-            AND due_us + 0 = old_due AND version = old_version
-            AND {needs.WAITS}
-            FOR NO KEY UPDATE SKIP LOCKED
-        ) r
+        -- The run hasn't changed since the caller read it.
+        {lookups.locked_run(f"{_WAITS} AND due_us = old_due AND version = old_version")}
     )
-    UPDATE runs SET due_us = new_due, version = new_version FROM locked
-    WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = trigger
+    UPDATE runs r SET due_us = new_due, version = new_version
+    FROM locked a WHERE {lookups.IS_GIVEN_RUN}
     RETURNING 1
 """
 _NAMED_JOBS = f"""
@@ -61,7 +43,7 @@ _NAMED_JOBS = f"""
         ) AS job
         FROM unnest($1::bigint[], $2::text[]) AS a (project, wanted)
     )
-    SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id
+    SELECT {rows.JOB} FROM {lookups.WHOLE_JOBS}
     WHERE id = ANY (ARRAY(
         SELECT job FROM named
         UNION ALL
@@ -71,7 +53,7 @@ _NAMED_JOBS = f"""
     ORDER BY id
 """
 _NEEDING_JOBS = f"""
-    SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id
+    SELECT {rows.JOB} FROM definitions {POSTGRES.lookup("jobs", "jobs", "id = job_id")}
     WHERE strpos(definition, {needs.FIELD}) > 0
     -- The name may also appear in another field, so `needs.needing` checks each row.
     AND strpos(definition, $3) > 0
@@ -82,8 +64,7 @@ _SLOT_RUNS = f"""
     SELECT place - 1, {rows.RUN_OF_R}  -- PostgreSQL counts from 1, and the caller from 0
     FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS a (job, at_us, place)
     CROSS JOIN LATERAL ({" UNION ".join(needs.latest_slots("ledger"))}) AS s (slot)
-    -- OFFSET 0 keeps this step a lookup in an index, whatever the statistics of the tables say.
-    CROSS JOIN LATERAL (SELECT * FROM ledger WHERE job_id = job AND slot_us = slot OFFSET 0) r
+    {POSTGRES.lookup("ledger", "r", "job_id = job AND slot_us = slot")}
 """
 
 

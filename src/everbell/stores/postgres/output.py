@@ -18,19 +18,19 @@ from msgspec.structs import astuple
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
 from everbell.stores import rows
-from everbell.stores.postgres import arrays
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 
 _DELETION_LOCK = "1163281972, ({job} % 2147483648)::int"
 """The key of that advisory lock: an arbitrary number, and the job's id. Both must fit 32 bits."""
-_INSERT = """
+_INSERT = f"""
     INSERT INTO output (slot_us, job_id, trigger_id, attempt, start, stream, at_us, data)
     SELECT a.* FROM unnest(
         $1::bigint[], $2::bigint[], $3::text[], $4::bigint[],
         $5::bigint[], $6::text[], $7::bigint[], $8::bytea[]
     ) AS a (slot, job, trigger, attempt, start, stream, at_us, data)
-    JOIN jobs j ON j.id = a.job
+    {lookups.GIVEN_JOB}
 """
 _INSERT_UNLESS_LOCKED = f"""
     WITH inserted AS (

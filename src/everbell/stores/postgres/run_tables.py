@@ -11,27 +11,20 @@ from collections.abc import Sequence
 
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.stores import rows
-from everbell.stores.postgres import arrays
+from everbell.stores.postgres import arrays, lookups
 from everbell.stores.postgres.transaction import PostgresSql
 
 
-def _is_missing_from(table: str) -> str:
-    """Return the condition that a table has no run with the key of the row ``a``.
-
-    The planner never turns this subquery into a join, so it is one lookup by key for each row.
-    """
-    return f"""(
-        SELECT true FROM {table} o
-        WHERE o.slot_us = a.slot_us AND o.job_id = a.job_id AND o.trigger_id = a.trigger_id
-        LIMIT 1
-    ) IS NULL"""
+def _is_missing_from(table: str, key: str) -> str:
+    """Return the condition that a table has no run with a key."""
+    return f"(SELECT true FROM {table} WHERE ({rows.KEY}) = ({key})) IS NULL"
 
 
 def _insert_statement(table: str, other_table: str) -> str:
     return f"""
         INSERT INTO {table} ({rows.RUN})
         SELECT * FROM {arrays.UNNEST_RUNS} AS a ({rows.RUN})
-        WHERE {_is_missing_from(other_table)}
+        WHERE {_is_missing_from(other_table, "a.slot_us, a.job_id, a.trigger_id")}
         ON CONFLICT DO NOTHING
         RETURNING {rows.KEY}
     """
@@ -41,9 +34,9 @@ _INSERT_UNFINISHED = _insert_statement("runs", other_table="ended_runs")
 _INSERT_ENDED = _insert_statement("ended_runs", other_table="runs")
 _DELETE_DUPLICATES = f"""
     DELETE FROM runs r
-    USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot_us, job_id, trigger_id)
-    WHERE r.slot_us = a.slot_us AND r.job_id = a.job_id AND r.trigger_id = a.trigger_id
-    AND NOT {_is_missing_from("ended_runs")}
+    USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot, job, trigger)
+    WHERE {lookups.IS_GIVEN_RUN}
+    AND NOT {_is_missing_from("ended_runs", "a.slot, a.job, a.trigger")}
     RETURNING r.slot_us, r.job_id, r.trigger_id
 """
 

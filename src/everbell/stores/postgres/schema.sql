@@ -26,6 +26,12 @@ BEGIN
 END
 $$;
 
+CREATE TABLE job_limits (
+    project_id bigint NOT NULL,
+    name text NOT NULL COLLATE pg_catalog."C",
+    job_id bigint NOT NULL
+);
+
 CREATE TABLE runs (
     slot_us bigint NOT NULL,
     job_id bigint NOT NULL,
@@ -331,12 +337,6 @@ CREATE TABLE holds (
     until_us bigint,
     choice text DEFAULT 'skip'::text NOT NULL,
     pause_retries boolean DEFAULT false NOT NULL
-);
-
-CREATE TABLE job_limits (
-    project_id bigint NOT NULL,
-    name text NOT NULL COLLATE pg_catalog."C",
-    job_id bigint NOT NULL
 );
 
 CREATE TABLE job_versions (
@@ -757,6 +757,8 @@ CREATE INDEX audit_at ON audit USING btree (at_us);
 
 CREATE INDEX audit_of_project ON audit USING btree (project_id, id);
 
+CREATE INDEX definitions_boot ON definitions USING btree (job_id) WHERE (definition ~~ '%"@reboot"%'::text);
+
 CREATE INDEX definitions_names ON definitions USING btree (folded_name COLLATE "C");
 
 CREATE INDEX definitions_needs ON definitions USING btree (owner_id, job_id) WHERE (strpos(definition, '"needs":{"jobs":['::text) > 0);
@@ -938,9 +940,8 @@ ALTER TABLE ONLY signing_salts
 --   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
 -- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
 --   passes the batch to the full function.
--- - Three idioms make the planner look up each row by its key, even if it planned while the tables
---   were empty: `x = ANY (ARRAY[y])` for `x = y`, a subquery with `LIMIT 1` for a join or EXISTS,
---   and `state || ''`, which rules out the partial indexes on that column.
+-- - Rows are found by their keys, whatever the statistics say. lookups.py explains the forms for
+--   that: `OFFSET 0`, `ctid` and `state || ''`.
 
 -- Stores a node's decisions about slots. This is the claim: the node whose row is inserted under
 -- the key (slot, job) performs the run. The decision for a job is stored whole, or not at all.
@@ -991,12 +992,14 @@ BEGIN
         locked_jobs := ARRAY(
             SELECT j.id
             FROM unnest(p_job_ids, p_versions, p_cursors) AS given (job_id, version, cursor_us)
-            JOIN jobs j ON j.id = ANY (ARRAY[given.job_id])
-            WHERE j.version = given.version  -- the job wasn't edited
-            AND j.next_slot_us = given.cursor_us  -- no other node has decided these slots
-            -- Stopping a job takes effect at once, even if a node has planned it already.
-            AND j.enabled AND j.parked || '' = '' AND j.quarantined = '' AND j.held = 0
-            FOR NO KEY UPDATE OF j SKIP LOCKED
+            CROSS JOIN LATERAL (
+                SELECT id FROM jobs WHERE id = given.job_id
+                AND version = given.version  -- the job wasn't edited
+                AND next_slot_us = given.cursor_us  -- no other node has decided these slots
+                -- Stopping a job takes effect at once, even if a node has planned it already.
+                AND enabled AND parked || '' = '' AND quarantined = '' AND held = 0
+                OFFSET 0 FOR NO KEY UPDATE SKIP LOCKED
+            ) j
         );
     END IF;
     stale_jobs := ARRAY(SELECT unnest(p_job_ids) EXCEPT SELECT unnest(locked_jobs));
@@ -1025,12 +1028,12 @@ BEGIN
         ) claim
         WHERE claim.max_active IS NOT NULL
         AND claim.max_active < claim.new_runs + (
-            SELECT count(*) FROM runs r
-            WHERE r.job_id = claim.job_id AND r.state IN ('claimed', 'running')
+            SELECT count(*) FROM runs_of_job(claim.job_id) r
+            WHERE r.state IN ('claimed', 'running')
         ) + (
             -- A queued retry keeps its place (stores/places.py).
-            SELECT count(*) FROM runs r
-            WHERE r.job_id = claim.job_id AND r.state = 'queued' AND r.attempt > 1
+            SELECT count(*) FROM runs_of_job(claim.job_id) r
+            WHERE r.state = 'queued' AND r.attempt > 1
         )
     );
     refused_jobs := stale_jobs || blocked_jobs;
@@ -1058,7 +1061,7 @@ BEGIN
             p_mark_job_ids, p_mark_slots, p_mark_range_ends, p_mark_counts, p_mark_states,
             p_mark_causes, p_mark_reasons, p_mark_dues, p_mark_waited_for
         ) AS mark (job_id, slot_us, until_us, slots, state, cause, reason, due_us, waited_for)
-        JOIN jobs j ON j.id = ANY (ARRAY[mark.job_id])
+        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = mark.job_id OFFSET 0) j
         WHERE mark.job_id <> ALL (refused_jobs)
         -- ON CONFLICT sees only one of the two tables.
         AND (
@@ -1095,7 +1098,7 @@ BEGIN
             nextval('fence'), p_node, claim.due_us, p_now
         FROM unnest(p_claim_job_ids, p_claim_slots, p_claim_dues, p_claim_causes)
             WITH ORDINALITY AS claim (job_id, slot_us, due_us, cause, number)
-        JOIN jobs j ON j.id = ANY (ARRAY[claim.job_id])
+        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = claim.job_id OFFSET 0) j
         WHERE claim.job_id <> ALL (refused_jobs) AND claim.number <> ALL (repeated_claims)
         RETURNING job_id, slot_us, token
     )
@@ -1114,7 +1117,8 @@ BEGIN
         ranged_until_us = greatest(j.ranged_until_us, given.range_end_us)
     FROM unnest(p_job_ids, p_next_cursors, p_quarantines, p_range_ends)
         AS given (job_id, next_us, quarantine, range_end_us)
-    WHERE j.id = ANY (ARRAY[given.job_id]) AND given.job_id <> ALL (refused_jobs);
+    WHERE j.ctid = (SELECT ctid FROM jobs WHERE id = given.job_id)
+    AND given.job_id <> ALL (refused_jobs);
 
     PERFORM add_failed_work(p_failed_work, p_updates_last_run => false);
 END
@@ -1165,7 +1169,7 @@ BEGIN
             p_job_ids, p_versions, p_cursors, p_next_cursors, p_slots, p_dues, p_causes,
             p_max_active
         ) AS given (job_id, version, cursor_us, next_us, slot_us, due_us, cause, max_active)
-        WHERE j.id = ANY (ARRAY[given.job_id])
+        WHERE j.ctid = (SELECT ctid FROM jobs WHERE id = given.job_id)
         AND given.job_id <> ALL (busy_jobs)
         AND j.version = given.version  -- the job wasn't edited
         AND j.next_slot_us = given.cursor_us  -- no other node has decided the slot
@@ -1181,12 +1185,12 @@ BEGIN
             nextval('fence'), p_node, due_us, p_now
         FROM moved
         WHERE max_active IS NULL OR max_active > (
-            SELECT count(*) FROM runs r
-            WHERE r.job_id = moved.job_id AND r.state IN ('claimed', 'running')
+            SELECT count(*) FROM runs_of_job(moved.job_id) r
+            WHERE r.state IN ('claimed', 'running')
         ) + (
             -- A queued retry keeps its place (stores/places.py).
-            SELECT count(*) FROM runs r
-            WHERE r.job_id = moved.job_id AND r.state = 'queued' AND r.attempt > 1
+            SELECT count(*) FROM runs_of_job(moved.job_id) r
+            WHERE r.state = 'queued' AND r.attempt > 1
         )
         RETURNING slot_us, job_id, token
     )
@@ -1238,9 +1242,12 @@ BEGIN
         SELECT r.*
         FROM unnest(p_slots, p_job_ids, p_trigger_ids)
             WITH ORDINALITY AS given (slot_us, job_id, trigger_id, number)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[given.slot_us])
-            AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
-        WHERE r.state || '' = 'queued'
+        CROSS JOIN LATERAL (
+            SELECT * FROM runs r
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+            OFFSET 0
+        ) r
+        WHERE r.state = 'queued'
         ORDER BY given.number
     LOOP
         -- Alerts pass a global hold. So do retries after a failure, unless the hold pauses them.
@@ -1296,18 +1303,23 @@ BEGIN
         SELECT given.*
         FROM unnest(p_slots, p_job_ids, p_trigger_ids, p_attempts, p_tokens, p_starts)
             AS given (slot_us, job_id, trigger_id, attempt, token, started_us)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[given.slot_us])
-            AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
-        JOIN jobs j ON j.id = ANY (ARRAY[given.job_id])
-        WHERE r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
-        AND r.state || '' IN ('claimed', 'running')
-        AND (NOT p_begins OR may_start(j, r))
+        CROSS JOIN LATERAL (
+            SELECT * FROM runs r
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+            AND r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
+            AND r.state || '' IN ('claimed', 'running')
+            OFFSET 0
+        ) r
+        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = given.job_id OFFSET 0) j
+        WHERE NOT p_begins OR may_start(j, r)
         FOR NO KEY UPDATE OF r SKIP LOCKED
     )
     UPDATE runs r SET state = 'running', started_us = locked.started_us
     FROM locked
-    WHERE r.slot_us = ANY (ARRAY[locked.slot_us])
-    AND r.job_id = ANY (ARRAY[locked.job_id]) AND r.trigger_id = locked.trigger_id;
+    WHERE r.ctid = (
+        SELECT ctid FROM runs
+        WHERE (slot_us, job_id, trigger_id) = (locked.slot_us, locked.job_id, locked.trigger_id)
+    );
 
     RETURN ARRAY(
         SELECT CASE
@@ -1319,11 +1331,14 @@ BEGIN
         FROM unnest(p_slots, p_job_ids, p_trigger_ids, p_attempts, p_tokens, p_starts)
             WITH ORDINALITY
             AS given (slot_us, job_id, trigger_id, attempt, token, started_us, number)
-        LEFT JOIN runs r ON r.slot_us = ANY (ARRAY[given.slot_us])
-            AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
-            AND r.attempt = given.attempt AND r.token = given.token
+        LEFT JOIN LATERAL (
+            SELECT * FROM runs r
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+            AND r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
             AND r.state || '' IN ('claimed', 'running')
-        LEFT JOIN jobs j ON j.id = ANY (ARRAY[given.job_id])
+            OFFSET 0
+        ) r ON true
+        LEFT JOIN LATERAL (SELECT * FROM jobs WHERE id = given.job_id OFFSET 0) j ON true
         ORDER BY given.number
     );
 END
@@ -1517,8 +1532,10 @@ BEGIN
             code, error, reason, output_bytes, truncated, cpu_ms, memory_bytes,
             waited_for
         )
-        WHERE r.slot_us = ANY (ARRAY[given.slot_us])
-        AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
+        WHERE r.ctid = (
+            SELECT ctid FROM runs
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+        )
         AND r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
         AND r.token > 0  -- 0 = never claimed
         AND r.state || '' IN ('claimed', 'running')
@@ -1563,13 +1580,14 @@ BEGIN
         FROM effects GROUP BY job_id
     )
     UPDATE jobs j SET failures = new_failures + CASE WHEN is_reset THEN 0 ELSE j.failures END
-    FROM totals WHERE j.id = ANY (ARRAY[totals.job_id]);
+    FROM totals WHERE j.ctid = (SELECT ctid FROM jobs WHERE id = totals.job_id);
 
     -- 4. Park the jobs that have failed too often.
     UPDATE jobs j SET parked = j.failures || ' failed runs in a row', updated_us = given.finished_us
     FROM unnest(p_job_ids, p_failures, p_park_after, p_ends)
         AS given (job_id, effect, park_after, finished_us)
-    WHERE j.id = ANY (ARRAY[given.job_id]) AND j.parked = '' AND given.effect = 'count'
+    WHERE j.ctid = (SELECT ctid FROM jobs WHERE id = given.job_id)
+    AND j.parked = '' AND given.effect = 'count'
     AND given.park_after > 0  -- 0 = never
     AND j.failures >= given.park_after;
 END
@@ -1592,12 +1610,15 @@ BEGIN
         SELECT given.*, NOT j.enabled AND r.attempt = 1 AND r.cause <> 'manual' AS is_skipped
         FROM unnest(p_slots, p_job_ids, p_trigger_ids, p_attempts, p_tokens, p_reasons)
             AS given (slot_us, job_id, trigger_id, attempt, token, reason)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[given.slot_us])
-            AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
-        JOIN jobs j ON j.id = r.job_id
-        WHERE r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
         -- An at_most_once run is marked as running before it starts.
-        AND r.state || '' IN ('claimed', 'running')
+        CROSS JOIN LATERAL (
+            SELECT * FROM runs r
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+            AND r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
+            AND r.state || '' IN ('claimed', 'running')
+            OFFSET 0
+        ) r
+        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id OFFSET 0) j
         FOR NO KEY UPDATE OF r, j SKIP LOCKED
     )
     UPDATE runs r SET
@@ -1606,18 +1627,23 @@ BEGIN
         reason = CASE WHEN is_skipped THEN 'disabled' ELSE locked.reason END,
         finished_us = CASE WHEN is_skipped THEN p_now END
     FROM locked
-    WHERE r.slot_us = ANY (ARRAY[locked.slot_us])
-    AND r.job_id = ANY (ARRAY[locked.job_id]) AND r.trigger_id = locked.trigger_id;
+    WHERE r.ctid = (
+        SELECT ctid FROM runs
+        WHERE (slot_us, job_id, trigger_id) = (locked.slot_us, locked.job_id, locked.trigger_id)
+    );
 
     -- The attempts that are still active couldn't be locked.
     RETURN ARRAY(
         SELECT given.number
         FROM unnest(p_slots, p_job_ids, p_trigger_ids, p_attempts, p_tokens)
             WITH ORDINALITY AS given (slot_us, job_id, trigger_id, attempt, token, number)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[given.slot_us])
-            AND r.job_id = ANY (ARRAY[given.job_id]) AND r.trigger_id = given.trigger_id
-        WHERE r.attempt = given.attempt AND r.token = given.token
-        AND r.state || '' IN ('claimed', 'running')
+        CROSS JOIN LATERAL (
+            SELECT * FROM runs r
+            WHERE (slot_us, job_id, trigger_id) = (given.slot_us, given.job_id, given.trigger_id)
+            AND r.attempt = given.attempt AND r.token = given.token  -- it wasn't taken over
+            AND r.state || '' IN ('claimed', 'running')
+            OFFSET 0
+        ) r
     );
 END
 $$;
@@ -1906,6 +1932,12 @@ BEGIN
 END
 $$;
 
+-- The unfinished runs of a job, as in Dialect.runs_of_job. The planner inlines this function, so
+-- the caller's conditions choose among the indexes that begin with the job.
+CREATE FUNCTION runs_of_job(p_job_id bigint) RETURNS SETOF runs LANGUAGE sql STABLE AS $$
+    SELECT * FROM runs WHERE job_id BETWEEN p_job_id AND p_job_id ORDER BY job_id
+$$;
+
 -- Whether a job is an alert.
 CREATE FUNCTION is_alert(p_job_id bigint) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (
@@ -1951,13 +1983,13 @@ BEGIN
         RETURN true;
     END IF;
     RETURN p_job.max_active > (
-        SELECT count(*) FROM runs r
-        WHERE r.job_id = p_job.id AND r.state IN ('claimed', 'running')
+        SELECT count(*) FROM runs_of_job(p_job.id) r
+        WHERE r.state IN ('claimed', 'running')
         AND (is_first_attempt OR NOT is_waiting_retry(r, p_now))
     ) + (
         -- Queued retries.
-        SELECT count(*) FROM runs r
-        WHERE r.job_id = p_job.id AND r.state = 'queued' AND r.attempt > 1
+        SELECT count(*) FROM runs_of_job(p_job.id) r
+        WHERE r.state = 'queued' AND r.attempt > 1
         AND is_first_attempt
     ) + (
         -- Work that continues on a live node, although its attempt has ended.
@@ -1974,9 +2006,10 @@ LANGUAGE plpgsql AS $$
 DECLARE
     is_first_attempt boolean := p_run.attempt = 1;
     -- Counting queued retries visits each job of a limit, so it is skipped if there are none.
-    -- Unlike min(), EXISTS may read the whole table instead of the index.
-    counts_retries boolean := is_first_attempt
-        AND (SELECT min(job_id) FROM runs WHERE state = 'queued' AND attempt > 1) IS NOT NULL;
+    -- EXISTS or min() may read the whole queue instead of the index of retries.
+    counts_retries boolean := is_first_attempt AND (
+        SELECT job_id FROM runs WHERE state = 'queued' AND attempt > 1 ORDER BY job_id LIMIT 1
+    ) IS NOT NULL;
 BEGIN
     RETURN NOT EXISTS (
         SELECT FROM job_limits needed
@@ -1985,15 +2018,13 @@ BEGIN
             (SELECT most FROM limits WHERE project_id = needed.project_id AND name = needed.name),
             1  -- a limit without a maximum is a lock
         ) <= (
-            SELECT count(*) FROM job_limits member
-            JOIN runs r ON r.job_id = member.job_id AND r.state IN ('claimed', 'running')
-            WHERE member.project_id = needed.project_id AND member.name = needed.name
-            AND (is_first_attempt OR NOT is_waiting_retry(r, p_now))
+            SELECT count(*) FROM active_runs_of_limit(needed) r
+            WHERE is_first_attempt OR NOT is_waiting_retry(r, p_now)
         ) + (
-            -- Queued retries. With outdated statistics, a join would compare each with every job.
+            -- Queued retries.
             SELECT coalesce(sum((
-                SELECT count(*) FROM runs r
-                WHERE r.job_id = member.job_id AND r.state = 'queued' AND r.attempt > 1
+                SELECT count(*) FROM runs_of_job(member.job_id) r
+                WHERE r.state = 'queued' AND r.attempt > 1
                 -- Paused retries of one job must not stop the other jobs of the limit.
                 AND (SELECT may_start(j, r) FROM jobs j WHERE j.id = r.job_id)
             )), 0)
@@ -2078,7 +2109,7 @@ BEGIN
     )
     CROSS JOIN LATERAL jsonb_to_record(follower.key)
         AS key (slot_us bigint, job_id bigint, trigger_id text)
-    JOIN jobs j ON j.id = key.job_id
+    CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = key.job_id OFFSET 0) j
     CROSS JOIN LATERAL (SELECT j.enabled OR follower.trigger = 'manual' AS is_queued) decision
     WHERE key.job_id = ANY (p_locked_jobs)
     -- ON CONFLICT doesn't see a follower that has ended already.
@@ -2150,779 +2181,31 @@ LANGUAGE sql IMMUTABLE AS $$
     SELECT p_run.state = 'claimed' AND p_run.attempt > 1 AND p_run.due_us > p_now + 1000000
 $$;
 
+-- The claimed and running runs of all jobs that share a limit.
+CREATE FUNCTION active_runs_of_limit(p_limit job_limits) RETURNS SETOF runs
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    many_jobs constant int := 200;  -- as in stores/places.py
+BEGIN
+    IF EXISTS (
+        SELECT FROM job_limits WHERE project_id = p_limit.project_id AND name = p_limit.name
+        OFFSET many_jobs
+    ) THEN
+        RETURN QUERY SELECT r.* FROM runs r
+        WHERE r.state IN ('claimed', 'running') AND (
+            SELECT true FROM job_limits
+            WHERE (project_id, name, job_id) = (p_limit.project_id, p_limit.name, r.job_id)
+        );
+    ELSE
+        RETURN QUERY SELECT r.* FROM job_limits member CROSS JOIN runs_of_job(member.job_id) r
+        WHERE member.project_id = p_limit.project_id AND member.name = p_limit.name
+        AND r.state IN ('claimed', 'running');
+    END IF;
+END
+$$;
+
 -- =================================================================================================
 -- 4. Only for running nodes of the previous release
 -- =================================================================================================
 
 -- This version calls none of these. The next release drops them.
-
-CREATE FUNCTION add_failures_4(p_failures jsonb, p_renews boolean) RETURNS bigint
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    f record;
-    run record;
-    added bigint := 0;
-BEGIN
-    FOR f IN SELECT g.slot, g.job, g.trigger, g.needs_input,
-            coalesce(l.work_slot_us, g.work_slot) AS work_slot,
-            coalesce(l.work_trigger_id, g.work_trigger) AS work_trigger
-        FROM (SELECT (v ->> 0)::bigint AS slot, (v ->> 1)::bigint AS job, v ->> 2 AS trigger,
-                (v ->> 3)::bigint AS work_slot, v ->> 4 AS work_trigger,
-                (v ->> 5)::boolean AS needs_input
-            FROM jsonb_array_elements(p_failures) v) g
-        LEFT JOIN LATERAL (SELECT * FROM run_links
-            WHERE slot_us = g.slot AND job_id = g.job AND trigger_id = g.trigger LIMIT 1) l ON true
-    LOOP
-        SELECT project_id, finished_us, input IS NOT NULL AS has_input INTO run FROM ledger
-        WHERE slot_us = f.slot AND job_id = f.job AND trigger_id = f.trigger
-            AND (state IN ('failed', 'lost', 'timed_out', 'missed')
-                OR state = 'skipped' AND reason IN ('held', 'overlap', 'backlog', 'queue_full'));
-        CONTINUE WHEN NOT FOUND;
-        CONTINUE WHEN f.needs_input AND NOT run.has_input AND NOT EXISTS (SELECT 1 FROM failed_work
-            WHERE job_id = f.job AND slot_us = f.work_slot AND trigger_id = f.work_trigger);
-        -- Another run has done the work.
-        CONTINUE WHEN EXISTS (SELECT 1
-            FROM (SELECT f.work_slot AS slot, f.work_trigger AS trigger
-                UNION ALL SELECT slot_us, trigger_id FROM run_links WHERE job_id = f.job
-                    AND work_slot_us = f.work_slot AND work_trigger_id = f.work_trigger) k
-            CROSS JOIN LATERAL (SELECT state, started_us FROM ledger
-                WHERE slot_us = k.slot AND job_id = f.job AND trigger_id = k.trigger LIMIT 1) r
-            WHERE r.state = 'succeeded' OR r.state = 'skipped' AND r.started_us IS NOT NULL);
-        -- A later slot, or a manual run without input, has made a slot good: see stores/work.py.
-        CONTINUE WHEN f.work_trigger = '' AND (
-            EXISTS (SELECT 1 FROM jobs WHERE id = f.job AND next_slot_us > f.work_slot)
-            OR EXISTS (SELECT 1 FROM ledger r
-                WHERE r.job_id = f.job AND r.slot_us > f.work_slot - 86400000000
-                    AND (r.trigger_id = '' AND r.slot_us > f.work_slot
-                        OR r.cause IN ('manual', 'retry') AND r.input IS NULL AND r.parent = ''
-                        AND r.trigger_id NOT LIKE 'at-%' AND r.trigger_id NOT LIKE 'r%t'
-                        AND r.finished_us >= f.work_slot AND (r.state = 'succeeded'
-                            OR r.state = 'skipped' AND r.started_us IS NOT NULL))));
-        INSERT INTO failed_work AS w (slot_us, job_id, trigger_id, project_id, failed_us,
-            last_slot_us, last_trigger_id)
-        VALUES (f.work_slot, f.job, f.work_trigger, run.project_id, run.finished_us, f.slot, f.trigger)
-        ON CONFLICT (job_id, slot_us, trigger_id) DO UPDATE
-        SET last_slot_us = f.slot, last_trigger_id = f.trigger
-        WHERE p_renews AND w.last_trigger_id <> f.trigger;
-        added := added + FOUND::int;
-    END LOOP;
-    RETURN added;
-END
-$$;
-
-CREATE FUNCTION decide_3(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor
-    bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot
-    bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[],
-    m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], OUT stale
-    bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[],
-    OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    IF may_claim_4() THEN
-        SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_4(p_node, p_now,
-            p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due,
-            c_cause, c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason);
-    ELSE
-        stale := p_job;
-        blocked := '{}';
-        met := '{}';
-        won_jobs := '{}';
-        won_slots := '{}';
-        tokens := '{}';
-    END IF;
-END
-$$;
-
-CREATE FUNCTION decide_4(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor
-    bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot
-    bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[],
-    m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], OUT stale
-    bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[],
-    OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    refused bigint[];
-    taken bigint[];
-BEGIN
-    -- First, so that the following statements see everything that was committed before. While a job
-    -- is locked, none of its slots gets a row; a run that ends is in one of the two tables.
-    stale := ARRAY(SELECT unnest(p_job) EXCEPT SELECT unnest(ARRAY(
-        SELECT j.id FROM unnest(p_job, p_version, p_cursor) AS a (job, version, cursor_us)
-        JOIN jobs j ON j.id = ANY (ARRAY[a.job]) AND j.version = a.version
-            AND j.next_slot_us = a.cursor_us AND j.enabled AND j.parked || '' = ''
-            AND j.quarantined = '' AND j.held = 0
-        FOR NO KEY UPDATE OF j SKIP LOCKED)));
-    -- Claims of slots that already have a row don't count, and create no run.
-    taken := ARRAY(SELECT c.place FROM unnest(c_job, c_slot) WITH ORDINALITY AS c (job, slot, place)
-        WHERE (SELECT true FROM ledger r WHERE r.slot_us = c.slot AND r.job_id = c.job
-            AND r.trigger_id = '' LIMIT 1));
-    blocked := ARRAY(SELECT DISTINCT c.job
-        FROM (SELECT *, row_number() OVER (PARTITION BY job ORDER BY place) AS nth
-            FROM unnest(c_job, c_most) WITH ORDINALITY AS u (job, most, place)
-            WHERE place <> ALL (taken) AND job <> ALL (stale)) c
-        WHERE c.most < c.nth + (SELECT count(*) FROM runs r
-            WHERE r.job_id = c.job AND r.state IN ('claimed', 'running')));
-    refused := stale || blocked;
-    met := ARRAY(SELECT DISTINCT m.job FROM unnest(m_job, m_slot, m_until) AS m (job, slot, until)
-        WHERE m.until IS NOT NULL AND m.job <> ALL (refused) AND (SELECT true FROM ledger r
-            WHERE r.job_id = m.job AND r.trigger_id = '' AND r.slot_us BETWEEN m.slot AND m.until
-            LIMIT 1));
-    refused := refused || met;
-    WITH new AS MATERIALIZED (
-        SELECT m.*, j.project_id, j.version
-        FROM unnest(m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason)
-            AS m (job, slot, until, count, state, cause, reason)
-        JOIN jobs j ON j.id = ANY (ARRAY[m.job])
-        WHERE m.job <> ALL (refused) AND (SELECT true FROM ledger r WHERE r.slot_us = m.slot
-            AND r.job_id = m.job AND r.trigger_id = '' LIMIT 1) IS NULL
-    ), queued AS (
-        INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
-            due_us)
-        SELECT slot, job, '', project_id, version, state, cause, reason, slot
-        FROM new WHERE state = 'queued'
-        ON CONFLICT DO NOTHING
-    )
-    INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
-        due_us, finished_us, until_us, slots)
-    SELECT slot, job, '', project_id, version, state, cause, reason, slot, p_now, until, count
-    FROM new WHERE state <> 'queued'
-    ON CONFLICT DO NOTHING;
-    WITH made AS (
-        INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, token,
-            node, due_us, claimed_us)
-        SELECT c.slot, c.job, '', j.project_id, j.version, 'claimed', c.cause, nextval('fence'),
-            p_node, c.due, p_now
-        FROM unnest(c_job, c_slot, c_due, c_cause) WITH ORDINALITY
-            AS c (job, slot, due, cause, place)
-        JOIN jobs j ON j.id = ANY (ARRAY[c.job])
-        WHERE c.job <> ALL (refused) AND c.place <> ALL (taken)
-        RETURNING job_id, slot_us, token
-    )
-    SELECT coalesce(array_agg(m.job_id), '{}'), coalesce(array_agg(m.slot_us), '{}'),
-        coalesce(array_agg(m.token), '{}')
-    INTO won_jobs, won_slots, tokens FROM made m;
-    UPDATE jobs j SET quarantined = a.quarantine,
-        next_slot_us = CASE a.quarantine WHEN '' THEN a.next_us ELSE j.next_slot_us END,
-        updated_us = CASE a.quarantine WHEN '' THEN j.updated_us ELSE p_now END,
-        ranged_until_us = greatest(j.ranged_until_us, a.ranged)
-    FROM unnest(p_job, p_next, p_quarantine, p_ranged) AS a (job, next_us, quarantine, ranged)
-    WHERE j.id = ANY (ARRAY[a.job]) AND a.job <> ALL (refused);
-END
-$$;
-
-CREATE FUNCTION decide_6(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor
-    bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot
-    bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[],
-    m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], m_due
-    bigint[], m_waited_for text[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT
-    won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_3(p_node, p_now,
-        p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due, c_cause,
-        c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason);
-    UPDATE runs r SET due_us = coalesce(m.due, r.due_us), waited_for = m.waited_for
-    FROM unnest(m_job, m_slot, m_due, m_waited_for) AS m (job, slot, due, waited_for)
-    WHERE (m.due IS NOT NULL OR m.waited_for IS NOT NULL)
-        AND r.slot_us = ANY (ARRAY[m.slot]) AND r.job_id = ANY (ARRAY[m.job]) AND r.trigger_id = ''
-        AND r.xmin = pg_current_xact_id()::xid;  -- only rows that this transaction has inserted
-END
-$$;
-
-CREATE FUNCTION decide_7(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor
-    bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot
-    bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[],
-    m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], m_due
-    bigint[], m_waited_for text[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT
-    won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    locked bigint[] := '{}';
-BEGIN
-    -- Lock first, so that no run returns to the queue after the count. Before the jobs comes the
-    -- lock that may_claim_4 takes, as in all other functions.
-    IF may_claim_4() THEN
-        locked := ARRAY(SELECT id FROM jobs WHERE id = ANY (p_job) FOR NO KEY UPDATE SKIP LOCKED);
-    END IF;
-    -- No job has the version 0, so the decisions of the other jobs are stale.
-    p_version := ARRAY(SELECT CASE WHEN a.job IN (SELECT unnest(locked)) THEN a.version ELSE 0 END
-        FROM unnest(p_job, p_version) WITH ORDINALITY AS a (job, version, place) ORDER BY a.place);
-    c_most := ARRAY(SELECT CASE WHEN c.most IS NOT NULL THEN c.most - (SELECT count(*) FROM runs r
-            WHERE r.job_id = c.job AND r.state = 'queued' AND r.attempt > 1) END
-        FROM unnest(c_job, c_most) WITH ORDINALITY AS c (job, most, place) ORDER BY c.place);
-    SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_6(p_node, p_now,
-        p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due, c_cause,
-        c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason, m_due, m_waited_for);
-END
-$$;
-
-CREATE FUNCTION decide_fast_5(p_node text, p_now bigint, p_job bigint[], p_version bigint[],
-    p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most
-    bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    locked bigint[];
-    skipped bigint[] := '{}';
-    over_limit boolean;
-    first_slot bigint;
-    last_slot bigint;
-    first_job bigint;
-    last_job bigint;
-BEGIN
-    IF NOT may_claim_4() THEN
-        RETURN;
-    END IF;
-    -- 1. Lock the jobs first, so that the next statement sees everything that was committed before.
-    locked := ARRAY(SELECT id FROM jobs WHERE id = ANY (p_job) FOR NO KEY UPDATE SKIP LOCKED);
-    IF cardinality(locked) < cardinality(p_job) THEN
-        skipped := ARRAY(SELECT unnest(p_job) EXCEPT SELECT unnest(locked));
-    END IF;
-    -- 2. Move the cursors of unchanged jobs, and claim. ON CONFLICT would look up each key twice.
-    WITH moved AS (
-        UPDATE jobs j SET next_slot_us = a.next_us
-        FROM unnest(p_job, p_version, p_cursor, p_next, p_slot, p_due, p_cause, p_most)
-            AS a (job, version, cursor_us, next_us, slot, due, cause, most)
-        WHERE j.id = ANY (ARRAY[a.job]) AND a.job <> ALL (skipped) AND j.version = a.version
-            AND j.next_slot_us = a.cursor_us AND j.enabled AND j.parked || '' = ''
-            AND j.quarantined = '' AND j.held = 0
-        RETURNING j.id, j.project_id, j.version, a.slot, a.due, a.cause, a.most
-    ), claimed AS (
-        INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, token,
-            node, due_us, claimed_us)
-        SELECT m.slot, m.id, '', m.project_id, m.version, 'claimed', m.cause, nextval('fence'),
-            p_node, m.due, p_now
-        FROM moved m
-        WHERE m.most IS NULL OR m.most > (SELECT count(*) FROM runs r WHERE r.job_id = m.id
-            AND r.state IN ('claimed', 'running'))
-        RETURNING slot_us, job_id, token
-    )
-    SELECT array_agg(job_id), array_agg(token), count(*) <> (SELECT count(*) FROM moved),
-        min(slot_us), max(slot_us), min(job_id), max(job_id)
-    INTO won_jobs, tokens, over_limit, first_slot, last_slot, first_job, last_job
-    FROM claimed;
-    IF over_limit THEN
-        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
-    END IF;
-    -- 3. Look for ended runs of these slots. Only now, because a run may have ended and moved there
-    -- meanwhile. In a burst, one lookup usually shows that there are none.
-    IF first_slot = last_slot AND NOT EXISTS (SELECT FROM ended_runs WHERE slot_us = first_slot
-            AND job_id BETWEEN first_job AND last_job) THEN
-        RETURN;
-    END IF;
-    -- The bounds exclude days that can't have them.
-    PERFORM 1 FROM unnest(p_job, p_slot) AS a (job, slot) CROSS JOIN LATERAL (
-        SELECT 1 FROM ended_runs e WHERE e.slot_us = a.slot AND e.job_id = a.job
-            AND e.trigger_id = '' AND e.slot_us BETWEEN first_slot AND last_slot LIMIT 1) x
-    LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
-    END IF;
-END
-$$;
-
-CREATE FUNCTION decide_fast_6(p_node text, p_now bigint, p_job bigint[], p_version bigint[],
-    p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most
-    bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    SELECT * INTO won_jobs, tokens FROM decide_fast_5(p_node, p_now, p_job, p_version, p_cursor,
-        p_next, p_slot, p_due, p_cause, p_most);
-    -- Only now are the jobs locked, so that none of their runs can return to the queue.
-    PERFORM 1 FROM unnest(p_job, p_most) AS a (job, most) CROSS JOIN LATERAL (
-        SELECT 1 FROM runs r WHERE r.job_id = a.job AND r.state = 'queued' AND r.attempt > 1
-        LIMIT 1) x
-    WHERE a.most IS NOT NULL LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
-    END IF;
-END
-$$;
-
-CREATE FUNCTION finish_5(p_slot bigint[], p_job bigint[], p_trigger text[], p_attempt bigint[],
-    p_token bigint[], p_state text[], p_started bigint[], p_finished bigint[], p_code bigint[],
-    p_error text[], p_reason text[], p_bytes bigint[], p_truncated boolean[], p_failures text[],
-    p_park bigint[], p_cpu bigint[], p_memory bigint[], p_waited_for text[]) RETURNS void
-    LANGUAGE plpgsql
-    SET lock_timeout TO '20ms'
-    AS $$
-DECLARE
-    counted bigint[];
-    ended bigint;
-BEGIN
-    -- First, and by id, like all functions that wait for jobs. Few ends change a number of failures.
-    counted := ARRAY(SELECT a.job FROM unnest(p_job, p_failures) AS a (job, failures)
-        WHERE a.failures = 'count')
-        || ARRAY(SELECT id FROM jobs WHERE failures > 0 AND id = ANY (p_job));
-    IF counted <> '{}' THEN
-        PERFORM 1 FROM jobs WHERE id = ANY (counted) ORDER BY id FOR NO KEY UPDATE;
-    END IF;
-    WITH gone AS (
-        DELETE FROM runs r
-        USING unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_state, p_started, p_finished,
-            p_code, p_error, p_reason, p_bytes, p_truncated, p_cpu, p_memory, p_waited_for)
-            AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, reason,
-            bytes, truncated, cpu, memory, waited_for)
-        WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
-            AND r.token > 0 AND r.state || '' IN ('claimed', 'running') AND NOT r.cancel_requested
-        RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
-            a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
-            a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
-            r.crashes, r.parent, r.input, a.cpu, a.memory, coalesce(a.waited_for, r.waited_for),
-            r.interruptions
-    )
-    INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
-        attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
-        output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
-        cpu_ms, memory_bytes, waited_for, interruptions)
-    SELECT * FROM gone;
-    GET DIAGNOSTICS ended = ROW_COUNT;
-    IF ended <> cardinality(p_slot) THEN
-        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
-    END IF;
-    IF counted <> '{}' THEN
-        -- In the order of the ends: a success resets the failures before it.
-        UPDATE jobs j SET failures = n.failures + CASE WHEN n.reset > 0 THEN 0 ELSE j.failures END
-        FROM (SELECT a.job, max(a.reset) AS reset,
-                count(*) FILTER (WHERE a.failures = 'count' AND a.place > a.reset) AS failures
-            FROM (SELECT u.*, coalesce(max(place) FILTER (WHERE failures = 'reset')
-                    OVER (PARTITION BY job), 0) AS reset
-                FROM unnest(p_job, p_failures) WITH ORDINALITY AS u (job, failures, place)
-                WHERE u.failures <> 'keep' AND u.job = ANY (counted)) a
-            GROUP BY a.job) n
-        WHERE j.id = ANY (ARRAY[n.job]);
-        UPDATE jobs j SET parked = j.failures || ' failed runs in a row', updated_us = a.finished
-        FROM unnest(p_job, p_failures, p_park, p_finished) AS a (job, failures, park, finished)
-        WHERE j.id = ANY (ARRAY[a.job]) AND a.failures = 'count' AND a.park > 0
-            AND j.failures >= a.park AND j.parked = '';
-    END IF;
-END
-$$;
-
-CREATE FUNCTION hand_back_3(p_now bigint, p_slot bigint[], p_job bigint[], p_trigger text[],
-    p_attempt bigint[], p_token bigint[], p_reason text[]) RETURNS bigint[]
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    WITH locked AS MATERIALIZED (
-        SELECT a.*, NOT j.enabled AND r.attempt = 1 AND r.cause <> 'manual' AS over
-        FROM unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_reason)
-            AS a (slot, job, trigger, attempt, token, reason)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger
-            AND r.attempt = a.attempt AND r.token = a.token
-            AND r.state || '' IN ('claimed', 'running')
-        JOIN jobs j ON j.id = r.job_id
-        FOR NO KEY UPDATE OF r, j SKIP LOCKED
-    )
-    UPDATE runs r SET node = '', claimed_us = NULL, started_us = NULL,
-        state = CASE WHEN over THEN 'skipped' ELSE 'queued' END,
-        reason = CASE WHEN over THEN 'disabled' ELSE a.reason END,
-        finished_us = CASE WHEN over THEN p_now END
-    FROM locked a
-    WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger;
-    RETURN ARRAY(SELECT a.place FROM unnest(p_slot, p_job, p_trigger, p_attempt, p_token)
-            WITH ORDINALITY AS a (slot, job, trigger, attempt, token, place)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger
-            AND r.attempt = a.attempt AND r.token = a.token
-            AND r.state || '' IN ('claimed', 'running'));
-END
-$$;
-
-CREATE FUNCTION has_place_1(p_job jobs, p_run runs, p_now bigint) RETURNS boolean
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    is_first boolean := p_run.attempt = 1;
-    soon bigint := p_now + 1000000;  -- SOON_US
-    -- The test message of an alert doesn't wait for the alert's other messages.
-    is_test boolean := p_job.line = 1 AND p_run.cause = 'manual' AND p_run.parent = ''
-        AND p_run.input IS NULL;
-    counts_retries boolean;
-BEGIN
-    IF p_job.max_active IS NOT NULL AND NOT is_test THEN
-        IF p_job.max_active <= (SELECT count(*) FROM runs r
-                WHERE r.job_id = p_job.id AND r.state IN ('claimed', 'running')
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
-            + (SELECT count(*) FROM runs r
-                WHERE is_first AND r.job_id = p_job.id AND r.state = 'queued' AND r.attempt > 1)
-            + (SELECT count(*) FROM lingering g WHERE g.job_id = p_job.id
-                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left')))
-        THEN
-            RETURN false;
-        END IF;
-    END IF;
-    IF NOT p_job.limited THEN
-        RETURN true;
-    END IF;
-    PERFORM 1 FROM counters WHERE name = 'limits' FOR UPDATE SKIP LOCKED;
-    IF NOT FOUND THEN
-        RETURN NULL;
-    END IF;
-    -- Not EXISTS, which may read the whole table instead of the index.
-    counts_retries := is_first AND (SELECT min(r.job_id) FROM runs r
-        WHERE r.state = 'queued' AND r.attempt > 1) IS NOT NULL;
-    RETURN NOT EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = p_job.id
-        AND coalesce((SELECT m.most FROM limits m WHERE m.project_id = l.project_id
-            AND m.name = l.name), 1)
-        <= (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
-                AND r.state IN ('claimed', 'running')
-            WHERE u.project_id = l.project_id AND u.name = l.name
-                AND (is_first OR NOT (r.state = 'claimed' AND r.attempt > 1 AND r.due_us > soon)))
-        -- Not a join: with outdated statistics, it would compare every job with every retry.
-        + (SELECT coalesce(sum((SELECT count(*) FROM runs r WHERE r.job_id = u.job_id
-                AND r.state = 'queued' AND r.attempt > 1
-                AND (SELECT may_start_3(j, r) FROM jobs j WHERE j.id = r.job_id))), 0)
-            FROM job_limits u
-            WHERE counts_retries AND u.project_id = l.project_id AND u.name = l.name)
-        + (SELECT count(*) FROM lingering g
-            JOIN lingering_limits k USING (slot_us, job_id, trigger_id, attempt)
-            WHERE g.project_id = l.project_id AND k.name = l.name
-                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left'))));
-END
-$$;
-
-CREATE FUNCTION lock_jobs_3(p_ids bigint[]) RETURNS bigint[]
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    locked bigint[];
-BEGIN
-    locked := ARRAY(SELECT id FROM jobs WHERE id = ANY (p_ids) FOR NO KEY UPDATE SKIP LOCKED);
-    IF EXISTS (SELECT 1 FROM jobs WHERE id = ANY (p_ids) AND id <> ALL (locked)) THEN
-        RETURN NULL;
-    END IF;
-    RETURN locked;
-END
-$$;
-
-CREATE FUNCTION mark_running_3(p_begins boolean, p_slot bigint[], p_job bigint[], p_trigger text[],
-    p_attempt bigint[], p_token bigint[], p_started bigint[]) RETURNS text[]
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    IF p_begins AND EXISTS (SELECT FROM holds WHERE scope = 'all') THEN
-        RETURN array_fill('stale'::text, ARRAY[cardinality(p_slot)]);
-    END IF;
-    RETURN mark_running_4(p_begins, p_slot, p_job, p_trigger, p_attempt, p_token, p_started);
-END
-$$;
-
-CREATE FUNCTION mark_running_4(p_begins boolean, p_slot bigint[], p_job bigint[], p_trigger text[],
-    p_attempt bigint[], p_token bigint[], p_started bigint[]) RETURNS text[]
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    WITH locked AS MATERIALIZED (
-        SELECT a.* FROM unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_started)
-            AS a (slot, job, trigger, attempt, token, started)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
-            AND r.state || '' IN ('claimed', 'running')
-        JOIN jobs j ON j.id = ANY (ARRAY[a.job])
-        WHERE NOT p_begins OR may_start_3(j, r)
-        FOR NO KEY UPDATE OF r SKIP LOCKED
-    )
-    UPDATE runs r SET state = 'running', started_us = a.started FROM locked a
-    WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-        AND r.trigger_id = a.trigger;
-    RETURN ARRAY(SELECT CASE WHEN r.state = 'running' AND r.started_us = a.started THEN 'stored'
-            WHEN r.job_id IS NULL OR p_begins AND NOT may_start_3(j, r) THEN 'stale'
-            ELSE 'busy' END
-        FROM unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_started) WITH ORDINALITY
-            AS a (slot, job, trigger, attempt, token, started, place)
-        LEFT JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
-            AND r.state || '' IN ('claimed', 'running')
-        LEFT JOIN jobs j ON j.id = ANY (ARRAY[a.job])
-        ORDER BY a.place);
-END
-$$;
-
-CREATE FUNCTION may_claim_4() RETURNS boolean
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    IF NOT pg_try_advisory_xact_lock_shared(1163281971) THEN
-        RETURN false;
-    END IF;
-    RETURN NOT EXISTS (SELECT FROM holds WHERE scope = 'all');
-END
-$$;
-
-CREATE FUNCTION may_start_3(j jobs, r runs) RETURNS boolean
-    LANGUAGE sql STABLE
-    AS $$
-    SELECT (j.held = 0 OR r.attempt > r.crashes + 1 AND NOT pauses_retries_1(j))
-        AND j.quarantined = ''
-        AND (r.attempt > 1
-            OR (r.cause = 'manual' AND r.trigger_id NOT LIKE 'at-%' AND r.trigger_id NOT LIKE 'i%')
-            OR (j.enabled AND j.parked = ''))
-$$;
-
-CREATE FUNCTION pauses_retries_1(j jobs) RETURNS boolean
-    LANGUAGE sql STABLE
-    AS $$
-    SELECT EXISTS (SELECT FROM holds WHERE pause_retries
-        AND (scope = 'job' AND target_id IN (j.id, j.copy_of)
-            OR scope = 'project' AND target_id = j.project_id AND NOT EXISTS (SELECT FROM definitions
-                WHERE job_id = j.id
-                AND substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')))
-$$;
-
-CREATE FUNCTION queue_followers_3(p_jobs bigint[], p_runs jsonb, p_now bigint) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, cause, due_us, state,
-        reason, finished_us, parent)
-    SELECT k.slot_us, k.job_id, k.trigger_id, t.project_id, t.version, t.trigger, t.due_us,
-        CASE WHEN starts THEN 'queued' ELSE 'skipped' END,
-        CASE WHEN starts THEN t.reason ELSE 'disabled' END,
-        CASE WHEN starts THEN NULL ELSE p_now END,
-        coalesce(t.parent, '')
-    FROM jsonb_to_recordset(p_runs) AS t (key jsonb, project_id bigint, version bigint,
-            trigger text, due_us bigint, reason text, parent text)
-        CROSS JOIN LATERAL jsonb_to_record(t.key) AS k (slot_us bigint, job_id bigint,
-            trigger_id text)
-        JOIN jobs j ON j.id = k.job_id
-        CROSS JOIN LATERAL (SELECT j.enabled OR t.trigger = 'manual' AS starts) s
-    WHERE k.job_id = ANY (p_jobs) AND (SELECT true FROM ledger r WHERE r.slot_us = k.slot_us
-        AND r.job_id = k.job_id AND r.trigger_id = k.trigger_id LIMIT 1) IS NULL
-    ON CONFLICT DO NOTHING;
-END
-$$;
-
-CREATE FUNCTION recover_3(p_now bigint, p_verdicts jsonb) RETURNS bigint
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    v record;
-    was runs;
-    locked bigint[];
-    count bigint := 0;
-BEGIN
-    FOR v IN SELECT * FROM jsonb_to_recordset(p_verdicts) AS x (run jsonb, state text, reason text,
-        "then" jsonb, has_only_waited boolean, waited_for text)
-    LOOP
-        was := jsonb_populate_record(NULL::runs, v.run || (v.run -> 'key'));
-        locked := lock_jobs_3(was.job_id || ARRAY(
-            SELECT (t #>> '{key,job_id}')::bigint FROM jsonb_array_elements(v."then") t));
-        CONTINUE WHEN locked IS NULL;
-        SELECT r.* INTO was FROM runs r WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
-            AND r.trigger_id = was.trigger_id AND r.attempt = was.attempt AND r.token = was.token
-            AND r.state || '' = was.state AND was.state IN ('claimed', 'running')
-        FOR UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        IF v.state = 'lost' THEN
-            UPDATE runs SET state = 'lost', reason = v.reason, finished_us = p_now
-            WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
-            PERFORM queue_followers_3(locked, v."then", p_now);
-        ELSIF v.has_only_waited THEN
-            UPDATE runs SET waited_for = v.waited_for
-            WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
-            PERFORM hand_back_3(p_now, ARRAY[was.slot_us], ARRAY[was.job_id], ARRAY[was.trigger_id],
-                ARRAY[was.attempt], ARRAY[was.token], ARRAY[v.reason]);
-        ELSE
-            INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,
-                started_us, finished_us, code, error)
-            VALUES (was.slot_us, was.job_id, was.trigger_id, was.attempt, was.token, was.node,
-                'lost', was.started_us, p_now, NULL, v.reason)
-            ON CONFLICT (slot_us, job_id, trigger_id, attempt) DO UPDATE SET
-                token = excluded.token, node = excluded.node, state = excluded.state,
-                started_us = excluded.started_us, finished_us = excluded.finished_us,
-                code = excluded.code, error = excluded.error;
-            UPDATE runs SET state = 'queued', attempt = attempt + 1, crashes = crashes + 1,
-                reason = v.reason, node = '', claimed_us = NULL, started_us = NULL,
-                waited_for = NULL
-            WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
-        END IF;
-        count := count + 1;
-    END LOOP;
-    IF count > 0 THEN
-        UPDATE counters SET value = value + 1 WHERE name = 'changes';
-    END IF;
-    RETURN count;
-END
-$$;
-
-CREATE FUNCTION recover_4(p_now bigint, p_verdicts jsonb, p_failures jsonb) RETURNS bigint
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    recovered bigint := recover_3(p_now, p_verdicts);
-BEGIN
-    PERFORM add_failures_4(p_failures, true);
-    RETURN recovered;
-END
-$$;
-
-CREATE FUNCTION settle_3(p_now bigint, p_finishes jsonb) RETURNS TABLE(outcome text, run runs)
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    f record;
-    was runs;
-    locked bigint[];
-    same boolean;
-BEGIN
-    FOR f IN SELECT * FROM jsonb_to_recordset(p_finishes) AS x (run jsonb, state text,
-        started_us bigint, finished_us bigint, code bigint, error text, reason text,
-        output_bytes bigint, truncated boolean, next_due_us bigint, failures text,
-        park_after bigint, "then" jsonb, cpu_ms bigint, memory_bytes bigint)
-    LOOP
-        -- The run as it was claimed.
-        was := jsonb_populate_record(NULL::runs, f.run || (f.run -> 'key')
-            || jsonb_build_object('cause', f.run -> 'trigger', 'slots', f.run -> 'count'));
-        outcome := 'busy';
-        run := NULL;
-        locked := lock_jobs_3(was.job_id || ARRAY(
-            SELECT (t #>> '{key,job_id}')::bigint FROM jsonb_array_elements(f."then") t));
-        IF locked IS NULL THEN
-            RETURN NEXT;
-            CONTINUE;
-        END IF;
-        SELECT r.* INTO run FROM ledger r WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
-            AND r.trigger_id = was.trigger_id;
-        same := run.attempt = was.attempt AND run.token = was.token AND run.token > 0;
-        -- A claim that was withdrawn to the queue but ran nevertheless keeps its token, so it counts.
-        IF same AND (run.state IN ('claimed', 'running')
-                OR run.state = 'queued' AND f.next_due_us IS NULL) THEN
-            SELECT r.* INTO run FROM runs r WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
-                AND r.trigger_id = was.trigger_id AND r.token = was.token AND r.state = run.state
-            FOR UPDATE SKIP LOCKED;
-            IF NOT FOUND THEN
-                RETURN NEXT;
-                CONTINUE;
-            END IF;
-        ELSIF run.slot_us IS NULL AND was.attempt = 1 AND was.trigger_id = '' AND was.token > 0
-                AND was.job_id = ANY (locked) THEN
-            -- The slot was withdrawn before its start, but it ran: store what really happened.
-            f.next_due_us := NULL;
-            run := was;
-            run.interruptions := 0;  -- a node of 1.4 sends none
-        ELSE
-            -- Repeated because the answer was lost, or the run has continued on another node.
-            IF f.next_due_us IS NULL THEN
-                same := same AND run.state = f.state AND run.finished_us = f.finished_us;
-            ELSE
-                same := run.attempt = was.attempt + 1 AND EXISTS (SELECT 1 FROM attempts t
-                    WHERE t.slot_us = was.slot_us AND t.job_id = was.job_id
-                        AND t.trigger_id = was.trigger_id AND t.attempt = was.attempt
-                        AND t.token = was.token AND t.state = f.state
-                        AND t.finished_us = f.finished_us);
-            END IF;
-            outcome := CASE WHEN same THEN 'stored' ELSE 'stale' END;
-            RETURN NEXT;
-            CONTINUE;
-        END IF;
-        run.started_us := coalesce(f.started_us, run.started_us);
-        IF f.next_due_us IS NULL THEN
-            DELETE FROM runs r WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
-                AND r.trigger_id = was.trigger_id;
-            run.state := f.state;
-            run.reason := coalesce(nullif(f.reason, ''), run.reason);
-            run.node := was.node;
-            run.claimed_us := was.claimed_us;
-            run.finished_us := f.finished_us;
-            run.code := f.code;
-            run.error := f.error;
-            run.output_bytes := f.output_bytes;
-            run.truncated := f.truncated;
-            run.cpu_ms := f.cpu_ms;
-            run.memory_bytes := f.memory_bytes;
-            run.waited_for := coalesce(was.waited_for, run.waited_for);
-            INSERT INTO ended_runs SELECT run.*;
-        ELSE
-            INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,
-                started_us, finished_us, code, error)
-            VALUES (run.slot_us, run.job_id, run.trigger_id, run.attempt, run.token, run.node,
-                f.state, run.started_us, f.finished_us, f.code, f.error)
-            ON CONFLICT (slot_us, job_id, trigger_id, attempt) DO UPDATE SET
-                token = excluded.token, node = excluded.node, state = excluded.state,
-                started_us = excluded.started_us, finished_us = excluded.finished_us,
-                code = excluded.code, error = excluded.error;
-            UPDATE runs r SET state = 'claimed', attempt = r.attempt + 1, token = nextval('fence'),
-                due_us = f.next_due_us, claimed_us = p_now, started_us = NULL, finished_us = NULL,
-                code = NULL, error = '', output_bytes = 0, truncated = false,
-                interruptions = r.interruptions + (f.state = 'cancelled')::int,
-                waited_for = was.waited_for
-            WHERE r.slot_us = was.slot_us AND r.job_id = was.job_id
-                AND r.trigger_id = was.trigger_id
-            RETURNING r.* INTO run;
-        END IF;
-        IF f.failures = 'reset' THEN
-            UPDATE jobs SET failures = 0 WHERE id = was.job_id AND failures > 0;
-        ELSIF f.failures = 'count' THEN
-            UPDATE jobs SET failures = failures + 1 WHERE id = was.job_id;
-            UPDATE jobs SET parked = failures || ' failed runs in a row', updated_us = f.finished_us
-            WHERE id = was.job_id AND parked = '' AND f.park_after > 0 AND failures >= f.park_after;
-        END IF;
-        IF f."then" <> '[]' THEN
-            PERFORM queue_followers_3(locked, f."then", p_now);
-        END IF;
-        outcome := 'stored';
-        RETURN NEXT;
-    END LOOP;
-END
-$$;
-
-CREATE FUNCTION settle_4(p_now bigint, p_finishes jsonb, p_failures jsonb) RETURNS TABLE(outcome
-    text, run runs)
-    LANGUAGE plpgsql
-    AS $$
-BEGIN
-    RETURN QUERY SELECT s.outcome, s.run FROM settle_3(p_now, p_finishes) s;
-    PERFORM add_failures_4(p_failures, true);
-END
-$$;
-
-CREATE FUNCTION take_5(p_node text, p_now bigint, p_slot bigint[], p_job bigint[], p_trigger text[])
-    RETURNS SETOF runs
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    is_all_held boolean := NOT may_claim_4();
-    job jobs;
-    run runs;
-BEGIN
-    FOR run IN SELECT r.* FROM unnest(p_slot, p_job, p_trigger) WITH ORDINALITY
-            AS a (slot, job, trigger, place)
-        JOIN runs r ON r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
-            AND r.trigger_id = a.trigger
-        WHERE r.state || '' = 'queued' ORDER BY a.place
-    LOOP
-        -- A hold of everything lets alerts start, and retries unless it pauses them.
-        IF is_all_held THEN
-            CONTINUE WHEN NOT EXISTS (SELECT FROM definitions WHERE job_id = run.job_id
-                    AND substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')
-                AND (run.attempt <= run.crashes + 1
-                    OR EXISTS (SELECT FROM holds WHERE scope = 'all' AND pause_retries));
-        END IF;
-        -- Lock first, so that the following statements see everything that was committed before.
-        SELECT j.* INTO job FROM jobs j WHERE j.id = run.job_id FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        CONTINUE WHEN NOT may_start_3(job, run);
-        CONTINUE WHEN has_place_1(job, run, p_now) IS NOT true;
-        -- With the token, a run that was claimed and queued again meanwhile isn't taken too early.
-        PERFORM 1 FROM runs r WHERE r.slot_us = run.slot_us AND r.job_id = run.job_id
-            AND r.trigger_id = run.trigger_id AND r.state || '' = 'queued' AND r.token = run.token
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        UPDATE runs r SET state = 'claimed', node = p_node, token = nextval('fence'),
-            claimed_us = p_now, version = job.version
-        WHERE r.slot_us = run.slot_us AND r.job_id = run.job_id AND r.trigger_id = run.trigger_id
-        RETURNING r.* INTO run;
-        RETURN NEXT run;
-    END LOOP;
-END
-$$;

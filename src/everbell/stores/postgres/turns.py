@@ -17,9 +17,10 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, LINE_RANGE, Lane
-from everbell.stores import selection
+from everbell.stores import places, selection
 from everbell.stores.conditions import MAX_ACTIVE, TAKEABLE
-from everbell.stores.postgres import arrays, queue
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.postgres import arrays, lookups, queue
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.selection import Candidate, SelectedRuns
@@ -30,9 +31,7 @@ from everbell.stores.waiting import FEW_DUE
 # TAKEABLE says whether holds and the state of its job let a run start, and MAX_ACTIVE is the job's
 # limit on concurrent runs. `:labels` is NULL for a node that may run any job.
 #
-# Two idioms keep their plans good, even with statistics from a time when the tables were empty:
-# - `LATERAL (... LIMIT 1)` looks up each run's job, instead of comparing the run with all jobs.
-# - `NOT IN (SELECT unnest(...))` uses a hash table, whereas `<> ALL` would search a list each time.
+# `NOT IN (SELECT unnest(...))` uses a hash table, whereas `<> ALL` would search a list each time.
 
 _FIRST_PAGES = f"""
     WITH RECURSIVE first_due AS MATERIALIZED (
@@ -54,7 +53,7 @@ _FIRST_PAGES = f"""
         SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
             jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
         FROM runs r
-        CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+        {lookups.JOB_OF_RUN}
         WHERE state = 'queued' AND r.project_id = projects.project AND due_us <= :now
         AND job_id NOT IN (SELECT unnest(:left_out::bigint[]))
         AND {TAKEABLE}
@@ -67,24 +66,24 @@ _FIRST_PAGES = f"""
 _WITH_KEYS = f"""
     SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
         jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
-    FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS given (slot, job, trigger)
-    JOIN runs r ON slot_us = given.slot AND job_id = given.job AND trigger_id = given.trigger
-    CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
-    -- `|| ''` makes PostgreSQL find each run by its key, instead of by an index of queued runs.
-    WHERE state || '' = 'queued' AND due_us <= :now
+    FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS a (slot, job, trigger)
+    {lookups.GIVEN_RUN}
+    {lookups.JOB_OF_RUN}
+    WHERE state = 'queued' AND due_us <= :now
     AND {TAKEABLE}
     AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
     ORDER BY due_us, slot_us, job_id, trigger_id
 """
 """The candidates among the runs with certain keys."""
 
+_QUEUED_RETRIES = places.queued_retries_of_job(POSTGRES, "jobs.id")
 _UNBLOCKED = f"""
     SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
         jobs.lane_hash * {LINE_RANGE} + jobs.line AS lane_of_job,
         {MAX_ACTIVE} AS max_active, limited, attempt,
         r.lane_hash * {LINE_RANGE} + r.line AS lane_of_run  -- as in the index runs_in_lane
     FROM runs r
-    CROSS JOIN LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+    {lookups.JOB_OF_RUN}
     WHERE state = 'queued' AND r.project_id = :project AND due_us <= :now
     AND (due_us, slot_us, job_id, trigger_id)
         > (:after_due, :after_slot, :after_job, :after_trigger)
@@ -113,15 +112,7 @@ _UNBLOCKED = f"""
         OR NOT needs_worker AND :has_connections
     )
     -- The lists above lack the jobs that only queued retries fill. An outage can leave very many.
-    AND (attempt > 1 OR coalesce({MAX_ACTIVE} > (
-        -- A range with this order needs an index that begins with the job. With an equality and
-        -- outdated statistics, the plan may read the whole queue for each job.
-        SELECT count(*) FROM (
-            SELECT FROM runs
-            WHERE job_id BETWEEN jobs.id AND jobs.id AND state = 'queued' AND attempt > 1
-            ORDER BY job_id
-        ) retries
-    ), true))
+    AND (attempt > 1 OR coalesce({MAX_ACTIVE} > {_QUEUED_RETRIES}, true))
 """
 """The candidates of a project after a position, except those that are known to be blocked."""
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from everbell.domain.ledger.decision import Decision, claimed
 from everbell.ports.store import Decided
 from everbell.stores import places, rows
+from everbell.stores.dialect import SQLITE
 from everbell.stores.failed_work import failures_json, listed_marks
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
@@ -85,7 +86,7 @@ _JUDGE = f"""
                     WHERE r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''
                 )
             ) c
-            WHERE c.max_active < number + {places.runs_with_place("c.job")}
+            WHERE c.max_active < number + {places.runs_with_place(SQLITE, "c.job")}
         ),
         -- The decisions with a range that contains a row.
         overlapping AS (

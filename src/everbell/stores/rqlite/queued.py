@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 
 from everbell.domain.run import Run
 from everbell.stores import conditions, places, rows
+from everbell.stores.dialect import SQLITE
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
@@ -62,8 +63,8 @@ _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
         WHERE j.max_active + {_ACTIVE_TESTS} < CASE
-            WHEN is_retry THEN {places.executing_of_job("j.id", ":now")}
-            ELSE {places.taken_of_job("j.id")}
+            WHEN is_retry THEN {places.executing_of_job(SQLITE, "j.id", ":now")}
+            ELSE {places.taken_of_job(SQLITE, "j.id")}
         END
     )
 """
@@ -71,7 +72,8 @@ _FAIL_ABOVE_SHARED_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN job_limits l ON l.job_id = c.job
         WHERE {places.MAXIMUM} < CASE
-            WHEN is_retry THEN {places.executing_of_limit(":now")} ELSE {places.TAKEN_OF_LIMIT}
+            WHEN is_retry THEN {places.executing_of_limit(SQLITE, ":now")}
+            ELSE {places.taken_of_limit(SQLITE)}
         END
     )
 """

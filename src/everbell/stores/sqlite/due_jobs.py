@@ -44,8 +44,8 @@ def _due_query(condition: str) -> str:
     """Return the query for the due jobs that also meet ``condition``."""
     return f"""
         SELECT id, version, project_id, next_slot_us,
-            {places.taken_of_job("jobs.id")},
-            {places.first_attempts_of_job("jobs.id", ":until")},
+            {places.taken_of_job(SQLITE, "jobs.id")},
+            {places.first_attempts_of_job(SQLITE, "jobs.id", ":until")},
             -- When any hold was last released.
             (SELECT max(until_us) FROM releases)
         FROM jobs

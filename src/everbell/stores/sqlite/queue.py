@@ -18,6 +18,7 @@ from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores import conditions, places, rows, selection, waiting
+from everbell.stores.dialect import SQLITE
 from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, SelectedRuns
 from everbell.stores.sql import named
 from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
@@ -64,7 +65,9 @@ _MAY_FIT = f"""
     -- `left_out` lacks the jobs that only queued retries fill. An outage can leave very many.
     AND (
         attempt > 1
-        OR coalesce({conditions.MAX_ACTIVE} > {places.queued_retries_of_job("jobs.id")}, true)
+        OR coalesce(
+            {conditions.MAX_ACTIVE} > {places.queued_retries_of_job(SQLITE, "jobs.id")}, true
+        )
     )
 """
 """Whether a run, which is joined with ``jobs``, is worth reading in a later page."""

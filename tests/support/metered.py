@@ -1,0 +1,126 @@
+"""Stores for virtual time that count the work of each call: steps, or rows and pages."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from msgspec.structs import replace
+
+from everbell.stores.postgres import PostgresStore
+from everbell.stores.sqlite import SqliteStore
+
+STEPS = 10
+"""SQLite reports its progress after this many steps."""
+_HIDDEN = {"for_requests", "watch_writes", "wakeups", "primaries"}
+"""Without these, a node makes all its calls through one store, and never rests."""
+_RELATIONS = "SELECT array_agg(oid) FROM pg_class WHERE relnamespace = 'everbell'::regnamespace"
+# Pages count too, because a scan of a whole index may return only one row.
+_ROWS_AND_PAGES = """
+    SELECT sum(pg_stat_get_tuples_returned(id) + pg_stat_get_blocks_fetched(id))::bigint
+    FROM unnest($1::oid[]) id
+"""
+
+
+class _Calls:
+    """Passes each call of a store to ``measure``."""
+
+    def __init__(self, store, measure):
+        self._store = store
+        self._measure = measure
+
+    def audited(self, entry):
+        return _Calls(self._store.audited(entry), self._measure)
+
+    def __getattr__(self, verb):
+        if verb in _HIDDEN:
+            raise AttributeError(verb)
+        method = getattr(self._store, verb)
+        if not callable(method):
+            return method
+
+        def metered(*args, **kwargs):
+            answer = method(*args, **kwargs)
+            return self._measure(verb, answer) if inspect.isawaitable(answer) else answer
+
+        return metered
+
+
+class _Metered:
+    """``costs`` has the work of each verb of the store."""
+
+    def __init__(self, store):
+        self._store = store
+        self.costs = Counter()
+
+    def take_costs(self):
+        """Return the costs since the last call."""
+        costs = self.costs
+        self.costs = Counter()
+        return costs
+
+    def __getattr__(self, verb):
+        return getattr(_Calls(self._store, self._measure), verb)
+
+
+class MeteredSqlite(_Metered):
+    @classmethod
+    async def open(cls, path):
+        return cls(await SqliteStore.open(path, synchronous="off", inline=True))
+
+    def __init__(self, store):
+        super().__init__(store)
+        self._verb = ""
+        store._writer._transaction.db.set_progress_handler(self._on_progress, STEPS)
+
+    def _on_progress(self):
+        self.costs[self._verb] += STEPS
+        return False
+
+    async def _measure(self, verb, work):
+        self._verb = verb
+        return await work
+
+
+class MeteredPostgres(_Metered):
+    """Each call blocks the caller's event loop, so it takes no virtual time."""
+
+    @classmethod
+    async def open(cls, url):
+        return cls(url)
+
+    def __init__(self, url):
+        self._thread = ThreadPoolExecutor(1)
+        self._runner = asyncio.Runner()
+        # With one connection, the session that has done the work also reports it.
+        super().__init__(self._wait_for(PostgresStore.open(url, connections=1)))
+        self._wait_for(self._store._days.ahead())
+        [self._relations] = self._wait_for(self._store._session.fetch_one(_RELATIONS))
+        self._total = self._wait_for(self._read_total())
+
+    def _wait_for(self, work):
+        return self._thread.submit(self._runner.run, work).result()
+
+    async def _read_total(self):
+        await self._store._session.fetch_one("SELECT pg_stat_force_next_flush()")
+        [total] = await self._store._session.fetch_one(_ROWS_AND_PAGES, self._relations)
+        return total
+
+    async def _measure(self, verb, work):
+        try:
+            return self._wait_for(work)
+        finally:
+            total = self._wait_for(self._read_total())
+            self.costs[verb] += total - self._total
+            self._total = total
+
+    async def heartbeat(self, node):
+        """Hide the server's clock, which doesn't follow virtual time."""
+        return replace(self._wait_for(self._store.heartbeat(node)), store_us=None)
+
+    async def close(self):
+        self._wait_for(self._store.close())
+        self._thread.submit(self._runner.close).result()
+        self._thread.shutdown()
