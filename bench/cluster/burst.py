@@ -3,6 +3,7 @@
 Starts per second are counted from that time to the last start; durable: to the last stored end;
 whole: to the last stored end, from the first moment at which a claim is possible. The server is
 durable (fsync on) and shares the machine with the nodes, but a proxy puts it 2 ms away.
+Reminders wait meanwhile, because they change PostgreSQL's statistics of the queue.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from typing import Any
 
 from bench.cluster.harness import at, fill, function, nodes, now_us, rows, server_cpu_s, settled
 from everbell.domain.job import US
+from support.aged import add_reminders
 from support.postgres_server import PostgresServer
 
 GIVE_UP_S = 60
+REMINDERS = 2000
 AHEAD_US = 500_000
 """``engine.look_ahead``: how long before they are due jobs can be claimed."""
 
@@ -43,6 +46,7 @@ def _burst(
         instant = (now_us() // US + lead_s) * US
         jobs = [at(f"job-{number}", instant, function("noop")) for number in range(count)]
         asyncio.run(fill(url, jobs))
+        add_reminders(url, REMINDERS)
         asyncio.run(settled(url))
         if now_us() > instant - US:
             return None

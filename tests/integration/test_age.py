@@ -1,0 +1,313 @@
+"""Cost doesn't grow with unrelated data: ten times the history, reminders and keys.
+
+A whole node runs in virtual time. It starts, idles, answers each route and page that reads, takes
+everyday changes, and sends two bursts of callbacks.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+from aiohttp import web
+from msgspec.structs import replace
+
+from everbell.api.table import ENDPOINTS
+from everbell.bootstrap.assembly import Machine, assemble
+from everbell.bootstrap.node_api import create_api
+from everbell.bootstrap.node_start import start_watches
+from everbell.config.schema import Settings
+from everbell.config.secrets import Secrets
+from everbell.domain.job import US
+from everbell.domain.runs.lanes import Lane
+from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US
+from everbell.executors.registry import build_executors
+from everbell.ports.store import JobFilter, Page, Verdict
+from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
+from everbell.usecases.offload import InPlace
+from everbell.web.app import ROUTES
+from support import aged
+from support.asgi import AsgiClient
+from support.contracts.making import claim, decision, end
+from support.metered import MeteredPostgres, MeteredSqlite
+from support.postgres_server import PostgresServer
+from support.virtual_network import NetworkLoop
+from support.visitor import Visitor
+
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
+SMALL_BURST = 15
+LARGE_BURST = 150
+YOUNG = aged.Installation(
+    groups=(
+        aged.Group("hourly", 1, "0 * * * *", HOUR_US, action=aged.CALLBACK),
+        aged.daily_callbacks("small", SMALL_BURST, hour=12, minute=11),
+        aged.daily_callbacks("large", LARGE_BURST, hour=12, minute=11, second=10),
+    ),
+    days=30,  # enough to fill each page of a job's recent runs
+    reminders=300,
+    keys=1000,
+)
+OLD = YOUNG._replace(days=10 * YOUNG.days, reminders=10 * YOUNG.reminders, keys=10 * YOUNG.keys)
+SETTINGS = {
+    "engine": {"history_days": OLD.days + 1},
+    "telemetry": {"metrics": True, "metrics_login": False, "job_metrics": True},
+}
+NOISE = 300
+"""Work that may always be added, because a larger index has more levels."""
+
+READS_EVERYTHING = {
+    "everbell backup": "it copies all rows",
+    "everbell migrate": "it copies all rows",
+    "everbell compact": "it rewrites the file",
+    "/api/v1/doctor": "it checks the integrity of the database",
+    "/api/v1/verify": "without a period, it checks the whole history",
+    "/api/v1/runs?state=lost": "a search reads runs until its page is full",
+}
+READS_EACH_REMINDER_OR_KEY = {
+    ("start", "answers_with_key"): "the daily search for responses that aren't encrypted",
+    ("start", "purge"): "PostgreSQL's hourly search for ended runs among the unfinished ones",
+    ("/ui/runs", "list_runs"): "a list that begins with the latest slot passes over future runs",
+    ("/metrics", "list_runs"): "so does the search for the last success of their own job",
+    ("release", "release"): "PostgreSQL may read the queue once if it takes that for empty",
+    ("/ui/runs", "count_future_runs"): "it shows their number",
+    ("/api/v1/runs?future=true", "count_future_runs"): "it shows their number",
+    ("/api/v1/status", "count_future_runs"): "it shows their number",
+    ("a new reminder", "count_future_runs"): "the check of api.max_future_runs",
+    ("a due reminder", "count_future_runs"): "the check of api.max_future_runs",
+}
+"""The verbs of the store that may grow in an activity."""
+NOT_REQUESTED = {
+    "/api/v1/events": "a stream, which doesn't end",
+    "/api/v1/simulate": "it reads no runs",
+    "/api/v1/openapi.json": "it reads nothing",
+}
+WITH_QUERY = (
+    "/metrics",
+    "/api/v1/jobs?include=future_run",
+    "/api/v1/runs?job=1",
+    "/api/v1/runs?waiting=true",
+    "/api/v1/runs?future=true",
+    "/api/v1/runs?state=failed&from=1d+ago&to=now",
+    "/api/v1/runs?grep=nowhere&from=1d+ago&to=now",
+    "/api/v1/verify?from=1d+ago",
+)
+
+
+def urls_that_read(run_id):
+    """Return the URL of each GET by its path. Only jobs, runs and projects fill in an id."""
+    paths = [f"/api/v1{endpoint.path}" for endpoint in ENDPOINTS if endpoint.method == "GET"]
+    pages = [route for route in ROUTES if route.methods == "GET" and not route.is_public]
+    paths += [f"/ui/{page.path}" for page in pages]
+    urls = {}
+    for path in (*paths, *WITH_QUERY):
+        url = path
+        for kind, key in {"jobs": 1, "projects": 1, "runs": run_id}.items():
+            url = url.replace(f"/{kind}/{{id}}", f"/{kind}/{key}")
+        if "{" not in url and path not in READS_EVERYTHING | NOT_REQUESTED:
+            urls[path] = url
+    return urls
+
+
+class Day:
+    """What happens to an installation. ``costs`` has the work of each activity, by verb."""
+
+    def __init__(self, store, start_us):
+        self.costs = {}
+        self._calls = Counter()
+        self._store = store
+        self._start_us = start_us
+        self._clock = SimClock(start_us)
+        settings = msgspec.convert(SETTINGS, Settings)
+        executors = build_executors(settings, self._clock, "test", None, store=store)
+        machine = Machine(self._clock, SimEntropy("age"), SimLoad(), executors, lambda _: InPlace())
+        secrets = Secrets("k" * 64)
+        self._node = assemble(settings, secrets, (store, None), "", None, pid=1, machine=machine)
+        self._api = AsgiClient(create_api(self._node), local=True)
+
+    async def receive(self, request):
+        """Fail each tenth callback, so that the alert has work."""
+        if request.path == "/work":
+            name = (await request.json())["job"]["name"]
+            self._calls[name.partition("-")[0]] += 1
+            if name.endswith("7"):
+                return web.Response(status=500)
+        return web.Response(text="sent", status=404 if request.path == "/broken" else 200)
+
+    @asynccontextmanager
+    async def _activity(self, name):
+        self._store.take_costs()
+        yield
+        self.costs[name] = self._store.take_costs()
+
+    async def _request(self, method, path, body=None, **options):
+        answer = await self._api.request(method, f"/api/v1{path}", body, **options)
+        assert answer.status < 300, answer.text
+        return answer
+
+    async def _sleep_until(self, seconds):
+        await self._clock.sleep(seconds - (self._clock.now_us() - self._start_us) / US)
+
+    async def play(self):
+        engine = self._node.engine
+        alert = {"kind": "notify", "to": ["http://127.0.0.1:8000/alert"]}
+        await self._request("POST", "/jobs", {"name": "ops", "action": alert})
+        async with self._activity("start"):
+            await engine.start()
+            watches = start_watches(engine, self._node.services, None)
+            await self._sleep_until(5)
+        try:
+            async with self._activity("idle"):
+                await self._sleep_until(35)
+            await self._read()
+            await self._change()
+            await self._burst("small", SMALL_BURST, at_s=60)
+            await self._burst("large", LARGE_BURST, at_s=70)
+            assert not engine.failure
+        finally:
+            for watch in watches:
+                watch.cancel()
+            await engine.stop()
+        await self._troubled_burst("small", SMALL_BURST)
+        await self._troubled_burst("large", LARGE_BURST)
+
+    async def _read(self):
+        visitor = await Visitor(self._api.app).sign_in(self._node.services)
+        [run] = (await self._request("GET", "/runs?job=1&limit=1")).data
+        for path, url in urls_that_read(run["id"]).items():
+            async with self._activity(path):
+                is_page = url.startswith("/ui/")
+                answer = await (visitor.send("GET", url) if is_page else self._api.get(url))
+                assert answer.status == 200, (url, answer.text)
+
+    async def _change(self):
+        broken = {"kind": "http", "url": "http://127.0.0.1:8000/broken"}
+        changes = {
+            "job create": ("POST", "/jobs", {"name": "new", "action": broken, "limits": ["db"]}),
+            "a failure": ("POST", "/jobs/new/runs", {}),
+            "job delete": ("DELETE", "/jobs/new"),
+            "job run": ("POST", "/jobs/1/runs", {}),
+            "job edit": ("PATCH", "/jobs/1", {"schedule": "30 * * * *"}),
+            "job disable": ("PATCH", "/jobs/1", {"enabled": False}),
+            "a new reminder": ("POST", "/jobs/reminder/runs", {"at": "24h"}),
+            "a due reminder": ("POST", "/jobs/reminder/runs", {"at": "1s"}),
+            "hold": ("POST", "/holds", {"scope": "all"}),
+            "release": ("POST", "/holds/1/release", {"missed": "skip"}),
+        }
+        for number, (name, request) in enumerate(changes.items()):
+            async with self._activity(name):
+                await self._request(*request, headers={"idempotency-key": f"key-{number}"})
+                await self._clock.sleep(2)
+
+    async def _burst(self, name, size, at_s):
+        await self._sleep_until(at_s - 2)
+        async with self._activity(f"{name} burst"):
+            await self._sleep_until(at_s + 6)
+        assert self._calls[name] == size
+
+    async def _troubled_burst(self, name, size):
+        """Make the calls of a node whose runs wait, return to the queue, fail, and get lost."""
+        store = self._store
+        jobs, _ = await store.list_jobs(JobFilter(search=name), Page(limit=size))
+        now_us = jobs[0].next_slot_us
+        async with self._activity(f"{name} troubled burst"):
+            decisions = [decision(job, claims=(claim(now_us, 1),), next_us=None) for job in jobs]
+            decided = await store.decide("other", decisions, now_us)
+            runs = [run for one in decided for run in one.runs]
+            keys = [run.key for run in runs]
+            await store.set_waited_for([replace(run, waited_for="workers") for run in runs])
+            assert await store.hand_back(runs, now_us) == []
+            await store.advance(keys, now_us)
+            await store.set_lanes({job.id: Lane(1, False, 77) for job in jobs})
+            runs = await store.take_queued("other", now_us, size, keys)
+            await store.mark_running([(run, now_us) for run in runs], now_us)
+            failures = [end(run, state="failed", next_due_us=now_us) for run in runs]
+            retries = [finished.run for finished in await store.finish(failures, now_us)]
+            verdicts = [Verdict(run=run, state="lost", reason="gone") for run in retries]
+            assert await store.recover(verdicts, now_us) == size
+
+
+def measure(metered, target, installation, set_statistics=lambda _: None):
+    """Age a database, and return the costs of a ``Day`` on it."""
+    yesterday_us = (time.time_ns() // 1000 // DAY_US - 1) * DAY_US
+    start_us = yesterday_us + 12 * HOUR_US + 10 * MINUTE_US  # a minute before the first burst
+    with aged.connect(target) as connection:
+        connection.execute("INSERT INTO projects VALUES (1, 'uuid', 'default', '', 0, 0)")
+        # A search by job visits each partition, so both databases get the same number of them.
+        asyncio.run(aged.age(target, installation, start_us, partition_days=2))
+        set_statistics(connection)
+
+    async def play():
+        store = await metered.open(target)
+        try:
+            day = Day(store, start_us)
+            receiver = web.Server(day.receive, access_log=None)
+            asyncio.get_running_loop().servers[8000] = receiver
+            await day.play()
+            await receiver.shutdown(1)
+        finally:
+            await store.close()
+        return day.costs
+
+    with asyncio.Runner(loop_factory=NetworkLoop) as runner:
+        return runner.run(play())
+
+
+def assert_no_growth(young, old):
+    growth = [
+        f"{activity}: {verb} grew from {young[activity][verb]} to {cost}"
+        for activity, costs in old.items()
+        for verb, cost in costs.items()
+        if cost > 2 * young[activity][verb] + NOISE
+        if (activity, verb) not in READS_EACH_REMINDER_OR_KEY
+    ]
+    # A bad plan makes a burst quadratic, and a few reminders are enough to cause it.
+    for kind in ("burst", "troubled burst"):
+        small = old[f"small {kind}"]
+        assert small["finish"] > SMALL_BURST
+        growth += [
+            f"ten times the {kind}: {verb} grew from {small[verb]} to {cost}"
+            for verb, cost in old[f"large {kind}"].items()
+            if cost / LARGE_BURST > (2 * small[verb] + NOISE) / SMALL_BURST
+        ]
+    assert not growth, "\n".join(growth)
+
+
+def test_on_sqlite(tmp_path, sqlite_file):
+    def costs(installation):
+        path = tmp_path / f"{installation.days}.db"
+        path.write_bytes(sqlite_file.read_bytes())
+        return measure(MeteredSqlite, path, installation)
+
+    assert_no_growth(costs(YOUNG), costs(OLD))
+
+
+def analyze(connection):
+    connection.execute("ANALYZE")
+
+
+def analyze_as_empty(connection):
+    """Store what ANALYZE stores for a new partition, and for a table whose rows were deleted."""
+    connection.execute(
+        "UPDATE pg_class SET reltuples = 0, relpages = (relkind = 'i' OR NOT relispartition)::int"
+        " WHERE relnamespace = 'everbell'::regnamespace AND relkind IN ('r', 'i')"
+    )
+
+
+@pytest.fixture(scope="module")
+def server():
+    started = PostgresServer(settings=["autovacuum=off"])  # it would replace the statistics
+    yield started
+    started.close()
+
+
+@pytest.mark.requires("postgres")
+@pytest.mark.parametrize("set_statistics", [analyze, analyze_as_empty])
+def test_on_postgresql(server, set_statistics):
+    def costs(installation):
+        url = server.url(server.migrated_database())
+        return measure(MeteredPostgres, url, installation, set_statistics)
+
+    assert_no_growth(costs(YOUNG), costs(OLD))
