@@ -7,7 +7,8 @@ key. So each statement leaves the planner only one plan. ``schema.sql`` follows 
 - A *lookup* is a subquery that compares each column of the key with ``=``. In FROM, it is LATERAL
   and ends with ``OFFSET 0``, so that it can't become a join (``Dialect.lookup``).
 - UPDATE and DELETE take the row at the address (``ctid``) that a lookup returns. They may leave out
-  a row that another session changes meanwhile, so lock it earlier, or treat it like a locked row.
+  a row that another session changes meanwhile. So lock it in an earlier statement, or treat it like
+  a locked row.
 - Any other condition is hidden from the indexes, by ``|| ''`` for a string and ``+`` for a number.
 - A job's id is only a part of a run's key. ``Dialect.runs_of_job`` searches by that.
 
