@@ -86,9 +86,10 @@ _KEEPS_LIMIT = f"""
     {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
 """
 # For EXISTS or min(), PostgreSQL may read the whole queue instead of the index of retries.
-_IS_ANY_RETRY_QUEUED = (
-    f"(SELECT job_id FROM runs WHERE {IS_QUEUED_RETRY} ORDER BY job_id LIMIT 1) IS NOT NULL"
-)
+# Every id is positive: that condition only turns SQLite's scan of this index into a search.
+_IS_ANY_RETRY_QUEUED = f"""(
+    SELECT job_id FROM runs WHERE job_id > 0 AND {IS_QUEUED_RETRY} ORDER BY job_id LIMIT 1
+) IS NOT NULL"""
 _JOBS_OF_LIMIT = "job_limits u WHERE u.project_id = l.project_id AND u.name = l.name"
 _MANY_JOBS = 200
 """For a limit with more jobs, it is usually cheaper to visit each active run than each job."""
