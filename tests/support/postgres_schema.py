@@ -17,6 +17,7 @@ OPERATIONS = (
     "store_starts",
     "store_results",
     "store_results_fast",
+    "queue_followers_fast",
     "hand_back_runs",
     "recover_runs",
     "add_failed_work",

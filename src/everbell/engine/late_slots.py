@@ -13,7 +13,6 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from everbell.core.batching import batching, together
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.run import UNFINISHED
@@ -62,15 +61,14 @@ async def with_held_catch_ups(
     where = RunFilter(states=UNFINISHED, triggers=("catch_up",), future=None)
     catch_ups = await store.runs_of_jobs(previous_us_by_job, where, 1)
     previous_runs = [runs[0] for runs in catch_ups.values() if runs]
-    store = batching(store)
-    releases_us = await together(
-        store.last_release_us(run.key.job_id, now_us) for run in previous_runs
-    )
+    if not previous_runs:
+        return due
+    releases_us = await store.last_releases_us([run.key.job_id for run in previous_runs], now_us)
     # Without a release since, the previous slot catches up after an outage, not after a hold.
     held_ids = {
         run.key.job_id
-        for run, release_us in zip(previous_runs, releases_us, strict=True)
-        if release_us > run.key.slot_us
+        for run in previous_runs
+        if releases_us.get(run.key.job_id, 0) > run.key.slot_us
     }
     return [replace(job, follows_catch_ups=True) if job.id in held_ids else job for job in due]
 

@@ -13,12 +13,14 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.alerts.alerts import enqueue, messages, read_alerts
-from everbell.core.alerts.spells import Spells
+from everbell.core.alerts.alerts import Notice, enqueue, messages_of_group, read_alerts
+from everbell.core.alerts.spells import Change, Spells, only_missing, store_changes
 from everbell.core.batching import batching, together
+from everbell.core.health.brief import brief_facts
 from everbell.core.health.ends import Ends
 from everbell.core.health.health import Examiner
 from everbell.core.health.records import keep_in_view
@@ -26,7 +28,7 @@ from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.health.health import OVERDUE_US, HealthRecord
 from everbell.domain.job import US, Job, Record
 from everbell.domain.ledger.decision import Decision, SlotDecision
-from everbell.domain.run import NewRun, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 
@@ -40,6 +42,13 @@ class _Gap(Record, frozen=True, kw_only=True):
     job: Job
     marks: Sequence[SlotDecision]
     is_drained: bool
+
+
+class _News(NamedTuple):
+    """What an alert reports about a gap, if this node can store the change of its spell."""
+
+    notice: Notice
+    change: Change
 
 
 async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision]) -> None:
@@ -81,9 +90,8 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
             to_report.append(gap)
 
     await together(_remember(store, clock, gap) for gap in to_remember)
-    ends = Ends(store)
-    by_job = await together(_messages(store, clock, gap, alerts, ends) for gap in to_report)
-    await enqueue(store, clock, chain.from_iterable(by_job))
+    if to_report:
+        await _report(store, clock, to_report, alerts)
 
 
 def _is_last_for_long(decision: Decision, now_us: int) -> bool:
@@ -135,12 +143,39 @@ async def _remember(store: Store, clock: Clock, gap: _Gap) -> None:
     await keep_in_view(store, job.id, with_missed_runs)
 
 
-async def _messages(
-    store: Store, clock: Clock, gap: _Gap, alerts: Sequence[Job], ends: Ends
-) -> list[NewRun]:
-    """Return the messages of the alerts that haven't reported the job since the first slot."""
-    job = gap.job
+async def _report(store: Store, clock: Clock, gaps: Sequence[_Gap], alerts: Sequence[Job]) -> None:
+    """Queue the messages of the alerts that haven't reported a job since its first missed slot."""
     now_us = clock.now_us()
+    jobs = [gap.job for gap in gaps]
+    troubles = await store.jobs_with_failures_or_spells([job.id for job in jobs])
+    facts = await brief_facts(store, only_missing(jobs, troubles), now_us, with_passed=True)
+    ends = Ends(store)
+    news: list[_News] = []
+    with_queries: list[tuple[_Gap, Spells]] = []
+    for gap in gaps:
+        job = gap.job
+        stored = troubles[job.id].spells if job.id in troubles else {}
+        spells = Spells(store, job, stored, now_us, facts.get(job.id), ends=ends)
+        if spells.has_facts_for_misses():  # a task would cost more than the answer
+            news += await _news(gap, spells, alerts, now_us)
+        else:
+            with_queries.append((gap, spells))
+    answers = await together(_news(gap, spells, alerts, now_us) for gap, spells in with_queries)
+    news += chain.from_iterable(answers)
+
+    stored_spells = await store_changes(store, [item.change for item in news])
+    by_alert: dict[int, list[Notice]] = {}
+    for notice, change in news:
+        if change.new in stored_spells:
+            by_alert.setdefault(notice.alert.id, []).append(notice)
+    groups = await together(messages_of_group(store, clock, group) for group in by_alert.values())
+    for runs_of_notices in groups:
+        await enqueue(store, clock, chain.from_iterable(runs_of_notices))
+
+
+async def _news(gap: _Gap, spells: Spells, alerts: Sequence[Job], now_us: int) -> list[_News]:
+    """Return an item for each alert to which a gap is news."""
+    job = gap.job
     last_mark = gap.marks[-1]
     from_us = gap.marks[0].slot_us
     until_us = last_mark.until_us or last_mark.slot_us
@@ -149,9 +184,10 @@ async def _messages(
     event = AlertEvent(
         on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=slot_count
     )
-    spells = await Spells.read(store, job, now_us, ends=ends)
-    message_runs: list[NewRun] = []
+    news = []
     for alert in alerts:
-        if reports(alert, job) and await spells.on_missed(alert, run_id, from_us, until_us):
-            message_runs += await messages(store, clock, alert, event, "missed")
-    return message_runs
+        if reports(alert, job):
+            change = await spells.on_missed(alert, run_id, from_us, until_us)
+            if change is not None:
+                news.append(_News(Notice(alert, event, "missed"), change))
+    return news

@@ -79,7 +79,8 @@ class Reporter(Service):
         long_attempts: list[Attempt] = []
         starts: list[tuple[Run, int]] = []
         for attempt in running:
-            if attempt.is_marked or attempt.started_us is None:
+            # The result of an attempt that has ended is about to be stored anyway.
+            if attempt.is_marked or attempt.has_ended or attempt.started_us is None:
                 continue
             if _is_long(attempt, now_us):
                 long_attempts.append(attempt)

@@ -37,6 +37,8 @@ REFUSED_OUTPUT = b"[output refused by the database]\n"
 
 def storable_result(finish: Finish) -> Finish:
     """Return a result whose texts and numbers fit into all databases."""
+    if finish.then:
+        finish = replace(finish, then=tuple(map(_storable_follower, finish.then)))
     if _is_plain(finish):
         return finish
     return replace(
@@ -51,13 +53,12 @@ def storable_result(finish: Finish) -> Finish:
         cpu_ms=storable_number(finish.cpu_ms, 0, CPU_MS_MAX),
         memory_bytes=storable_number(finish.memory_bytes, 0),
         park_after=storable_number(finish.park_after, 0) or 0,
-        then=tuple(map(_storable_follower, finish.then)),
     )
 
 
 def _is_plain(finish: Finish) -> bool:
     """Return whether a result certainly needs no cleaning. Nearly every success is like that."""
-    if finish.error or finish.reason or finish.then or finish.park_after:
+    if finish.error or finish.reason or finish.park_after:
         return False
     for amount in (finish.code, finish.output_bytes, finish.cpu_ms, finish.memory_bytes):
         # `CPU_MS_MAX` is the lowest of their limits.

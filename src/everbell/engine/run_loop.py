@@ -185,6 +185,7 @@ class RunLoop(Service):
         """When the current pass began."""
         self._first_begun_us = NEVER_US
         """When the first pass began that reached the database. ``STARTING`` ends at that slot."""
+        self._announced_keys: list[RunKey] = []
         self._replaced_until_us: dict[RunKey, int] = {}
         """By queued slot, up to which time the policy ``replace`` still has to cancel runs."""
 
@@ -606,9 +607,7 @@ class RunLoop(Service):
         self._inflight.move(local, "gone")
         self._needs.on_ended(local.run.key)
         if finish.then:
-            self.poll_now()
-            if self.room() <= 0:
-                self._notifier.notify()
+            self._announce_followers(finish, answer)
         run = answer.run
         # After a lost reply, the answer has the current row: another node may have the retry.
         if (
@@ -621,6 +620,16 @@ class RunLoop(Service):
             self._claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
+
+    def _announce_followers(self, finish: Finish, answer: Finished) -> None:
+        """Wake the nodes that may take new followers. Thousands of results share two messages."""
+        keys = [follower.key for follower in finish.then]
+        if answer.outcome != "stored" or keys == self._announced_keys:
+            return
+        self._announced_keys = keys
+        self.poll_now()
+        if self.room() <= 0:
+            self._notifier.notify()
 
     # Capacity and pauses ------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ A job's *health record* names runs that the health checks must read, although th
 the job's latest runs. ``find`` also adds runs to that record.
 
 The rules here are written for one run. Runs that end together share each of their queries, through
-``core.batching``. A success is first *screened*, which usually shows that it needs no alert.
+``core.batching``. An end is first *screened*, which shows that most successes need no alert.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
+from functools import partial
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from everbell.core.alerts.alerts import is_first_late, messages, read_alerts
-from everbell.core.alerts.spells import Spells
+from everbell.core.alerts.alerts import Notice, is_first_late, messages_of_group, read_alerts
+from everbell.core.alerts.spells import Spells, may_end_problem, only_missing
 from everbell.core.batching import Batches, batching, together
+from everbell.core.health.brief import brief_facts
 from everbell.core.health.durations import ShortRuns, Success
 from everbell.core.health.ends import Ends
 from everbell.core.health.records import read_record
@@ -36,10 +38,11 @@ from everbell.domain.job import AlertOn, Job, Record
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import NewRun, Run, RunKey, Settlement, State
+from everbell.domain.run import PLANNED, NewRun, Run, RunKey, Settlement, State
 from everbell.domain.runs.work import may_be_other_work
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
+from everbell.ports.health import Trouble
 from everbell.ports.store import Store
 
 CACHED_S = 5.0
@@ -62,11 +65,18 @@ class _End(Record, frozen=True, kw_only=True):
     alerts: Sequence[Job]
     """The alerts that report about the job."""
 
+    @property
+    def is_success(self) -> bool:
+        """Whether the run has succeeded."""
+        return self.settlement.state == "succeeded"
 
-class _Screening(Record, frozen=True, kw_only=True):
-    """What a job's past says about a success."""
 
-    may_end_problem: bool
+class _Past(Record, frozen=True, kw_only=True):
+    """What the database says about the job of an end that may be news."""
+
+    failures: int
+    """The job's failures in a row. The cached job doesn't have the current number."""
+    spells: Spells
     is_short: bool
 
 
@@ -84,6 +94,7 @@ class Successors(Service):
         self._health = Ends(self._store)
         self._short_runs = ShortRuns(self._store)
         self._screenings = Batches(self._screen)
+        self._notices = Batches(partial(messages_of_group, self._store, clock))
         self._alert_reads = Batches(self._read_alerts)
         self._failure_turns = WeakValueDictionary[int, asyncio.Semaphore]()
         """By project, while it has failures to judge."""
@@ -160,12 +171,10 @@ class Successors(Service):
             output_bytes=output_bytes,
             alerts=alerts,
         )
-        if state == "succeeded":
-            message_runs = await self._messages_about_success(end)
-        elif state in FAILED:
+        if state in FAILED:
             message_runs = await self._messages_about_failure(end)
         else:
-            message_runs = await self._messages(end, is_short=False)
+            message_runs = await self._messages(end)
         return (*then, *message_runs)
 
     def has_many_failures(self) -> bool:
@@ -177,53 +186,67 @@ class Successors(Service):
         self._unjudged_failures += 1
         try:
             async with turns:
-                return await self._messages(end, is_short=False)
+                return await self._messages(end)
         finally:
             self._unjudged_failures -= 1
 
-    async def _messages_about_success(self, end: _End) -> list[NewRun]:
-        screening = await self._screenings.ask(end)
-        may_have_news = (
-            screening.may_end_problem
-            or screening.is_short
-            or (end.output_bytes and _is_wanted(end, "output"))
-            or (_is_wanted(end, "late") and is_late(end.run, end.job, end.at_us))
-        )
-        return await self._messages(end, is_short=screening.is_short) if may_have_news else []
-
-    async def _screen(self, ends: list[_End]) -> list[_Screening]:
-        troubled_ids = await self._store.jobs_with_failures_or_spells([end.job.id for end in ends])
-        timed = [Success(end.run, end.job, end.at_us) for end in ends if _is_wanted(end, "short")]
-        short_keys = await self._short_runs.find(timed, self.clock.now_us())
-        return [
-            _Screening(
-                may_end_problem=end.job.id in troubled_ids, is_short=end.run.key in short_keys
-            )
+    async def _screen(self, ends: list[_End]) -> list[_Past | None]:
+        """Return the past of each end; None = it is no news, or its job was deleted."""
+        store = self._store
+        troubles = await store.jobs_with_failures_or_spells(list({end.job.id for end in ends}))
+        timed = [
+            Success(end.run, end.job, end.at_us)
             for end in ends
+            if end.is_success and _is_wanted(end, "short")
         ]
+        short_keys = await self._short_runs.find(timed, self.clock.now_us())
+        notable = {
+            position: end
+            for position, end in enumerate(ends)
+            if end.run.key in short_keys or _may_be_news(end, troubles.get(end.job.id))
+        }
+        pasts: list[_Past | None] = [None] * len(ends)
+        if not notable:
+            return pasts
 
-    async def _messages(self, end: _End, *, is_short: bool) -> list[NewRun]:
+        stored_jobs = await store.get_jobs([end.job.id for end in notable.values()])
+        jobs_by_id = {job.id: job for job in stored_jobs}
+        recovering = only_missing(stored_jobs, troubles)
+        brief = await brief_facts(store, recovering, self.clock.now_us(), with_passed=False)
+        for position, end in notable.items():
+            job = jobs_by_id.get(end.job.id)
+            if job is None:
+                continue
+            is_planned_success = end.is_success and end.run.trigger in PLANNED
+            facts = brief.get(job.id) if is_planned_success else None
+            stored = troubles[job.id].spells if job.id in troubles else {}
+            pasts[position] = _Past(
+                failures=job.failures,
+                spells=Spells(store, job, stored, end.at_us, facts, ends=self._health),
+                is_short=end.run.key in short_keys,
+            )
+        return pasts
+
+    async def _messages(self, end: _End) -> list[NewRun]:
         """Return the messages that the alerts send about the end of a run."""
-        # The cached job doesn't have the current number of failures in a row.
-        stored_jobs = await self._store.get_jobs([end.job.id])
-        if not stored_jobs:
-            return []  # the job was deleted
-        [stored_job] = stored_jobs
+        # In separate groups, so that no failure waits behind thousands of successes.
+        past = await self._screenings.ask(end, group=end.is_success)
+        if past is None:
+            return []
         state = end.settlement.state
-        failures = stored_job.failures + 1 if state in FAILED else stored_job.failures
-        spells = await Spells.read(self._store, stored_job, end.at_us, ends=self._health)
+        failures = past.failures + 1 if state in FAILED else past.failures
 
         message_runs: list[NewRun] = []
         why = f"after {end.run.id} {state}"
         for alert in end.alerts:
-            event_name, spell_failures = await self._main_event(end, alert, spells)
+            event_name, spell_failures = await self._main_event(end, alert, past.spells)
             event_names: list[AlertOn] = [] if event_name is None else [event_name]
             # "Works again" doesn't show what the run wrote, unlike the message about a failure.
             if event_name == "recovered" and end.output_bytes and has_event(alert, "output"):
                 event_names.append("output")
             # Report a short run in addition to the main event. There is no second chance: the next
             # run is compared with this one too, so it doesn't count as short.
-            if is_short and has_event(alert, "short"):
+            if past.is_short and has_event(alert, "short"):
                 event_names.append("short")
             for name in event_names:
                 event = AlertEvent(
@@ -234,7 +257,8 @@ class Successors(Service):
                     at_us=end.at_us,
                     failures=spell_failures or failures,
                 )
-                message_runs += await messages(self._store, self.clock, alert, event, why)
+                notice = Notice(alert, event, why)
+                message_runs += await self._notices.ask(notice, group=(alert.id, alert.version))
         return message_runs
 
     async def _main_event(
@@ -304,6 +328,15 @@ def _by_project(alerts: Sequence[Job]) -> dict[int, list[Job]]:
     for alert in alerts:
         by_project.setdefault(alert.project_id, []).append(alert)
     return by_project
+
+
+def _may_be_news(end: _End, trouble: Trouble | None) -> bool:
+    return (
+        not end.is_success
+        or may_end_problem(trouble, end.run)
+        or (end.output_bytes > 0 and _is_wanted(end, "output"))
+        or (_is_wanted(end, "late") and is_late(end.run, end.job, end.at_us))
+    )
 
 
 def _is_wanted(end: _End, on: AlertOn) -> bool:

@@ -12,6 +12,13 @@ RECENT_ROWS = 100_000
 """How many lost, missed or otherwise unusual runs one search reads."""
 
 
+class Trouble(Record, frozen=True):
+    """A job's count of failures, and its encoded spells by the id of their alert."""
+
+    failures: int
+    spells: dict[str, bytes]
+
+
 class PendingReport(Record, frozen=True):
     """A job's problem in a message of an alert, which isn't known to have arrived.
 
@@ -52,8 +59,12 @@ class HealthStore(Protocol):
         """
         ...
 
-    async def jobs_with_failures_or_spells(self, job_ids: Sequence[int]) -> set[int]:
+    async def jobs_with_failures_or_spells(self, job_ids: Sequence[int]) -> dict[int, Trouble]:
         """Return those of these jobs that count failures, or have a value in ``spell_scope``."""
+        ...
+
+    async def last_releases_us(self, job_ids: Sequence[int], before_us: int) -> dict[int, int]:
+        """Return ``last_release_us`` of each of these jobs that has had a release."""
         ...
 
     async def last_release_us(self, job_id: int, before_us: int) -> int:

@@ -212,6 +212,7 @@ class CommonStore(ABC):
     suspects = _reads(health.suspects)
     jobs_with_failures_or_spells = _reads(health.jobs_with_failures_or_spells)
     last_release_us = _reads(health.last_release_us)
+    last_releases_us = _reads(health.last_releases_us)
     add_report = _writes(health.add_report)
     pending_reports = _reads(health.pending_reports)
     move_reports = _writes(health.move_reports)

@@ -33,13 +33,15 @@ class Dialect(NamedTuple):
         source = "json_each" if self.is_sqlite else "jsonb_array_elements"
         return f"(SELECT {', '.join(fields)} FROM {source}({parameter})) g"
 
-    def lookup(self, table: str, alias: str, condition: str) -> str:
+    def lookup(self, table: str, alias: str, condition: str, *, is_optional: bool = False) -> str:
         """Return a join that searches an index for each row, whatever the statistics say."""
+        join = "LEFT JOIN" if is_optional else "CROSS JOIN"
         if self.is_sqlite:
-            return f"CROSS JOIN {table} {alias} ON {condition}"
+            return f"{join} {table} {alias} ON {condition}"
         # OFFSET 0 keeps PostgreSQL from merging the subquery into an ordinary join.
         matches = f"SELECT * FROM {table} {alias} WHERE {condition} OFFSET 0"
-        return f"CROSS JOIN LATERAL ({matches}) {alias}"
+        lateral = f"{join} LATERAL ({matches}) {alias}"
+        return f"{lateral} ON true" if is_optional else lateral
 
     def runs_of_job(self, job: str, sqlite_index: str = "") -> str:
         """Return a subquery for a job's rows in ``runs``, whatever the statistics say.
@@ -62,6 +64,10 @@ class Dialect(NamedTuple):
     def from_hex(self, text: str) -> str:
         """Return the bytes that a text has in hexadecimal form: JSON has no type for bytes."""
         return f"unhex({text})" if self.is_sqlite else f"decode({text}, 'hex')"
+
+    def to_hex(self, column: str) -> str:
+        """Return bytes as a text in hexadecimal form, for ``Sql.many_rows``."""
+        return f"hex({column})" if self.is_sqlite else f"encode({column}, 'hex')"
 
     def indexed_by(self, index: str) -> str:
         """Return the words after a table's name that make SQLite use an index."""

@@ -46,7 +46,7 @@ def _values_query(sql: Sql) -> str:
     """Return the query for the stored values of the keys in ``_keys_json``."""
     given = sql.dialect.given("scope:text key:text")
     stored = sql.dialect.lookup("remembered", "r", _IS_GIVEN)
-    return f"SELECT r.scope, r.key, r.value FROM {given} {stored}"
+    return f"SELECT r.scope, r.key, {sql.dialect.to_hex('r.value')} FROM {given} {stored}"
 
 
 def _keys_json(entries: Iterable[Remembered]) -> str:
@@ -54,8 +54,8 @@ def _keys_json(entries: Iterable[Remembered]) -> str:
 
 
 async def _stored_values(sql: Sql, entries: Iterable[Remembered]) -> dict[tuple[str, str], bytes]:
-    value_rows = await sql.rows(_values_query(sql), _keys_json(entries))
-    return {(scope, key): value for scope, key, value in value_rows}
+    value_rows = await sql.many_rows(_values_query(sql), _keys_json(entries), width=3)
+    return {(scope, key): bytes.fromhex(value) for scope, key, value in value_rows}
 
 
 async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
@@ -105,11 +105,11 @@ async def recall(
     ]
     if key is not None:
         conditions.append(f"key = {parameters.add(key)}")
-    query = (
-        f"SELECT scope, key, value FROM remembered WHERE {' AND '.join(conditions)}"
-        f" ORDER BY scope{dialect.by_code_point}, key{dialect.by_code_point}"
-    )
-    return [(row[0], row[1], row[2]) for row in await sql.rows(query, *parameters.values)]
+    value = dialect.to_hex("value")
+    query = f"SELECT scope, key, {value} FROM remembered WHERE {' AND '.join(conditions)}"
+    # During an overload, one period of an alert has hundreds of thousands of events.
+    entries = await sql.many_rows(query, *parameters.values, width=3)
+    return sorted((row[0], row[1], bytes.fromhex(row[2])) for row in entries)
 
 
 async def revise(

@@ -42,6 +42,9 @@ class Sql(Protocol):
     async def rows(self, query: str, *values: Any) -> list[Any]:
         """Return all rows of a query."""
 
+    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:
+        """Return thousands of short rows faster, in any order: ``width`` integers or strings."""
+
     async def row(self, query: str, *values: Any) -> Any:
         """Return the only row of a query, or None."""
 

@@ -13,7 +13,7 @@ from everbell.domain.alerts.spells import spell_scope
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import UNFINISHED, RunKey
 from everbell.ports.bulk import AttemptKey
-from everbell.ports.health import PendingReport
+from everbell.ports.health import PendingReport, Trouble
 from everbell.ports.store import RunFilter
 from support.contracts.history import chunk
 from support.contracts.making import NOW, SEC, add_job, claimed, decision, end, mark, new_run
@@ -134,11 +134,11 @@ class BulkContract:
     async def test_jobs_with_failures_or_spells_are_found(self, store):
         healthy, failing, reported = [await add_job(store, name) for name in "abc"]
         await store.change_job(replace(failing, failures=1), 1, NOW)
-        await store.remember(spell_scope(reported.id), "9", b"", NOW)
+        await store.remember(spell_scope(reported.id), "9", b"\xff", NOW)
 
         found = await store.jobs_with_failures_or_spells([healthy.id, failing.id, reported.id, 99])
 
-        assert found == {failing.id, reported.id}
+        assert found == {failing.id: Trouble(1, {}), reported.id: Trouble(0, {"9": b"\xff"})}
 
     async def test_versions_of_several_jobs(self, store):
         plain = await add_job(store, "plain")
@@ -189,3 +189,16 @@ class BulkContract:
 
         assert sizes == [6, 0, 12]
         assert outputs == [b"second", b"", b"\x00\xff\xc3\xa9"]
+
+    @pytest.mark.parametrize("is_first_stale", [False, True])
+    async def test_results_queue_a_shared_message_once(self, store, is_first_stale):
+        alert, *jobs = [await add_job(store, name) for name in "abcd"]
+        runs = [one.runs[0] for one in await store.decide("n1", list(map(decision, jobs)), NOW)]
+        if is_first_stale:
+            runs[0] = replace(runs[0], token=999)
+        message = new_run(alert, trigger="chain")
+
+        await store.finish([end(run, then=(replace(message, parent=run.id),)) for run in runs], NOW)
+
+        [queued] = await store.list_runs(RunFilter(job_id=alert.id), 10)
+        assert queued.parent == runs[1 if is_first_stale else 0].id

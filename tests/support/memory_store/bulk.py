@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from everbell.domain.alerts.spells import spell_scope
 from everbell.domain.errors import NotFoundError
 from everbell.ports.bulk import Remembered
+from everbell.ports.health import Trouble
 
 
 class MemoryBulk:
@@ -55,9 +56,16 @@ class MemoryBulk:
         }
 
     async def jobs_with_failures_or_spells(self, job_ids):
-        scopes = {scope for scope, _ in self._data.remembered}
-        failing = {job.id for job in await self.get_jobs(job_ids) if job.failures}
-        return failing | {job_id for job_id in job_ids if spell_scope(job_id) in scopes}
+        troubles = {}
+        for job in await self.get_jobs(job_ids):
+            spells = {key: value for _, key, value in await self.recall([spell_scope(job.id)])}
+            if job.failures or spells:
+                troubles[job.id] = Trouble(job.failures, spells)
+        return troubles
+
+    async def last_releases_us(self, job_ids, before_us):
+        releases_us = {job_id: await self.last_release_us(job_id, before_us) for job_id in job_ids}
+        return {job_id: at_us for job_id, at_us in releases_us.items() if at_us}
 
     async def versions_of_jobs(self, job_ids):
         return {job_id: await self.job_versions(job_id) for job_id in job_ids}

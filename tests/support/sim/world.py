@@ -37,7 +37,7 @@ READS = frozenset(
     {
         "get_project", "list_projects", "find_credential", "get_credential", "list_credentials",
         "get_job", "get_jobs", "list_jobs", "job_versions", "list_holds", "due", "next_due_us",
-        "list_releases", "last_release_us", "versions_of_jobs", "output_ends",
+        "list_releases", "last_release_us", "last_releases_us", "versions_of_jobs", "output_ends",
         "output_sizes", "read_outputs",
         "has_several_projects", "read_input", "recall",
         "still_claimed", "cancel_flags", "read_output", "get_run", "attempts", "list_runs",

@@ -18,11 +18,13 @@ All functions raise StoreError.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.alerts.periods import choose_period, counted_names, is_closed, note_if_urgent
+from everbell.core.alerts.periods import choose_periods, counted_names, is_closed, note_urgent
+from everbell.core.batching import batching
 from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import (
@@ -44,9 +46,10 @@ from everbell.domain.alerts.alerts import (
 )
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, AlertOn, Job
-from everbell.domain.remembered import Topic, topic
+from everbell.domain.remembered import topic
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_later
+from everbell.ports.bulk import Remembered
 from everbell.ports.clock import Clock
 from everbell.ports.health import PendingReport
 from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
@@ -64,6 +67,14 @@ async def read_alerts(
 # --- messages ------------------------------------------------------------------------------------
 
 
+class Notice(NamedTuple):
+    """An event for an alert. ``reason`` becomes that of the runs which send the messages."""
+
+    alert: Job
+    event: AlertEvent
+    reason: str
+
+
 async def messages(
     store: Store, clock: Clock, alert: Job, event: AlertEvent, reason: str
 ) -> tuple[NewRun, ...]:
@@ -72,27 +83,55 @@ async def messages(
     All events of a period return the same runs, and the store queues each run only once. So a
     thousand failures cause two messages: the first event, and the others.
     """
-    is_urgent = await note_if_urgent(store, alert, event, clock.now_us())
-    # Usually one pass. It repeats with the next period if the summary was closed without the event.
-    while True:
-        period = await choose_period(store, clock, alert, event, is_urgent=is_urgent)
-        event = await _order_after_first_event(store, alert, period, event, clock.now_us())
-        scope = scope_of(RunKey(period.start_us, alert.id))
-        await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
-        if await _confirm_in_summary(store, clock, scope, period, event):
-            break
-    if event.on in PROBLEMS:
-        # With this row, a problem is reported again if its message doesn't arrive.
-        report = PendingReport(
+    [runs] = await messages_of_group(store, clock, [Notice(alert, event, reason)])
+    return runs
+
+
+async def messages_of_group(
+    store: Store, clock: Clock, notices: Sequence[Notice]
+) -> list[tuple[NewRun, ...]]:
+    """Return the ``messages`` of each notice, with the queries of one. All have the same alert."""
+    store = batching(store)  # which accepts several writes of one key
+    alert = notices[0].alert
+    events = {name_of(notice.event): notice.event for notice in notices}
+    urgent_names = await note_urgent(store, alert, list(events.values()), clock.now_us())
+    periods: dict[str, Period] = {}
+    # Usually one pass. It repeats with the next period if a summary was closed without an event.
+    while unplaced := [name for name in events if name not in periods]:
+        chosen = await choose_periods(store, clock, alert, unplaced, urgent_names)
+        for period, names in chosen.items():
+            of_period = [events[name] for name in names]
+            events |= await _store_events(store, alert, period, of_period, clock.now_us())
+            confirmed = await _confirm_in_summary(store, clock, alert, period, names)
+            periods |= dict.fromkeys(confirmed, period)
+
+    # With these rows, a problem is reported again if its message doesn't arrive.
+    now_us = clock.now_us()
+    reports = [
+        PendingReport(
             alert_id=alert.id,
             job_id=event.job_id,
             event=event.on,
-            message_slot_us=period.start_us,
+            message_slot_us=periods[name].start_us,
             alert_version=alert.version,
-            queued_us=clock.now_us(),
+            queued_us=now_us,
         )
-        await store.add_report(report)
-    return _runs_of(alert, period, event, reason)
+        for name, event in events.items()
+        if event.on in PROBLEMS
+    ]
+    if reports:
+        await store.add_report(*reports)
+    timezone = alert.definition.timezone
+    due_us = {
+        period: summary_due_us(action_of(alert), timezone, period)
+        for period in set(periods.values())
+    }
+    runs = []
+    for notice in notices:
+        name = name_of(notice.event)
+        period = periods[name]
+        runs.append(_runs_of(notice, period, events[name].at_us, due_us[period]))
+    return runs
 
 
 async def enqueue(store: Store, clock: Clock, runs: Iterable[NewRun]) -> None:
@@ -103,10 +142,10 @@ async def enqueue(store: Store, clock: Clock, runs: Iterable[NewRun]) -> None:
             await store.enqueue(run, clock.now_us())
 
 
-async def _order_after_first_event(
-    store: DefinitionStore, alert: Job, period: Period, event: AlertEvent, now_us: int
-) -> AlertEvent:
-    """Store the time of a job's first event in a period; return a later event with a later time.
+async def _store_events(
+    store: Store, alert: Job, period: Period, events: Sequence[AlertEvent], now_us: int
+) -> dict[str, AlertEvent]:
+    """Store events in a period, each with a time after its job's first. Return them by name.
 
     Every version of Everbell assumes that the earliest event of a run is the one that was sent at
     once, and leaves it out of the summary (``first_of``). But events can arrive out of order.
@@ -115,21 +154,32 @@ async def _order_after_first_event(
     ``failure`` arrives with the time 10:00:04. The summary would take the failure for the event
     that was sent, and leave it out. So the failure gets the time 10:00:05.000001.
     """
-    scope = topic("first", alert.id, period.start_us)
-    encoded_us = str(event.at_us).encode()
-    first_us = await store.remember(scope, str(event.job_id), encoded_us, now_us)
-    if first_us is None:
-        return event
-    return replace(event, at_us=max(event.at_us, int(first_us) + 1))
+    first_scope = topic("first", alert.id, period.start_us)
+    firsts_us = await store.remember_many(
+        [
+            Remembered(first_scope, str(event.job_id), str(event.at_us).encode(), now_us)
+            for event in events
+        ]
+    )
+    ordered = {}
+    for event, first_us in zip(events, firsts_us, strict=True):
+        at_us = event.at_us if first_us is None else max(event.at_us, int(first_us) + 1)
+        ordered[name_of(event)] = replace(event, at_us=at_us)
+    scope = scope_of(RunKey(period.start_us, alert.id))
+    await store.remember_many(
+        [Remembered(scope, name, encode_event(event), now_us) for name, event in ordered.items()]
+    )
+    return ordered
 
 
 async def _confirm_in_summary(
-    store: DefinitionStore, clock: Clock, scope: Topic, period: Period, event: AlertEvent
-) -> bool:
-    """Return whether an event that was just stored came in time for its period's summary.
+    store: DefinitionStore, clock: Clock, alert: Job, period: Period, names: list[str]
+) -> list[str]:
+    """Return those of the events that were just stored which came in time for the summary.
 
-    If the period is closed, or about to be, this checks whether the event is in the summary.
+    If the period is closed, or about to be, this checks which events are in the summary.
     """
+    scope = scope_of(RunKey(period.start_us, alert.id))
     # The summary is due ``MARGIN_US`` after the period's end at the earliest. Only half of that
     # counts as safely in time, because the clock of the node that sends it may be ahead.
     is_in_time = clock.now_us() < period.end_us + MARGIN_US // 2
@@ -137,12 +187,14 @@ async def _confirm_in_summary(
         until_due_us = max(period.end_us + MARGIN_US - clock.now_us(), 0)
         await clock.sleep(until_due_us / US)
     elif not await is_closed(store, scope):
-        return True
-    return name_of(event) in await counted_names(store, scope, clock.now_us())
+        return names
+    counted = await counted_names(store, scope, clock.now_us())
+    return [name for name in names if name in counted]
 
 
-def _runs_of(alert: Job, period: Period, event: AlertEvent, reason: str) -> tuple[NewRun, ...]:
-    """Return the runs that send the messages of a period."""
+def _runs_of(notice: Notice, period: Period, event_us: int, summary_us: int) -> tuple[NewRun, ...]:
+    """Return the runs that send the messages of a period, at these times."""
+    alert, event, reason = notice
 
     def message(trigger_id: str, due_us: int) -> NewRun:
         return NewRun(
@@ -155,10 +207,10 @@ def _runs_of(alert: Job, period: Period, event: AlertEvent, reason: str) -> tupl
             parent=event.run,
         )
 
-    summary = message(REST, summary_due_us(action_of(alert), alert.definition.timezone, period))
+    summary = message(REST, summary_us)
     if period.is_quiet:
         return (summary,)
-    return (message(FIRST, event.at_us), summary)
+    return (message(FIRST, event_us), summary)
 
 
 # --- late runs -----------------------------------------------------------------------------------

@@ -21,6 +21,8 @@ All functions raise StoreError.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import msgpack
 
 from everbell.domain.alerts.alerts import (
@@ -43,57 +45,72 @@ from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import FINAL, RunKey
 from everbell.domain.times import HOUR_US
+from everbell.ports.bulk import Recall, Remembered
 from everbell.ports.clock import Clock
 from everbell.ports.store import DefinitionStore, Store
 
 
-async def note_if_urgent(
-    store: DefinitionStore, alert: Job, event: AlertEvent, now_us: int
-) -> bool:
-    """Remember an event; return whether it is a failure of a job that has worked for an hour.
+async def note_urgent(
+    store: Store, alert: Job, events: Sequence[AlertEvent], now_us: int
+) -> set[str]:
+    """Remember events; return the names of the failures of jobs that have worked for an hour.
 
     A part of the alert's ``per_hour`` messages is reserved for such failures (``urgent_per_hour``).
     The hour keeps a job that fails and recovers again and again from using up that part.
 
     Only the events in ``TURNS`` count: ``failure``, ``parked`` and ``recovered``.
     """
-    if not urgent_per_hour(action_of(alert)) or event.on not in TURNS:
-        return False
-    scope = topic("events", alert.id, event.job_id)
-    name = name_of(event)
-    await store.remember(scope, name, b"", now_us)
-    if event.on == "recovered":
-        return False
-    last_hour = await store.recall([scope], now_us - HOUR_US)
-    return all(other_name == name for _, other_name, _ in last_hour)
+    turns = [event for event in events if event.on in TURNS]
+    if not turns or not urgent_per_hour(action_of(alert)):
+        return set()
+    scopes = {event.job_id: topic("events", alert.id, event.job_id) for event in turns}
+    await store.remember_many(
+        [Remembered(scopes[event.job_id], name_of(event), b"", now_us) for event in turns]
+    )
+    failures = [event for event in turns if event.on != "recovered"]
+    if not failures:
+        return set()
+    last_hours = await store.recall_many(
+        [Recall(scopes[event.job_id], None, now_us - HOUR_US) for event in failures]
+    )
+    return {
+        name_of(event)
+        for event, last_hour in zip(failures, last_hours, strict=True)
+        if all(entry.key == name_of(event) for entry in last_hour)
+    }
 
 
-async def choose_period(
-    store: Store, clock: Clock, alert: Job, event: AlertEvent, *, is_urgent: bool
-) -> Period:
-    """Return the period of an event that happens now, and begin it if it is new."""
+async def choose_periods(
+    store: Store, clock: Clock, alert: Job, names: Sequence[str], urgent_names: set[str]
+) -> dict[Period, list[str]]:
+    """Assign the names of events that happen now to periods, and begin those that are new."""
     action = action_of(alert)
     quiet_hours = quiet_at(action.quiet, alert.definition.timezone, clock.now_us())
     if quiet_hours is not None:
-        return await _first_open(store, alert, quiet_hours)
+        return {await _first_open(store, alert, quiet_hours): list(names)}
     period = await _normal_period(store, alert, clock.now_us())
     period = await _first_open(store, alert, period)
     if not urgent_per_hour(action):
-        return period
+        return {period: list(names)}
 
     # The first event of a normal period is sent at once, so it needs no urgent period.
-    name = name_of(event).encode()
     scope = topic("first", alert.id, period.start_us)
-    first_name = await store.remember(scope, "", name, clock.now_us())
-    is_first = first_name is None or first_name == name
+    stored_name = await store.remember(scope, "", names[0].encode(), clock.now_us())
+    first_name = names[0] if stored_name is None else stored_name.decode()
+    urgent_names = urgent_names.intersection(names) - {first_name}
     # A new urgent period reports after ``URGENT_US``. If the normal one ends within twice that
     # time, the extra message would be at most ``URGENT_US`` ahead of the normal summary.
     ends_soon = period.end_us <= clock.now_us() + 2 * URGENT_US
-    if is_urgent and not is_first and not ends_soon:
+    period_of_urgent = period
+    if urgent_names and not ends_soon:
         urgent_period = await _urgent_period(store, alert, clock.now_us())
         if urgent_period is not None:
-            return await _first_open(store, alert, urgent_period)
-    return period
+            period_of_urgent = await _first_open(store, alert, urgent_period)
+    names_by_period: dict[Period, list[str]] = {}
+    for name in names:
+        chosen = period_of_urgent if name in urgent_names else period
+        names_by_period.setdefault(chosen, []).append(name)
+    return names_by_period
 
 
 async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:

@@ -19,6 +19,8 @@ Two flags of a spell matter here (``domain.alerts.spells`` has the record):
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from itertools import compress
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -46,6 +48,8 @@ from everbell.domain.job import AlertOn, Job
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, Settlement
+from everbell.ports.bulk import Remembered, Revision
+from everbell.ports.health import Trouble
 from everbell.ports.store import Store
 
 
@@ -54,6 +58,13 @@ class News(NamedTuple):
 
     on: AlertOn
     failures: int
+
+
+class Change(NamedTuple):
+    """A spell to store, and the encoded spell that it replaces; None = the alert has none."""
+
+    new: Remembered
+    old: bytes | None
 
 
 class _History(NamedTuple):
@@ -71,6 +82,36 @@ def after_of(alert: Job) -> int:
 def _is_about(spell: Spell | None, on: AlertOn, run_id: str) -> bool:
     """Return whether a spell is this event of this run, from an earlier try to store its end."""
     return spell is not None and spell.on == on and spell.run == run_id
+
+
+async def store_changes(store: Store, changes: Sequence[Change]) -> set[Remembered]:
+    """Do ``Spells.note`` for many; return the new spells for which no other node was faster."""
+    stored = {new for new, old in changes if new.value == old}
+    if firsts := [new for new, old in changes if old is None]:
+        earlier = await store.remember_many(firsts)
+        stored.update(compress(firsts, (value is None for value in earlier)))
+    if revisions := [Revision(new, old) for new, old in changes if old and old != new.value]:
+        are_stored = await store.revise_many(revisions)
+        stored.update(revision.new for revision in compress(revisions, are_stored))
+    return stored
+
+
+def may_end_problem(trouble: Trouble | None, run: Run) -> bool:
+    """Return whether ``on_end`` may have news about a success. Most have only closed spells."""
+    if trouble is None:
+        return False
+    spells = map(decode_spell, trouble.spells.values())
+    return bool(trouble.failures) or any(spell.is_open or spell.run == run.id for spell in spells)
+
+
+def only_missing(jobs: Sequence[Job], troubles: Mapping[int, Trouble]) -> list[Job]:
+    """Return the jobs whose only open spells are about missed slots; see ``core.health.brief``."""
+
+    def has_only_missed(trouble: Trouble) -> bool:
+        spells = map(decode_spell, trouble.spells.values())
+        return {spell.on for spell in spells if spell.is_open} == {"missed"}
+
+    return [job for job in jobs if job.id in troubles and has_only_missed(troubles[job.id])]
 
 
 class Spells:
@@ -123,13 +164,15 @@ class Spells:
 
     async def note(self, alert: Job, spell: Spell) -> bool:
         """Store what an alert reports; return False if another node has stored something first."""
-        scope = spell_scope(self._job.id)
-        key = str(alert.id)
-        new = encode_spell(spell)
-        old = self._stored.get(key)
+        new, old = self._change(alert, spell)
         if old is None:
-            return await self._store.remember(scope, key, new, self._now_us) is None
-        return await self._store.revise(scope, key, self._now_us, old=old, new=new)
+            return await self._store.remember(*new) is None
+        return await self._store.revise(new.scope, new.key, new.at_us, old=old, new=new.value)
+
+    def _change(self, alert: Job, spell: Spell) -> Change:
+        key = str(alert.id)
+        new = Remembered(spell_scope(self._job.id), key, encode_spell(spell), self._now_us)
+        return Change(new, self._stored.get(key))
 
     async def keep(self, *, forever: bool) -> None:
         """Protect the open spells from retention; without ``forever``, end that protection."""
@@ -172,21 +215,30 @@ class Spells:
 
     # --- new events ------------------------------------------------------------------------------
 
-    async def on_missed(self, alert: Job, run_id: str, since_us: int, until_us: int) -> bool:
-        """Return whether an alert should report the slots that were missed in a span of time.
+    def has_facts_for_misses(self) -> bool:
+        """Return whether ``on_missed`` needs no query."""
+        spells = map(decode_spell, self._stored.values())
+        return self._facts is not None or not any(spell.is_open for spell in spells)
 
-        ``run_id`` is the last row of these slots in the ledger.
+    async def on_missed(
+        self, alert: Job, run_id: str, since_us: int, until_us: int
+    ) -> Change | None:
+        """Return the change of a spell if an alert should report slots missed in a span of time.
+
+        ``run_id`` is the last row of these slots in the ledger. The caller passes the change to
+        ``store_changes``, and reports the slots only if that has stored it.
         """
         spell = self.of(alert)
         if spell is not None:
             if not spell.is_open and until_us < spell.at_us:
-                return False  # the job has recovered since
+                return None  # the job has recovered since
             if spell.is_recorded and _is_about(spell, "missed", run_id):
-                return True  # the rows weren't stored that time, so the messages may not be
+                # The rows weren't stored that time, so the messages may not be.
+                return self._change(alert, spell)
         if await self.knows_stall(alert, since_us):
-            return False
+            return None
         missed = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
-        return await self.note(alert, missed)
+        return self._change(alert, missed)
 
     async def on_end(self, alert: Job, run: Run, end: Settlement) -> News | None:
         """Return what an alert should report about the end of a run; None = nothing."""
@@ -240,6 +292,8 @@ class Spells:
         ends_count = job.failures >= after_of(alert)
         if not (ends_spell or ends_count or is_repeated):
             return None
+        if self._facts is not None and self._facts.is_brief:
+            return await self._close(alert, run, failures=0)  # the job has only missed slots
         history = await self._history(alert)
         is_news = is_repeated or await self._is_recovery_unreported(alert, history)
 
@@ -251,12 +305,15 @@ class Spells:
             await self.note(alert, replace(spell, is_counted=False, is_lasting=True))
             return None
 
-        # 3. Close the spell, even if the alert doesn't report recoveries.
-        recovery = Spell(on="recovered", run=run.id, at_us=self._now_us)
-        is_noted = await self.note(alert, recovery)
-        if is_noted and is_news and has_event(alert, "recovered"):
-            return News("recovered", failures_in_a_row(job, history.results, history.resolved_us))
-        return None
+        # 3. Close the spell.
+        failures = failures_in_a_row(job, history.results, history.resolved_us)
+        news = await self._close(alert, run, failures=failures)
+        return news if is_news else None
+
+    async def _close(self, alert: Job, success: Run, *, failures: int) -> News | None:
+        """Store a recovery, even if the alert doesn't report recoveries."""
+        is_noted = await self.note(alert, Spell(on="recovered", run=success.id, at_us=self._now_us))
+        return News("recovered", failures) if is_noted and has_event(alert, "recovered") else None
 
     async def _is_recovery_unreported(self, alert: Job, history: _History) -> bool:
         """Return whether no earlier success has ended the problem that this success ends."""

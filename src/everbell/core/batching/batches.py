@@ -21,6 +21,8 @@ class _Queue(Generic[Request, Answer]):
 
     waiting: dict[asyncio.Future[Answer], Request] = field(default_factory=dict)
     """The requests that no call has taken yet."""
+    loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
+    """Kept here, because each lookup of the running loop makes a system call in Python 3.11."""
     callers: int = 0
     worker: asyncio.Task[None] | None = None
 
@@ -42,7 +44,7 @@ class Batches(Generic[Request, Answer]):
         if queue is None:
             queue = _Queue()
             self._queues[group] = queue
-        answer = asyncio.Future[Answer]()
+        answer: asyncio.Future[Answer] = queue.loop.create_future()
         queue.waiting[answer] = request
         queue.callers += 1
         if queue.worker is None or queue.worker.done():

@@ -69,7 +69,7 @@ class _BatchingStore:
         self._run_lists = Batches(self._list_runs)
         self._runs_of_slots = Batches(self._slot_runs)
         self._recalls = Batches(self._recall)
-        self._entries = Batches(self._remember)
+        self._entries = Batches(self.remember_many)
         self._revisions = Batches[Revision, bool](self._store.revise_many)
         self._reports = Batches(self._add_reports)
 
@@ -211,7 +211,7 @@ class _BatchingStore:
     async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:
         return await self._entries.ask(Remembered(scope, key, value, now_us))
 
-    async def _remember(self, entries: list[Remembered]) -> list[bytes | None]:
+    async def remember_many(self, entries: Sequence[Remembered]) -> list[bytes | None]:
         """Send only the first entry for each key, because the first write wins."""
         firsts: dict[tuple[Topic, str], Remembered] = {}
         for entry in entries:

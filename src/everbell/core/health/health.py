@@ -69,13 +69,13 @@ RETURNED = 10
 READ_BACK = 200
 """How many further results one query reads, to find the first of a long series of failures."""
 _JOBS_PER_QUERY = 100
-_RESULT_STATES: tuple[State, ...] = ("succeeded", *sorted(FAILED))
+RESULT_STATES: tuple[State, ...] = ("succeeded", *sorted(FAILED))
 _PASSED_STATES: tuple[State, ...] = ("skipped", "missed", "cancelled")
 
 
 async def read_results(store: Store, job_id: int, now_us: int, count: int = RESULTS) -> list[Run]:
     """Return the latest runs of a job that succeeded or failed, the latest first."""
-    where = RunFilter(job_id=job_id, states=_RESULT_STATES, future=False, now_us=now_us)
+    where = RunFilter(job_id=job_id, states=RESULT_STATES, future=False, now_us=now_us)
     return await store.list_runs(where, max(count, RESULTS))
 
 
@@ -276,7 +276,7 @@ class Examiner:
             successes_since = RunFilter(job_id=job.id, states=("succeeded",), from_us=recorded_us)
             if not await self._store.list_runs(successes_since, 1, before):
                 return []  # it is still the series whose beginning the record has
-        where = RunFilter(job_id=job.id, states=_RESULT_STATES)
+        where = RunFilter(job_id=job.id, states=RESULT_STATES)
         earlier: list[Run] = []
         while len(earlier) < self._read_back:
             page = await self._store.list_runs(where, READ_BACK, before)
@@ -306,7 +306,7 @@ class Examiner:
         # A row of the ledger replaces the snapshot of the same run.
         snapshots = {run.key: run for run in record.runs if run.key not in known_keys}
         added = snapshots | rows
-        added_results = [run for run in added.values() if run.state in _RESULT_STATES]
+        added_results = [run for run in added.values() if run.state in RESULT_STATES]
         added_passed = [run for run in added.values() if run.state in _PASSED_STATES]
         return replace(
             facts,

@@ -14,7 +14,7 @@ All functions raise StoreError.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from everbell.domain.health.health import HealthRecord
 from everbell.domain.remembered import ATTENTION, FOREVER_US
 from everbell.domain.run import RunKey
+from everbell.ports.bulk import Recall
 from everbell.ports.store import Store
 
 NOTED = 20
@@ -34,10 +35,23 @@ async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | 
     if not entries:
         return HealthRecord(), None
     _, _, stored = entries[0]
+    return _decode(stored), stored
+
+
+async def read_records(store: Store, job_ids: Sequence[int]) -> dict[int, HealthRecord]:
+    """Return the record of each job, which is empty if it has none."""
+    answers = await store.recall_many([Recall(ATTENTION, str(job_id), 0) for job_id in job_ids])
+    return {
+        job_id: _decode(entries[0].value) if entries else HealthRecord()
+        for job_id, entries in zip(job_ids, answers, strict=True)
+    }
+
+
+def _decode(stored: bytes) -> HealthRecord:
     try:
-        return msgspec.msgpack.decode(stored, type=HealthRecord), stored
+        return msgspec.msgpack.decode(stored, type=HealthRecord)
     except msgspec.DecodeError:  # release 1.1 left it empty
-        return HealthRecord(), stored
+        return HealthRecord()
 
 
 async def store_record(

@@ -86,6 +86,8 @@ def reports(alert: Job, job: Job) -> bool:
         return False
     if not isinstance(action, NotifyAction) or kind_of(job.definition.action).sends_messages:
         return False
+    if not action.jobs and not action.tags:
+        return True
     selected, excluded = split_tags(action.tags)
     if not excluded.isdisjoint(job.definition.tags):
         return False

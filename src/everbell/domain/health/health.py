@@ -165,6 +165,8 @@ class Facts(Record, frozen=True):
     """The requested runs that have an input, as far as that matters for a skipped slot."""
     released_us: int = 0
     """When the job's last hold ended, if it has old unfinished work."""
+    is_brief: bool = False
+    """Whether most was left unread, because no work has failed or is overdue."""
 
 
 class _SkippedSlot(Record, frozen=True):

@@ -65,6 +65,8 @@ def is_drained(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
 
     A node that was stopped no longer counts. One that has crashed counts until it is replaced.
     """
+    if not any(node.drained for node in nodes):  # the usual answer, for each of thousands of jobs
+        return False
     machines = [
         node for node in nodes if not node.is_agent and (node.drained or is_online(node, now_us))
     ]

@@ -1,6 +1,6 @@
 """Stores the results of attempts, with at most three calls for a batch.
 
-A result is *ordinary* if it has its start time, queues no further runs and lists no failed work.
+A result is *ordinary* if it has its start time, and lists no failed work.
 ``_end`` stores the ordinary results that end their runs, and ``_retry`` those with a next attempt.
 Both are fast because they refuse anything unusual, such as a cancelled, locked or taken-over run.
 ``_settle`` then stores whatever is left, one result after the other.
@@ -46,6 +46,7 @@ _END_PARAMETERS = arrays.from_literals(
     p_waited_for="text",
 )
 _END = f"SELECT store_results_fast({_END_PARAMETERS})"
+_END_AND_FOLLOW = f"{_END}, queue_followers_fast(p_now => $19, p_followers => $20)"
 _MAY_RETRY = f"""
     r.attempt = a.attempt AND r.token = a.token  -- it wasn't taken over
     AND r.token > 0
@@ -96,7 +97,7 @@ async def _finish(session: Session, finishes: Sequence[Finish], now_us: int) -> 
     ends, retries = _ordinary_results(finishes)
     answers: dict[int, Finished] = {}
     if ends:
-        answers |= await _end(session, ends)
+        answers |= await _end(session, ends, now_us)
     if retries:
         answers |= await _retry(session, retries, now_us)
     if len(answers) < len(finishes):
@@ -118,7 +119,7 @@ def _ordinary_results(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], di
     jobs_to_settle: set[int] = set()
     for position, end in enumerate(finishes):
         key = end.run.key
-        is_unusual = end.started_us is None or end.then or end.listing != "no"
+        is_unusual = end.started_us is None or end.listing != "no"
         if is_unusual:
             if key.job_id in failing_jobs:
                 jobs_to_settle.add(key.job_id)
@@ -130,12 +131,12 @@ def _ordinary_results(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], di
             ends[position] = end
             if end.failures != "keep" and key.job_id in failing_jobs:
                 jobs_to_settle.add(key.job_id)
-        elif end.failures == "keep":  # `_RETRY` doesn't change a job's count of failures
+        elif end.failures == "keep" and not end.then:  # `_RETRY` changes only the run
             retries[position] = end
     return ends, retries
 
 
-async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finished]:
+async def _end(session: Session, finishes: dict[int, Finish], now_us: int) -> dict[int, Finished]:
     """End all of these runs. If any of them needs ``_settle``, end none and return nothing."""
     runs = [
         ended(end, end.started_us, end.reason or end.run.reason, end.error)
@@ -162,8 +163,12 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
         )
         for end, run in zip(finishes.values(), runs, strict=True)
     )
+    columns = arrays.literals(values, 18)
     try:
-        await session.fetch_one(_END, *arrays.literals(values, 18))
+        if followers := rows.distinct_followers(finishes.values()):
+            await session.fetch_one(_END_AND_FOLLOW, *columns, now_us, rows.json_list(followers))
+        else:
+            await session.fetch_one(_END, *columns)
     except NeedsFullPath:
         return {}
     except StoreUnavailable as error:

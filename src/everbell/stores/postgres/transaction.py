@@ -34,6 +34,10 @@ class PostgresSql:
         records: list[Any] = await self._con.fetch(query, *values, timeout=self._timeout_s)
         return records
 
+    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:  # noqa: ARG002
+        """See Sql."""
+        return await self.rows(query, *values)
+
     async def row(self, query: str, *values: Any) -> Any:
         """Return the first row, or None."""
         return await self._con.fetchrow(query, *values, timeout=self._timeout_s)

@@ -22,7 +22,7 @@ from everbell.ports.store import Share
 from everbell.stores import conditions, places, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import named
-from everbell.stores.sqlite.shared import execute
+from everbell.stores.sqlite.shared import execute, many_rows
 
 HELD_MAX = 1000
 """How many queued runs of held jobs are skipped to find the next one that can start."""
@@ -139,10 +139,11 @@ def due(
         among=optional_json(among),
         limit=limit,
     )
-    due_rows: list[Any] = execute(sql, *query).fetchall()
+    due_rows = many_rows(sql, *query, width=7)
     if not due_rows:
         return []
     jobs = [rows.due_job(row) for row in due_rows]
+    jobs.sort(key=lambda job: (job.next_slot_us, job.id))
     released_us = due_rows[0][6]
     if released_us is None or released_us <= jobs[0].next_slot_us:
         return jobs

@@ -124,10 +124,10 @@ def _finish_plain(
 ) -> list[Finished] | None:
     """Store plain ends with few statements, because the writer waits for the GIL after each.
 
-    Return None, and store nothing, if an end is not plain, is stale, or leads to other runs. The
-    caller must then store the ends one by one.
+    Return None, and store nothing, if an end is stale or not plain. The caller must then store the
+    ends one by one.
     """
-    if any(end.started_us is None or end.then for end in finishes):
+    if any(end.started_us is None for end in finishes):
         return None
     last_ends = [end for end in finishes if end.next_due_us is None]
     retries = [end for end in finishes if end.next_due_us is not None]
@@ -144,6 +144,7 @@ def _finish_plain(
         if end.failures == "count" or (any_job_fails and end.failures == "reset"):
             any_job_fails = True
             _count_failures(sql, end, end.run.key.job_id)
+    follow(sql, rows.distinct_followers(finishes), now_us)
     list_failures(sql, finishes)
     next_ended = iter(ended_runs)
     next_retried = iter(retried_runs)

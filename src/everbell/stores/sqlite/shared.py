@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import apsw
+import msgspec
 
 from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import Sql
@@ -44,6 +45,15 @@ def execute(cursor: apsw.Cursor, statement: str, *values: Any) -> apsw.Cursor:
     return cursor.execute(_with_question_marks(statement), values)
 
 
+def many_rows(cursor: apsw.Cursor, query: str, *values: Any, width: int) -> list[Any]:
+    """See Sql. They come as one value, because the thread waits for the GIL after each row."""
+    columns = ", ".join(f"c{number}" for number in range(width))
+    as_json = f"""
+        WITH many ({columns}) AS ({query}) SELECT json_group_array(json_array({columns})) FROM many
+    """
+    return msgspec.json.decode(execute(cursor, as_json, *values).get, type=list[Any])
+
+
 @functools.lru_cache(maxsize=200)  # as many as a connection keeps prepared
 def _with_question_marks(statement: str) -> str:
     return _PARAMETER.sub("?", statement)
@@ -62,6 +72,10 @@ class SqliteSql:
     async def rows(self, query: str, *values: Any) -> list[Any]:
         """See Sql."""
         return execute(self._cursor, query, *values).fetchall()
+
+    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:
+        """See Sql."""
+        return many_rows(self._cursor, query, *values, width=width)
 
     async def row(self, query: str, *values: Any) -> Any:
         """See Sql."""

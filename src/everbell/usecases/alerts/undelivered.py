@@ -30,7 +30,7 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import SETTLED_US
 from everbell.domain.job import AlertOn, Job, NotifyAction
-from everbell.domain.run import FINAL, NewRun, RunKey
+from everbell.domain.run import FINAL, NewRun, Run, RunKey
 from everbell.domain.times import HOUR_US
 from everbell.ports.health import PendingReport
 from everbell.ports.store import Store
@@ -87,9 +87,11 @@ async def _by_message(
     first_keys = {RunKey(report.message_slot_us, report.alert_id, FIRST) for report in pending}
     for key in sorted(first_keys):
         with suppress(NotFoundError):
-            parent = (await store.get_run(key)).parent
+            message = await store.get_run(key)
+            if not any(_may_be_in(message, report) for report in pending):
+                continue  # so an overload's many events aren't read again and again
             events = [decode_event(value) for _, _, value in await store.recall([scope_of(key)])]
-            if event := first_of(events, parent):
+            if event := first_of(events, message.parent):
                 # If the job has failed again in the same period, that is in the summary.
                 subject = (event.job_id, event.on)
                 subjects = [(other.job_id, other.on) for other in events]
@@ -101,6 +103,12 @@ async def _by_message(
         key = RunKey(report.message_slot_us, report.alert_id, FIRST if is_first else REST)
         groups.setdefault(key, []).append(report)
     return groups
+
+
+def _may_be_in(first: Run, report: PendingReport) -> bool:
+    """Return whether the first message of a period may have a report."""
+    has_arrived_before = first.state == "succeeded" and (first.finished_us or 0) < report.queued_us
+    return not has_arrived_before and RunKey.parse(first.parent).job_id == report.job_id
 
 
 async def _repeat(
