@@ -10,6 +10,7 @@ tenants  the same, with a project for each customer and destination
 starved  900 HTTPS calls on an eighth of a core
 slow     900 calls to one service that takes 20 seconds
 refused  40 calls to each of several receivers that respond with 429, also from two nodes
+overload 0.7, 2 and 5 times the callbacks that a node can send, and a pause
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ import json
 from collections.abc import Iterator
 from functools import partial
 
-from bench.outage import backlog, neighbours, refusals
+from bench.outage import backlog, neighbours, overload, refusals
 from bench.shared.default_alert import alert_command
 from bench.shared.distance import distant
 from bench.shared.installation import Installation, installation
 from support.postgres_server import PostgresServer
 
-PARTS = ("normal", "small", "large", "hanging", "tenants", "starved", "slow", "refused")
+PARTS = ("normal", "small", "large", "hanging", "tenants", "starved", "slow", "refused", "overload")
 
 
 @contextlib.contextmanager
@@ -66,6 +67,9 @@ def main() -> None:
     for part in options.only:
         if part == "refused":
             asyncio.run(refusals.report(postgres=options.postgres))
+            continue
+        if part == "overload":
+            overload.report(postgres=options.postgres)
             continue
         with new_site(postgres=options.postgres) as site:
             print(part, json.dumps(asyncio.run(measurements[part](site))), flush=True)
