@@ -193,7 +193,7 @@ class Successors(Service):
     async def _screen(self, ends: list[_End]) -> list[_Past | None]:
         """Return the past of each end; None = it is no news, or its job was deleted."""
         store = self._store
-        troubles = await store.jobs_with_failures_or_spells(list({end.job.id for end in ends}))
+        troubles = await self._read_troubles({end.job.id for end in ends if end.is_success})
         timed = [
             Success(end.run, end.job, end.at_us)
             for end in ends
@@ -211,6 +211,10 @@ class Successors(Service):
 
         stored_jobs = await store.get_jobs([end.job.id for end in notable.values()])
         jobs_by_id = {job.id: job for job in stored_jobs}
+        # A count of failures is stored after its spell, so the spell must be read after the count.
+        failing_ids = {job.id for job in stored_jobs if job.failures}
+        failing_ids.update(end.job.id for end in notable.values() if not end.is_success)
+        troubles |= await self._read_troubles(failing_ids)
         recovering = only_missing(stored_jobs, troubles)
         brief = await brief_facts(store, recovering, self.clock.now_us(), with_passed=False)
         for position, end in notable.items():
@@ -226,6 +230,9 @@ class Successors(Service):
                 is_short=end.run.key in short_keys,
             )
         return pasts
+
+    async def _read_troubles(self, job_ids: set[int]) -> dict[int, Trouble]:
+        return await self._store.jobs_with_failures_or_spells(sorted(job_ids)) if job_ids else {}
 
     async def _messages(self, end: _End) -> list[NewRun]:
         """Return the messages that the alerts send about the end of a run."""
