@@ -126,6 +126,11 @@ class Run(Record, frozen=True, gc=False):
         return self.key.id
 
     @property
+    def has_expired(self) -> bool:
+        """Whether the run has left the ledger, so that only its summary remains."""
+        return False
+
+    @property
     def used_retries(self) -> int:
         """How many earlier attempts have failed."""
         return self.attempt - 1 - self.crashes - self.interruptions

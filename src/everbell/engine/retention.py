@@ -24,6 +24,7 @@ from everbell.domain.run import RunKey
 from everbell.domain.times import DAY_US
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.service import Service
+from everbell.engine.summarizer import Summarizer
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import Store
 
@@ -67,8 +68,8 @@ class Retention(Service):
         self._has_failed = False
         self._noted_us = 0
         """The start of the history that this node has last stored."""
-        self._is_purging = False
-        """Whether the last step has deleted a full batch of a table, so that more may be left."""
+        self._summarizer: Summarizer | None = None
+        """That of the present period, once its settled work is forgotten."""
         self._is_history_purged = False
         """Whether only other tables have batches left in this period."""
         self._last_work: RunKey | None = None
@@ -93,7 +94,7 @@ class Retention(Service):
 
     def _note_failure(self, detail: str) -> None:
         # A table that keeps failing must not end the work on the history.
-        self._is_purging = False
+        self._summarizer = None
         if self._is_database_down():  # that is reported as a problem of its own
             return
         if self._has_failed:  # a single failure may be a lost connection
@@ -108,28 +109,39 @@ class Retention(Service):
 
         # 1. Settled work. First, because work whose successful retry was deleted would count as
         #    expired.
-        if not self._is_purging:
+        if self._summarizer is None:
             self._is_history_purged = False
             has_more_work = await self._forget_settled_work()
             if has_more_work:
                 return BATCH_PAUSE_S
+            self._summarizer = Summarizer(self._store, self._history_start_us(now_us))
 
-        # 2. Expired rows.
-        self._is_purging = await self._purge(now_us) >= PURGE_MAX
-        if self._is_purging:
+        # 2. Summaries of the runs that are about to expire.
+        summarizer = self._summarizer
+        if not summarizer.is_done:
+            await summarizer.do_batch(now_us)
+        if not summarizer.is_done:
             return BATCH_PAUSE_S
 
-        # 3. Nodes.
+        # 3. Expired rows. A new day must wait for its summaries, and the clock may have gone back.
+        day_start_us = min(summarizer.before_us, self._history_start_us(now_us))
+        if await self._purge(day_start_us, now_us) >= PURGE_MAX:
+            return BATCH_PAUSE_S
+        self._summarizer = None
+
+        # 4. Nodes.
         await self._prune_nodes(now_us)
         return self.period_s
 
-    async def _purge(self, now_us: int) -> int:
-        """Delete a batch from each table; return the size of the largest batch."""
+    def _history_start_us(self, now_us: int) -> int:
         # The settings allow millions of years, which don't fit into the databases' numbers.
-        history_start_us = max(now_us - self._history_us, 0)
-        audit_start_us = max(now_us - self._audit_us, 0)
+        start_us = max(now_us - self._history_us, 0)
         # In whole days (UTC), because some databases can drop these at once.
-        day_start_us = history_start_us - history_start_us % DAY_US
+        return start_us - start_us % DAY_US
+
+    async def _purge(self, day_start_us: int, now_us: int) -> int:
+        """Delete a batch from each table; return the size of the largest batch."""
+        audit_start_us = max(now_us - self._audit_us, 0)
         if day_start_us != self._noted_us:
             await note_deletion(self._store, day_start_us, now_us)
             self._noted_us = day_start_us

@@ -57,6 +57,7 @@ from everbell.ports.output import OutputChunk, OutputStore
 from everbell.ports.planned_holds import PlannedHoldStore
 from everbell.ports.run_filter import RunFilter as RunFilter  # noqa: PLC0414
 from everbell.ports.secrets import SecretStore
+from everbell.ports.summaries import SummaryStore
 from everbell.ports.unfinished import UnfinishedStore
 from everbell.ports.waiting import WaitingStore
 from everbell.ports.work import WorkStore
@@ -605,6 +606,7 @@ class Store(
     NeedsStore,
     WaitingStore,
     HealthStore,
+    SummaryStore,
     WorkStore,
     OutputStore,
     ClusterStore,

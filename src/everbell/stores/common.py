@@ -34,6 +34,7 @@ from everbell.stores import (
     remembered,
     rewind,
     secrets,
+    summaries,
     waiting,
 )
 from everbell.stores.sql import Operation, Sql
@@ -167,6 +168,13 @@ class CommonStore(ABC):
     find_deleted_jobs = _reads(deleted_jobs.find_deleted_jobs, without_table=list)
     erase_deleted_job = _writes(deleted_jobs.erase_deleted_job, erases=True)
     purge_deleted_jobs = _writes(expiry.purge_deleted_jobs)
+
+    # --- summaries ---
+
+    jobs_of_old_runs = _reads(summaries.jobs_of_old_runs)
+    jobs_to_summarize = _reads(summaries.jobs_to_summarize)
+    read_summaries = _reads(summaries.read_summaries, without_table=dict)
+    change_summaries = _writes(summaries.change_summaries)
     replace_salt = _writes(secrets.replace_salt, affects_claims=True)
     signing_salts = _reads(secrets.signing_salts, quick=True)
     keep_answer = _writes(answers.keep_answer)

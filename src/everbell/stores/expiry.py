@@ -128,6 +128,7 @@ WITHOUT_RULE = {
     "partitions": "a row is deleted when its day is dropped",
     "pending_reports": "deleted when its message has succeeded, or with its job",
     "projects": _BY_USERS,
+    "run_summaries": "each job keeps only its latest rows, which are deleted with it",
     "schema_version": "one row for each migration",
     "secrets": _BY_USERS,
     "shard_loads": _FIXED_SIZE,

@@ -71,6 +71,10 @@ class TestDeletedJobs(contracts.DeletedJobsContract):
     """See the contract."""
 
 
+class TestSummaries(contracts.SummariesContract):
+    """See the contract."""
+
+
 class TestPlannedHolds(contracts.PlannedHoldsContract):
     """See the contract."""
 

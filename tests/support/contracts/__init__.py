@@ -28,6 +28,7 @@ from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
 from support.contracts.sharing import SharingContract
+from support.contracts.summaries import SummariesContract
 from support.contracts.waiting import WaitingContract
 from support.contracts.work import WorkContract
 
@@ -55,6 +56,7 @@ __all__ = [
     "RulesContract",
     "SecretsContract",
     "SharingContract",
+    "SummariesContract",
     "WaitingContract",
     "WorkContract",
 ]

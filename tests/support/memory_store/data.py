@@ -68,6 +68,7 @@ class Data:
         self.audit: list[AuditEntry] = []
         self.limits: dict[tuple[int, str], int] = {}
         self.earlier: dict[int, list[EarlierAction]] = {}
+        self.summaries = {}
         self.deleted_jobs: dict[int, DeletedJob] = {}
         self.secrets: dict[tuple[int, str], Secret] = {}
         self.token = 0

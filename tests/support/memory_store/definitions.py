@@ -40,10 +40,13 @@ from support.memory_store.failures import is_made_good
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.planned_holds import MemoryPlannedHolds
 from support.memory_store.secrets import MemorySecrets
+from support.memory_store.summaries import MemorySummaries
 from support.memory_store.waiting import keep_active_runs
 
 
-class MemoryDefinitions(MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPlannedHolds):
+class MemoryDefinitions(
+    MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPlannedHolds, MemorySummaries
+):
     """Implements DefinitionStore."""
 
     _entry: AuditEntry | None = None

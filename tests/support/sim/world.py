@@ -48,7 +48,7 @@ READS = frozenset(
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
         "read_links", "stand_ins", "unlinked_runs", "list_failed", "count_failed", "list_expired",
         "settled_work", "pending_reports", "recall_many", "runs_of_jobs",
-        "jobs_with_failures_or_spells",
+        "jobs_of_old_runs", "jobs_to_summarize", "read_summaries",
     }
 )  # fmt: skip
 CONNECTIONS = 8

@@ -19,6 +19,7 @@ from everbell.core.batching.turns import TakingTurns
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Run, RunKey, unknown_run
+from everbell.domain.runs.summaries import Summary
 from everbell.ports.bulk import Recall, Remembered, Revision
 from everbell.ports.health import PendingReport
 from everbell.ports.output import OutputChunk
@@ -68,6 +69,7 @@ class _BatchingStore:
         self._links = Batches(self._read_links)
         self._run_lists = Batches(self._list_runs)
         self._runs_of_slots = Batches(self._slot_runs)
+        self._summaries = Batches(self._read_summaries)
         self._recalls = Batches(self._recall)
         self._entries = Batches(self.remember_many)
         self._revisions = Batches[Revision, bool](self._store.revise_many)
@@ -178,6 +180,15 @@ class _BatchingStore:
                 from_us_by_job[request.job_id] = None  # which covers both requests for this job
         runs = await self._store.runs_of_jobs(from_us_by_job, requests[0].shared, requests[0].limit)
         return [_from_slot(runs[request.job_id], request.from_us) for request in requests]
+
+    async def read_summaries(self, job_ids: Sequence[int]) -> dict[int, list[Summary]]:
+        return await self._summaries.ask(job_ids)
+
+    async def _read_summaries(
+        self, id_lists: list[Sequence[int]]
+    ) -> list[dict[int, list[Summary]]]:
+        by_job = await self._store.read_summaries(list(chain(*id_lists)))
+        return [{job_id: by_job[job_id] for job_id in ids if job_id in by_job} for ids in id_lists]
 
     # --- remembered values and reports ---
 

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 
 from everbell.core.health.health import RESULT_STATES, RESULTS, ROWS
 from everbell.core.health.records import read_records
+from everbell.core.results import recent_results_of_jobs
 from everbell.domain.alerts.alerts import is_crowded_out
 from everbell.domain.health.health import OVERDUE_US, Facts
 from everbell.domain.job import Job
@@ -84,7 +85,7 @@ async def _latest_results(store: Store, jobs: Sequence[Job], now_us: int) -> dic
     where = RunFilter(states=RESULT_STATES, future=False, now_us=now_us)
     results: dict[int, list[Run]] = {}
     for count, job_ids in ids_by_count.items():
-        results |= await store.runs_of_jobs(dict.fromkeys(job_ids), where, count)
+        results |= await recent_results_of_jobs(store, job_ids, where, count)
     return results
 
 

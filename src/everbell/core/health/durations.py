@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from everbell.core.results import recent_results, recent_results_of_jobs
 from everbell.domain.health.long_run import HISTORY, SHORTEST_S, is_short
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
@@ -34,7 +35,7 @@ async def of_successes(store: Store, run: Run) -> list[float]:
         future=False,
         now_us=run.started_us or run.key.slot_us,
     )
-    return _durations_s(await store.list_runs(where, HISTORY))
+    return _durations_s(await recent_results(store, where, HISTORY))
 
 
 def _durations_s(successes: Sequence[Run]) -> list[float]:
@@ -97,5 +98,5 @@ class ShortRuns:
         if not job_ids:
             return {}
         where = RunFilter(states=("succeeded",), future=False, now_us=now_us)
-        runs_by_job = await self._store.runs_of_jobs(dict.fromkeys(job_ids), where, count)
+        runs_by_job = await recent_results_of_jobs(self._store, job_ids, where, count)
         return {job_id: _durations_s(runs) for job_id, runs in runs_by_job.items()}

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from everbell.core.attempts.output import readable
 from everbell.core.batching import batching, together
 from everbell.core.lookup import node_names
+from everbell.core.results import recent_results
 from everbell.domain.attempts.cause import cause_in, cause_line
 from everbell.domain.health.health import last_success
 from everbell.domain.job import US
@@ -151,7 +152,7 @@ async def compare(store: Store, run: Run | None, *, shows_machines: bool) -> Com
     if run is None or run.state not in FAILED or run.started_us is None:
         return None
     where = RunFilter(job_id=run.key.job_id, states=("succeeded",), to_us=run.key.slot_us)
-    successes = await store.list_runs(where, SUCCESSES)
+    successes = await recent_results(store, where, SUCCESSES)
     end_us = run.finished_us or run.started_us
     success = last_success(other for other in successes if (other.finished_us or 0) <= end_us)
     if success is None:

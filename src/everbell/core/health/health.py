@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from everbell.core.batching import batching, together
 from everbell.core.health.pauses import Pauses
 from everbell.core.health.records import read_record
+from everbell.core.results import last_runs, recent_results
 from everbell.core.waiting import wait_text
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import (
@@ -76,7 +77,7 @@ _PASSED_STATES: tuple[State, ...] = ("skipped", "missed", "cancelled")
 async def read_results(store: Store, job_id: int, now_us: int, count: int = RESULTS) -> list[Run]:
     """Return the latest runs of a job that succeeded or failed, the latest first."""
     where = RunFilter(job_id=job_id, states=RESULT_STATES, future=False, now_us=now_us)
-    return await store.list_runs(where, max(count, RESULTS))
+    return await recent_results(store, where, max(count, RESULTS))
 
 
 async def with_problems(store: Store, where: JobFilter, now_us: int) -> JobFilter:
@@ -247,8 +248,8 @@ class Examiner:
         if may_be_overdue:
             facts = replace(facts, is_paused=await self.is_paused(job))
         if enabled_ids:
-            last_runs = await self._store.last_runs(enabled_ids, self._now_us)
-            successes = [run for run, _ in last_runs.values() if run and run.state == "succeeded"]
+            last = await last_runs(self._store, enabled_ids, self._now_us)
+            successes = [run for run, _ in last.values() if run and run.state == "succeeded"]
             return replace(facts, results=successes)
         # No machine has the job. Its first slot after the last change is the one that is overdue.
         # With ``on_each``, a job has no slots itself, so read its schedule as for one machine.
@@ -292,7 +293,9 @@ class Examiner:
 
     async def _with_record(self, facts: Facts, record: HealthRecord) -> Facts:
         """Return the facts with the record, and with its runs that the facts don't have yet."""
+        expired_keys = {run.key for run in facts.results if run.has_expired}
         known_keys = {run.key for run in (*facts.results, *facts.passed, *facts.unfinished)}
+        known_keys -= expired_keys
 
         # Look up the noted runs. Also look up the latest failure: if its row was deleted, the
         # problem must not refer to its logs.
@@ -303,7 +306,7 @@ class Examiner:
         missing_keys = wanted_keys - known_keys
         rows = await self._read_runs(missing_keys)
 
-        # A row of the ledger replaces the snapshot of the same run.
+        # A row of the ledger replaces the snapshot of the same run, and that replaces its summary.
         snapshots = {run.key: run for run in record.runs if run.key not in known_keys}
         added = snapshots | rows
         added_results = [run for run in added.values() if run.state in RESULT_STATES]
@@ -311,9 +314,9 @@ class Examiner:
         return replace(
             facts,
             record=_without_ended_notes(record, [*facts.unfinished, *rows.values()]),
-            remembered=frozenset(added),
+            remembered=frozenset(added.keys() - expired_keys),
             deleted=frozenset(missing_keys - rows.keys()),
-            results=[*facts.results, *added_results],
+            results=[*(run for run in facts.results if run.key not in added), *added_results],
             passed=[*facts.passed, *added_passed],
         )
 

@@ -18,7 +18,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.pipelines.slots import need_of_copy, need_of_job, need_of_latest_slot
+from everbell.core.pipelines.slots import (
+    need_of_copy,
+    need_of_job,
+    need_of_latest_slot,
+    read_latest_rows,
+)
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_waited, must_wait
 from everbell.domain.run import Run, RunKey
@@ -67,7 +72,7 @@ def _show_as_queued(needs: list[Need], run_keys: set[RunKey]) -> None:
 
 async def read_slots(store: Store, slots: Sequence[tuple[Job, int]]) -> list[Need]:
     """Return the state of each job's latest slot up to a time."""
-    rows_by_slot = await store.slot_runs([(job.id, at_us) for job, at_us in slots])
+    rows_by_slot = await read_latest_rows(store, slots)
     return [
         await need_of_latest_slot(store, job, rows, at_us)
         for (job, at_us), rows in zip(slots, rows_by_slot, strict=True)
@@ -156,8 +161,8 @@ async def _answer(store: Store, questions: list[_Question]) -> dict[_Question, l
         if named is not None:
             members = copies_by_id.get(named.id, []) if named.definition.on_each else [named]
             sources += [_Source(question, named, member) for member in members]
-    wanted = [(source.job.id, source.question.slot_us) for source in sources]
-    rows_by_source = await store.slot_runs(wanted) if wanted else []
+    wanted = [(source.job, source.question.slot_us) for source in sources]
+    rows_by_source = await read_latest_rows(store, wanted) if wanted else []
 
     # 3. Turn the rows into needs.
     answers: dict[_Question, list[Need]] = {question: [] for question in questions}

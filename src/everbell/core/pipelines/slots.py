@@ -13,11 +13,13 @@ Another run can also take the place of the slot's own. Under the misfire policy 
 slot runs in place of a missed one. And with ``run-instead``, a person skips a slot and runs its
 work at another time (``with_replacements`` adds those runs).
 
-``latest_rows`` is the result of ``store.slot_runs`` for the job and the time: the runs of the
+``latest_rows`` is the result of ``read_latest_rows`` for the job and the time: the runs of the
 latest planned slot, and of the latest backfilled one. All functions raise StoreError.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -34,12 +36,55 @@ from everbell.domain.pipelines.needs import (
     state_of,
 )
 from everbell.domain.run import Run
+from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.work import deciding_run
 from everbell.ports.store import Store
 
 DETAIL_MAX = 300
 """How many characters of a run's error a need shows."""
+
+
+async def read_latest_rows(store: Store, wanted: Sequence[tuple[Job, int]]) -> list[list[Run]]:
+    """Return ``store.slot_runs`` for each job and time, even if that slot has expired.
+
+    Summaries have gaps, so they only count for the very slot that the job's schedule requires.
+    """
+    row_lists = await store.slot_runs([(job.id, at_us) for job, at_us in wanted])
+    unsure = [
+        (job, at_us, rows)
+        for (job, at_us), rows in zip(wanted, row_lists, strict=True)
+        if not any(map(_precedes_no_expired_slot, rows))
+    ]
+    summaries = await store.read_summaries([job.id for job, _, _ in unsure]) if unsure else {}
+    for job, at_us, rows in unsure:
+        required_us = _scheduled_slot_us(job, at_us) if job.id in summaries else None
+        if required_us is None:
+            continue
+        stored_keys = {run.key for run in rows}
+        rows.extend(
+            run
+            for run, _ in summaries[job.id]
+            if is_of_slot(run.key) and run.key not in stored_keys
+            if run.key.slot_us <= required_us <= (run.until_us or run.key.slot_us)
+        )
+    return row_lists
+
+
+def _precedes_no_expired_slot(run: Run) -> bool:
+    """Return whether a row is a planned slot that expires before all later slots do."""
+    return not run.key.trigger_id and kept_from_us(run) == run.key.slot_us
+
+
+async def _with_moved_runs(store: Store, runs: list[Run]) -> list[Run]:
+    """Return ``with_replacements``, and the summaries of those that have expired."""
+    skipped = next((run.key for run in runs if run.skip_note is not None), None)
+    if skipped is None:
+        return runs
+    stored = await with_replacements(store, runs)
+    summaries = await store.read_summaries([skipped.job_id])
+    expired = [run for run, at_us in summaries.get(skipped.job_id, ()) if at_us == skipped.slot_us]
+    return list({run.key: run for run in (*expired, *stored)}.values())
 
 
 async def need_of_job(store: Store, job: Job, latest_rows: list[Run], at_us: int) -> Need:
@@ -52,7 +97,7 @@ async def need_of_job(store: Store, job: Job, latest_rows: list[Run], at_us: int
         if missed_at_us is None or missed_at_us <= at_us:
             break
         at_us = missed_at_us
-        [latest_rows] = await store.slot_runs([(job.id, at_us)])
+        [latest_rows] = await read_latest_rows(store, [(job, at_us)])
         slot_us = latest_slot(latest_rows)
         if slot_us is not None and slot_us > (need.slot_us or 0):
             need = await _need_of_slot(store, job, latest_rows, slot_us)
@@ -112,7 +157,7 @@ async def _need_of_removed_machine(
     scheduled_us = _scheduled_slot_us(replace(copy, definition=current), at_us)
     if slot_us < (scheduled_us or 0):
         return None  # the job has had a newer slot, which this machine doesn't owe
-    runs = await with_replacements(store, _runs_of_slot(latest_rows, slot_us))
+    runs = await _with_moved_runs(store, _runs_of_slot(latest_rows, slot_us))
     if not is_left_undone(runs):
         return None
     need = await _need_of_slot(store, copy, latest_rows, slot_us)
@@ -126,7 +171,7 @@ async def _need_of_slot(
     runs = _runs_of_slot(latest_rows, slot_us)
     if not runs:
         return Need(job=job.name, state="no_run", job_id=job.id, slot_us=slot_us)
-    run = deciding_run(await with_replacements(store, runs))
+    run = deciding_run(await _with_moved_runs(store, runs))
     state = state_of(run)
     detail = ""
     if has_given_up(run):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from everbell.domain.fields import DAY_S
 from everbell.domain.job import US
 from everbell.domain.remembered import FOREVER_US
-from everbell.domain.run import Run
+from everbell.domain.run import Run, State
 
-RESULTS = ("succeeded", "failed", "timed_out", "lost")
+RESULTS: tuple[State, ...] = ("succeeded", "failed", "timed_out", "lost")
 """The states of runs that were tried, so that a person may want to read how they ended."""
 LATE_RESULT_US = int(DAY_S) * US
 """A result is *late* if it came more than this after its slot. All others expire with their slot,

@@ -565,6 +565,24 @@ CREATE TABLE run_links (
     work_trigger_id text NOT NULL COLLATE pg_catalog."C"
 );
 
+CREATE TABLE run_summaries (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL COLLATE pg_catalog."C",
+    project_id bigint NOT NULL,
+    version bigint NOT NULL,
+    state text NOT NULL,
+    cause text NOT NULL,
+    reason text NOT NULL,
+    due_us bigint NOT NULL,
+    started_us bigint,
+    finished_us bigint,
+    code bigint,
+    until_us bigint,
+    slots bigint NOT NULL,
+    work_slot_us bigint
+);
+
 CREATE TABLE schema_version (
     number bigint NOT NULL
 );
@@ -730,6 +748,9 @@ ALTER TABLE ONLY request_answers
 
 ALTER TABLE ONLY run_links
     ADD CONSTRAINT run_links_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
+
+ALTER TABLE ONLY run_summaries
+    ADD CONSTRAINT run_summaries_pkey PRIMARY KEY (job_id, slot_us, trigger_id);
 
 ALTER TABLE ONLY runs
     ADD CONSTRAINT runs_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
@@ -917,6 +938,9 @@ ALTER TABLE ONLY pending_reports
 
 ALTER TABLE ONLY run_links
     ADD CONSTRAINT run_links_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY run_summaries
+    ADD CONSTRAINT run_summaries_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
 ALTER TABLE ONLY secrets
     ADD CONSTRAINT secrets_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;

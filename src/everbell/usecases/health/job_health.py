@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.core.lookup import all_jobs
+from everbell.core.results import recent_results
 from everbell.domain.health.health import Problem, last_success
 from everbell.domain.job import Job
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter, Store
@@ -110,7 +111,7 @@ async def _most_pressing(examiner: Examiner, jobs: Sequence[Job]) -> list[Proble
 
 
 async def last_successes(services: Services, limit: int) -> dict[int, int]:
-    """Return when the first enabled jobs last succeeded, by id; 0 = not within the history.
+    """Return when the first enabled jobs last succeeded, by id; 0 = no success is known.
 
     Callers share a search, and get its latest result. Raises StoreError.
     """
@@ -122,7 +123,7 @@ async def last_successes(services: Services, limit: int) -> dict[int, int]:
                 break
             if not job.definition.on_each:
                 where = RunFilter(job_id=job.id, states=("succeeded",))
-                success = last_success(await services.store.list_runs(where, 2))
+                success = last_success(await recent_results(services.store, where, 2))
                 successes_us[job.id] = (success.finished_us or 0) if success else 0
                 await pause()
         return successes_us

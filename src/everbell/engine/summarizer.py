@@ -1,0 +1,102 @@
+"""Keeps the summaries of runs (``domain.runs.summaries``) before retention deletes those runs.
+
+Several nodes may do this at once. Each reads a job's runs before its summaries, so it sees every
+run in at least one of them, even if another node is already deleting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+
+from everbell.domain.run import FINAL, Run, RunKey, State
+from everbell.domain.runs.expiry import RESULTS, kept_from_us
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.summaries import KEPT, Summary, keys_to_keep, summarize
+from everbell.ports.store import RunFilter, Store
+
+RUNS_MAX = 20_000
+"""How many old runs one query scans for their jobs."""
+JOBS_MAX = 200
+"""The jobs in one batch, which reads about 30 runs and summaries of each."""
+SEEN_MAX = 200_000
+"""Limits the memory of a pass. Checking a job twice does no harm."""
+_CANDIDATE_STATES: tuple[tuple[State, ...], ...] = (
+    RESULTS,
+    ("succeeded",),
+    ("cancelled", "skipped"),  # a moved run may expire weeks before or after its slot
+)
+
+
+class Summarizer:
+    """One pass over the jobs whose runs expire at ``before_us``. Methods raise StoreError."""
+
+    def __init__(self, store: Store, before_us: int) -> None:
+        self._store = store
+        self.before_us = before_us
+        self._next_key: RunKey | None = None
+        self._has_more_pages = True
+        self._waiting_ids: list[int] = []
+        self._seen_ids: set[int] = set()
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the runs may be deleted now."""
+        return not (self._has_more_pages or self._waiting_ids)
+
+    async def do_batch(self, now_us: int) -> None:
+        """Update the summaries of the next jobs."""
+        if not self._waiting_ids:
+            await self._read_page()
+        if batch := self._waiting_ids[:JOBS_MAX]:
+            if job_ids := await self._store.jobs_to_summarize(batch, self.before_us, now_us):
+                await self._update(job_ids, now_us)
+            del self._waiting_ids[:JOBS_MAX]
+
+    async def _read_page(self) -> None:
+        page = await self._store.jobs_of_old_runs(self.before_us, RUNS_MAX, self._next_key)
+        self._next_key = page.next_key
+        self._has_more_pages = page.next_key is not None
+        self._waiting_ids = [job_id for job_id in page.job_ids if job_id not in self._seen_ids]
+        if len(self._seen_ids) > SEEN_MAX:
+            self._seen_ids.clear()
+        self._seen_ids.update(page.job_ids)
+
+    async def _update(self, job_ids: Sequence[int], now_us: int) -> None:
+        candidates = await self._read_candidates(job_ids, now_us)
+        stored = await self._store.read_summaries(job_ids)
+        new: list[Summary] = []
+        unwanted: list[RunKey] = []
+        for job_id in job_ids:
+            old = {summary.run.key: summary for summary in stored.get(job_id, ())}
+            known = candidates[job_id] | old
+            kept_keys = keys_to_keep(known.values(), now_us)
+            unwanted += old.keys() - kept_keys
+            new += [known[key] for key in kept_keys - old.keys() if self._expires(known[key].run)]
+        if new or unwanted:
+            await self._store.change_summaries(new, unwanted)
+
+    def _expires(self, run: Run) -> bool:
+        return run.state in FINAL and kept_from_us(run) < self.before_us
+
+    async def _read_candidates(
+        self, job_ids: Sequence[int], now_us: int
+    ) -> dict[int, dict[RunKey, Summary]]:
+        """Summarize each job's last results and successes, and the runs of its latest slot."""
+        store = self._store
+        runs = list(chain(*await store.slot_runs([(job_id, now_us) for job_id in job_ids])))
+        # A person may have moved the work of a skipped slot to another time.
+        if skipped := [run.key for run in runs if run.skip_note is not None]:
+            runs += [run for _, run in await store.stand_ins(skipped)]
+        for states in _CANDIDATE_STATES:
+            where = RunFilter(states=states, future=False, now_us=now_us)
+            latest = await store.runs_of_jobs(dict.fromkeys(job_ids), where, KEPT)
+            runs += chain(*latest.values())
+
+        works = dict(await store.read_links([run.key for run in runs if not is_of_slot(run.key)]))
+        candidates: dict[int, dict[RunKey, Summary]] = {job_id: {} for job_id in job_ids}
+        for run in runs:
+            work = works.get(run.key, run.key)
+            work_slot_us = work.slot_us if is_of_slot(work) else None
+            candidates[run.key.job_id][run.key] = summarize(run, work_slot_us)
+        return candidates
