@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Any
 
 import click
@@ -151,7 +152,7 @@ def use_full_paths(body: dict[str, Any], stored: dict[str, Any]) -> None:
         if not action or action.get("kind") == "container":
             continue
         if cwd := action.get("cwd"):
-            action["cwd"] = os.path.abspath(cwd)  # noqa: PTH100 - keeps a symbolic link
+            action["cwd"] = _full_directory(cwd)
             continue
         stored_action = stored.get(field) or {}
         if stored_action.get("cwd") and stored_action["kind"] != "container":
@@ -162,8 +163,22 @@ def use_full_paths(body: dict[str, Any], stored: dict[str, Any]) -> None:
         is_program = os.path.exists(argv[0])  # noqa: PTH110
         is_shell_line = " " in argv[0] and not is_program  # for a shell: refused as typed
         if os.sep in argv[0] and not is_shell_line:
-            argv[0] = os.path.abspath(argv[0])  # noqa: PTH100
+            program = Path(argv[0])
+            argv[0] = str(Path(_full_directory(program.parent), program.name))
         for word in argv[1:]:
             if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117
                 note(f"the job runs in an empty directory, without `{word}`; add --cwd .")
                 break
+
+
+def _full_directory(directory: str | Path) -> str:
+    """Return an absolute path that keeps the links through which the shell got here.
+
+    A job that is created in ``current`` then follows that link to the next release.
+    """
+    # Unlike `Path.resolve`, `abspath` keeps the links in its argument.
+    from_cwd = os.path.abspath(directory)  # noqa: PTH100
+    from_pwd = os.path.abspath(Path(os.environ.get("PWD", ""), directory))  # noqa: PTH100
+    # $PWD may be stale, and `..` leads elsewhere from a link than from its target.
+    is_same = os.path.realpath(from_pwd) == os.path.realpath(from_cwd)
+    return from_pwd if is_same else from_cwd
