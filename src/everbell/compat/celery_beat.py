@@ -26,10 +26,10 @@ TASKS = f"""
     LEFT JOIN django_celery_beat_crontabschedule AS c ON c.id = crontab_id
     LEFT JOIN django_celery_beat_clockedschedule AS o ON o.id = clocked_id
     LEFT JOIN django_celery_beat_solarschedule AS s ON s.id = solar_id
-    WHERE task.name <> 'celery.backend_cleanup'
     ORDER BY task.id
 """  # noqa: S608  (constants)
-"""The cleanup of results is part of Celery itself."""
+CLEANUP = "celery.backend_cleanup"
+"""The entry that beat adds to delete the expired results of workers. Only beat sends it."""
 
 _ROUTING = ("queue", "exchange", "routing_key", "priority")
 

@@ -54,6 +54,8 @@ def import_celery_beat(
     now = conf.local_now()
 
     def convert(task: Row) -> Converted:
+        if task["name"] == celery_beat.CLEANUP and not keep_workers:
+            raise NotImported("it only cleans up after Celery's workers (--keep-workers keeps it)")
         arguments = celery_beat.call(task)
         routing = celery_beat.routing(task)
         body = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now)

@@ -120,6 +120,14 @@ def test_celery_beat():
     assert "its expires" not in bring("celery-beat")
     assert job("sums").overlap == "allow"
 
+    cleanup = "celery.backend_cleanup"
+    add(name=cleanup, task=cleanup, crontab=crontab)
+    assert f"note: {cleanup}: not imported, because" in bring("celery-beat")
+    printed = bring("celery-beat", "--keep-workers")
+    assert f"added: {cleanup}" in printed
+    for row in models.PeriodicTask.objects.all():
+        assert f"note: {row.name}: not imported" in printed or job(row.name)
+
 
 def sent_expiry(celery, send):
     """Return when the message that ``send`` publishes expires, or None."""
