@@ -35,6 +35,7 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.machines.machines import MAX_PORT, visible_labels
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.rights.key_expiry import REPLACE_HINT
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -220,6 +221,16 @@ def status() -> None:
     _show_failed_work(data["failed_work"])
     _show_section("holds", [hold_text(hold) for hold in data["holds"]], always=True)
     _show_section("planned holds", [hold_text(plan) for plan in data["planned_holds"]])
+    _show_expiring_keys(data["expiring_keys"])
+
+
+def _show_expiring_keys(keys: list[dict[str, Any]]) -> None:
+    lines = []
+    for key in keys:
+        name = key["name"] or key["api_key"]
+        lines.append(f"{name} (id {key['id']})  expires {local_time(key['expires_at'], None)}")
+        lines.append(f"  {REPLACE_HINT}")
+    _show_section("expiring API keys", lines, len(keys))
 
 
 def _show_running(data: dict[str, Any]) -> None:
@@ -387,6 +398,7 @@ def _read_status(api: Api) -> dict[str, Any]:
         "failed_work": data.get("failed_work", {}),
         "totals": data.get("totals", {}),
         "has_uncounted": data.get("has_uncounted", False),
+        "expiring_keys": data.get("expiring_keys", []),
     }
 
 

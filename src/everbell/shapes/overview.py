@@ -14,7 +14,16 @@ from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.job import JobOut
 from everbell.shapes.ledger import FieldOut
 from everbell.shapes.reading import Key
-from everbell.shapes.records import HoldOut, LongRunOut, NodeOut, Reason, RunOut, StallOut, Zone
+from everbell.shapes.records import (
+    CredentialOut,
+    HoldOut,
+    LongRunOut,
+    NodeOut,
+    Reason,
+    RunOut,
+    StallOut,
+    Zone,
+)
 
 
 class ServerProblemOut(Out, frozen=True, kw_only=True):
@@ -44,6 +53,8 @@ class StatusOut(Out, frozen=True, kw_only=True):
     ``totals``: the whole length of each list that can be cut, by its name. ``has_uncounted``: only
     1,000 jobs were checked for overdue work, so more may be stalled and failing.
     ``server_problems``: those of the node that answers, and offline machines that jobs need.
+    ``expiring_keys``: API keys that were made for over 30 days and expire within 14, if the caller
+    may list them.
     """
 
     nodes: tuple[NodeOut, ...]
@@ -64,6 +75,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     has_uncounted: bool = False
     server_problems: tuple[ServerProblemOut, ...] = ()
     planned_holds: tuple[HoldOut, ...] = ()
+    expiring_keys: tuple[CredentialOut, ...] = ()
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

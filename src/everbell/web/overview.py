@@ -15,7 +15,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases import audit, holds, planned_holds
-from everbell.usecases.health import job_health, overview, server
+from everbell.usecases.health import job_health, overview, server, status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import timeline, totals
 from everbell.usecases.ledger.timeline import Stretch
@@ -120,6 +120,7 @@ async def show_overview(visit: Visit) -> Response:
         is_examined=None not in (needy, undone, sizes),
         sizes=sizes,
         server_problems=await server.problems(services, actor),
+        expiring_keys=await status.expiring_keys(services, actor),
         undone=undone.text if undone else "",
         needy_rows=jobs_with_rows[: len(problems)],
         coming=jobs_with_rows[len(problems) :],

@@ -42,12 +42,14 @@ from everbell.domain.machines.machines import labels_of, matches
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.disk import DatabaseDisk
+from everbell.usecases.context import LOCAL
 from everbell.usecases.health.doctor import (
     BAD,
     OK,
     WARN,
     Finding,
     check_alerts,
+    check_keys,
     check_nodes,
     check_work,
     is_alive,
@@ -485,4 +487,5 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
         work = await check_work(
             store, now_us, settings.sign_in.access, settings.engine.history_days
         )
-        return misread + work + await check_alerts(store, settings)
+        keys = await check_keys(store, LOCAL, now_us)
+        return misread + work + keys + await check_alerts(store, settings)

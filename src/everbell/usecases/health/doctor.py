@@ -21,6 +21,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
 from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
+from everbell.domain.rights.key_expiry import REPLACE_HINT
 from everbell.domain.times import DAY_US
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
@@ -33,7 +34,7 @@ from everbell.usecases.jobs import job_warnings
 from everbell.usecases.jobs.referrers import broken_references, dormant_links
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import other_user, without_machine
-from everbell.usecases.rights import control
+from everbell.usecases.rights import control, credentials
 from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
 OK = "ok"
@@ -66,6 +67,7 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     node_findings = check_nodes(nodes, services.clock.now_us(), services.own_problems())
     findings = [*node_findings, *await _stopped(store), *work_findings]
     findings += await check_alerts(store, services.settings)
+    findings += await check_keys(store, actor, now_us)
     if all(finding.what != "jobs" for finding in findings):
         findings.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
@@ -76,6 +78,16 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
 async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
     """Find the reasons why a failure could go unheard."""
     return [Finding(WARN, "alerts", *gap) for gap in await coverage.find_gaps(store, settings)]
+
+
+async def check_keys(store: Store, actor: Actor, now_us: int) -> list[Finding]:
+    """Find API keys that expire soon."""
+    findings = []
+    for key in await credentials.expiring(store, actor, now_us):
+        day = day_of(key.expires_us or 0)
+        text = f"the API key `{key.name or key.api_key}` expires on {day} (UTC)"
+        findings.append(Finding(WARN, "credentials", text, REPLACE_HINT))
+    return findings
 
 
 async def _stopped(store: Store) -> list[Finding]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
-from everbell.domain.records import Hold
+from everbell.domain.records import Credential, Hold
 from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
@@ -22,6 +22,7 @@ from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.ledger.run_lists import explained_runs
+from everbell.usecases.rights import credentials
 from everbell.usecases.runs import failed_work, future_runs, lingering
 
 UNSTARTED_US = 300 * US
@@ -91,8 +92,14 @@ async def status(services: Services, actor: Actor) -> StatusOut:
             )
             for problem in await server.problems(services, actor)
         ),
+        expiring_keys=tuple(map(views.credential, await expiring_keys(services, actor))),
         has_uncounted=attention.is_cut or len(late) >= SEARCHED,
     )
+
+
+async def expiring_keys(services: Services, actor: Actor) -> list[Credential]:
+    """Return the API keys that expire soon, among those that the actor may list."""
+    return await credentials.expiring(services.store, actor, services.clock.now_us())
 
 
 async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:

@@ -21,6 +21,7 @@ from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.machines.machines import commands_user
 from everbell.domain.records import LIVING, SCOPES, Creator, Credential, Scope
 from everbell.domain.rights.creators import keys_from, remaining_keys_note
+from everbell.domain.rights.key_expiry import expires_soon
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Page, Store
 from everbell.usecases.audit import audited_store
@@ -162,6 +163,10 @@ async def _every(store: Store) -> list[Credential]:
     return keys
 
 
+async def _visible(store: Store, actor: Actor) -> list[Credential]:
+    return [key for key in await _every(store) if actor.project_id in {None, key.project_id}]
+
+
 async def authenticate(services: Services, key: str, secret: str) -> Actor:
     """Return the actor that a key and its secret belong to. Raises AuthenticationError.
 
@@ -202,8 +207,7 @@ async def warn_of_remaining(services: Services, actor: Actor, source: Creator) -
 
     An actor of one project learns only about the keys of that project.
     """
-    keys = await _every(services.store)
-    visible = [key for key in keys if actor.project_id in {None, key.project_id}]
+    visible = await _visible(services.store, actor)
     now_us = services.clock.now_us()
     working = [key for key in keys_from(source, visible) if _is_usable(key, now_us)]
     if working:
@@ -266,9 +270,18 @@ async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[C
     actor.require("admin")
     if actor.project_id is None:
         return await services.store.list_credentials(page)
-    visible = [key for key in await _every(services.store) if key.project_id == actor.project_id]
+    visible = await _visible(services.store, actor)
     visible = [credential for credential in visible if credential.id > page.after_id]
     return visible[page.offset : page.offset + page.limit], len(visible)
+
+
+async def expiring(store: Store, actor: Actor, now_us: int) -> list[Credential]:
+    """Return the keys that expire soon, the earliest first; only those that the actor may list."""
+    if not actor.has("admin"):
+        return []
+    visible = await _visible(store, actor)
+    keys = [key for key in visible if expires_soon(key, now_us)]
+    return sorted(keys, key=lambda key: key.expires_us or 0)
 
 
 async def rotate(
