@@ -1169,7 +1169,7 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `waiting`: the runs that wait for a limit, a node or their retry, in the queue or on a node. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. `server_problems`: those of the node that answers, and offline machines that jobs need. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `waiting`: the runs that wait for a limit, a node or their retry, in the queue or on a node. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. `server_problems`: those of the node that answers, and offline machines that jobs need. `expiring_keys`: API keys that were made for over 30 days and expire within 14, if the caller may list them. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -1189,6 +1189,7 @@ export interface StatusOut {
   has_uncounted?: boolean
   server_problems?: Array<ServerProblemOut>
   planned_holds?: Array<HoldOut>
+  expiring_keys?: Array<CredentialOut>
 }
 
 /** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `cannot_start_python`, `cannot_delete_history`, `offline`, `lost_machine`, `second_instance` (of an agent), `two_primaries`, `no_scheduler` or `no_worker`. `node` is empty for the last three, and for a credential of one project. */

@@ -1226,7 +1226,8 @@ class Status(Record, frozen=True, kw_only=True):
     its job was deleted. ``totals``: the whole length of each list that can be cut, by its name.
     ``has_uncounted``: only 1,000 jobs were checked for overdue work, so more may be stalled and
     failing. ``server_problems``: those of the node that answers, and offline machines that jobs
-    need.
+    need. ``expiring_keys``: API keys that were made for over 30 days and expire within 14, if
+    the caller may list them.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -1247,6 +1248,7 @@ class Status(Record, frozen=True, kw_only=True):
     has_uncounted: bool = False
     server_problems: tuple[ServerProblem, ...] = ()
     planned_holds: tuple[Hold, ...] = ()
+    expiring_keys: tuple[Credential, ...] = ()
 
 
 class ServerProblem(Record, frozen=True, kw_only=True):
