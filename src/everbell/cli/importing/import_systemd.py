@@ -304,6 +304,8 @@ def _timers_of(text: str) -> Iterator[Timer]:
     path = Path(text)
     if os.path.isdir(path):  # noqa: PTH112 - also False without the right to look
         units = Directories(path, read_unit)
+        for file_name, why in units.left_out().items():
+            note(f"{file_name}: not imported, because {why}")
         yield from (Timer(name, units) for name in units.timers())
         return
     name = path.name.removesuffix(".service").removesuffix(".timer") + ".timer"

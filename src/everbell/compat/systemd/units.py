@@ -124,6 +124,16 @@ class Directories:
                 names.add(name)
         return sorted(name for name in names if not self._is_masked(name))
 
+    def left_out(self) -> dict[str, str]:
+        """Return why ``timers`` has nothing for a file of the directory, by the file's name."""
+        timers = self.timers()
+        used = {*timers, *map(_template, timers)}
+        files = {file.name for file in self._directory.glob("*.timer")}
+        return {
+            name: "it is masked" if self._is_masked(name) else "it has no enabled instance"
+            for name in sorted(files - used)
+        }
+
     def is_enabled(self, name: str) -> bool:
         """Return whether systemd starts a timer; True for copies, where that is unknown."""
         return not self.is_live or name in self._enabled()

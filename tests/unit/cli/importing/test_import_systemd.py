@@ -438,3 +438,17 @@ def test_the_first_import_names_a_slot_within_its_random_delay(ready):
     assert "the original of `dump` may or may not have run its slot of 2" in said
     _, said = imported(ready)
     assert "its slot" not in said
+
+
+def test_each_timer_of_a_directory_is_imported_or_named(ready):
+    for name in ("dump", "unused@", "used@"):
+        units(name=name)
+    write("timers.target.wants/used@shop.timer", "")
+    Path("units/masked.timer").symlink_to(os.devnull)
+
+    jobs, said = imported(ready)
+
+    assert len(jobs) == 2
+    assert "masked.timer: not imported, because it is masked" in said
+    assert "unused@.timer: not imported, because it has no enabled instance" in said
+    assert said.count("not imported, because") == 2
