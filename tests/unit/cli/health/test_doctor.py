@@ -480,3 +480,13 @@ def test_the_url_of_a_monitor_counts_as_a_secret(ready):
     path.write_text('[notifications]\nheartbeat_url = "http://127.0.0.1:1/token"\n')
     path.chmod(0o644)
     assert levels(ready, "configuration") == ["ok", "warn"]
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+def test_an_expiring_key_is_named_without_changing_the_exit_code(ready, command):
+    assert ready("credential", "create", "--name", "deploy-key", "--expires-in", "2d") == 0
+    change("UPDATE credentials SET created_us = 1")
+
+    assert ready(command) == 0
+
+    assert "deploy-key" in ready.out
