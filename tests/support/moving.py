@@ -11,6 +11,7 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, Rights
 from everbell.domain.records import Creator, EarlierAction, Limit, Secret
 from everbell.domain.runs.keys import later_key
+from everbell.domain.runs.summaries import summarize
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store, Verdict
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite import SqliteStore
@@ -75,6 +76,8 @@ async def ledger(store: SqliteStore, plain: Job, held: Job, limited: Job) -> Non
         [OutputChunk(key=run.key, attempt=1, offset=0, stream="out", at_us=NOW, data=b"a\x00\xff")]
     )
     await store.finish([making.end(run, output_bytes=3, truncated=True)], NOW)
+    expired = replace(await store.get_run(run.key), key=replace(run.key, slot_us=NOW - 90 * DAY))
+    await store.change_summaries([summarize(expired, expired.key.slot_us)], [])
     for state in ("failed", "timed_out", "cancelled"):
         run = await making.claimed(store, plain)
         await store.finish([making.end(run, state=state, code=None, error="bad \0 Ä")], NOW)
@@ -145,6 +148,7 @@ async def store_contents(store: Store) -> dict[str, object]:
         "limits": await store.list_limits(None),
         "runs": runs,
         "last": await store.last_runs([job.id for job in jobs]),
+        "summaries": await store.read_summaries([job.id for job in jobs]),
         "attempts": [await store.attempts(key) for key in keys],
         "output": [await store.read_output(key, 1, 0, 10**6) for key in keys],
         "audit": await store.list_audit(None, 100),
