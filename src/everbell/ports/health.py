@@ -50,6 +50,7 @@ class HealthStore(Protocol):
 
         - a cursor at most ``before_us``, which ``due`` would list
         - an unfinished run whose slot and due time are at most ``before_us``
+        - an unfinished run with such a slot that is due, and has ``MIN_INTERRUPTIONS`` or more
         - a run that gave up, was lost, missed, cancelled, or skipped against a person's intention,
           without a success of a later slot; only the ``RECENT_ROWS`` latest up to ``now_us`` count
         - ``run_on: each``, and no enabled copy although the job is enabled

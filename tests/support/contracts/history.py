@@ -59,6 +59,20 @@ class HistoryContract:
         assert await store.suspects(later, later, 10) == [job.id] * is_suspect
         assert await store.suspects(NOW - 1, NOW - 1, 10) == []
 
+    async def test_three_interruptions_make_a_fresh_attempt_a_suspect(self, store: Store) -> None:
+        job = await add_job(store)
+        run = await claimed(store, job)
+        later = NOW + 600 * SEC
+
+        for _ in range(2):
+            [answer] = await store.finish([end(run, state="cancelled", next_due_us=later)], later)
+            run = answer.run
+            assert await store.suspects(later, NOW, 10) == []
+        await store.finish([end(run, state="cancelled", next_due_us=later)], later)
+
+        assert await store.suspects(later, NOW, 10) == [job.id]
+        assert await store.suspects(later, NOW - 1, 10) == []
+
     async def test_a_later_success_clears_a_suspect(self, store: Store) -> None:
         job = await add_job(store)
         await store.decide("n1", [decision(job, marks=(mark(NOW - SEC, "missed"),))], NOW)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import asdict, replace
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
-from everbell.domain.health.health import INTENDED
+from everbell.domain.health.health import INTENDED, MIN_INTERRUPTIONS
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.ledger.marks import STATES, RunCount, is_late
 from everbell.domain.ledger.sums import RunSums
@@ -178,12 +178,12 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind, MemoryBulk):
         runs = data.of_job(job.id).values()
         good_us = max((it.key.slot_us for it in runs if it.state == "succeeded"), default=0)
         is_due = job.next_slot_us is not None and job.next_slot_us <= before_us
+        old = [run for run in runs if run.state not in FINAL and run.key.slot_us <= before_us]
         has_copy = any(it.copy_of == job.id and it.enabled for it in data.jobs.values())
         return (
             (is_due and may_plan(job, held=data.held(job)))
-            or any(
-                it.state not in FINAL and max(it.key.slot_us, it.due_us) <= before_us for it in runs
-            )
+            or any(run.due_us <= before_us for run in old)
+            or any(run.due_us <= now_us and run.interruptions >= MIN_INTERRUPTIONS for run in old)
             or any(good_us <= it.key.slot_us <= now_us and _is_odd(it) for it in runs)
             or (job.enabled and job.definition.on_each and not has_copy)
             or (

@@ -49,7 +49,7 @@ from everbell.domain.health.health import (
 from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.ledger.why import no_node_text
-from everbell.domain.machines.no_machine import no_machine_texts
+from everbell.domain.machines.no_machine import count_live_machines, no_machine_texts
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
 from everbell.domain.runs.waiting import Lingering
@@ -212,6 +212,7 @@ class Examiner:
             undecided_us=await self._pauses.next_due_us(job),
             is_paused=await self.is_paused(job),
             no_machine=await self._no_machine(job),
+            live_machines=await self._live_machines(job, unfinished),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
             wait_text=await wait_text(store, job, now_us) if unfinished else "",
             threads=await self._lingering_threads(job),
@@ -369,6 +370,12 @@ class Examiner:
             return no_node
         texts = no_machine_texts([job.definition], nodes, self._now_us, job.project_id)
         return texts.get(job.name, "")
+
+    async def _live_machines(self, job: Job, unfinished: Sequence[Run]) -> int:
+        """Return how many live machines could run a job; 0 if none of its runs was interrupted."""
+        if not any(run.interruptions for run in unfinished):
+            return 0
+        return count_live_machines(job, await self._pauses.nodes(), self._now_us)
 
     async def _has_busy_limit(self, job: Job) -> bool:
         """Return whether a run within its usual duration uses a shared limit of this job."""

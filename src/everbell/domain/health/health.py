@@ -45,6 +45,13 @@ INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "reschedu
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""
 PILED_UP_RUNS = 3
 """This many runs that don't end are a problem, even if the job allows them to overlap."""
+MIN_INTERRUPTIONS = 3
+"""Fewer interruptions of a run are never a problem, even if no machine is live."""
+EXTRA_INTERRUPTIONS = 2
+"""A run with this many more interruptions than live machines is a problem.
+
+A rolling restart can interrupt a run once on each machine, and one machine is down meanwhile.
+"""
 USUAL_RUNS = 10
 """How many successful runs tell a job's usual duration."""
 REMEMBERED_FAILURES = 10
@@ -65,6 +72,7 @@ Code = Literal[
     "waiting",
     "hanging",
     "replaced",
+    "interrupted",
     "missed",
     "container_gone",
 ]
@@ -155,6 +163,8 @@ class Facts(Record, frozen=True):
     """Whether a person holds the job, or drains its machines."""
     no_machine: str = ""
     """Why no machine can take the job's runs."""
+    live_machines: int = 0
+    """How many live nodes and agents could run the job, if it has an interrupted run."""
     has_busy_limit: bool = False
     """Whether a run within its usual duration uses one of the job's shared limits."""
     wait_text: str = ""
@@ -389,14 +399,15 @@ def _undone_work_stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
         yield from _enabled_job_stalls(facts)
     if job.definition.on_each:
         return  # only its copies run
+    yield from _interrupted_stalls(facts, now_us)
     replaced = _replaced_keys(facts)
     done_us = _last_done_us(facts, replaced, now_us)
     dropped = _dropped_runs(facts, replaced, now_us)
-    interrupted = [run for run in dropped if run.key in replaced and run.started_us is not None]
-    if job.enabled and len(interrupted) > 1:
-        cause = f"its last {len(interrupted)} runs were replaced before they ended"
-        since_us = _series_start_us(facts, _end_us(interrupted[0]), done_us)
-        yield _stall(job, "replaced", since_us, cause, interrupted[-1])
+    cut_short = [run for run in dropped if run.key in replaced and run.started_us is not None]
+    if job.enabled and len(cut_short) > 1:
+        cause = f"its last {len(cut_short)} runs were replaced before they ended"
+        since_us = _series_start_us(facts, _end_us(cut_short[0]), done_us)
+        yield _stall(job, "replaced", since_us, cause, cut_short[-1])
 
     running = sorted((run for run in facts.unfinished if run.started_us), key=_start_us)
     if running and not is_usual(running[:1], facts.results, now_us):
@@ -434,6 +445,22 @@ def _enabled_job_stalls(facts: Facts) -> Iterator[Problem]:
             cause = f"run {run.id} can't start, because the job now runs on each machine"
             stall = _stall(job, "waiting", run.due_us, cause, run)
             yield replace(stall, hint=f"everbell run cancel {run.id}")
+
+
+def _interrupted_stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
+    """Yield a stall for each due run that shutdowns keep interrupting."""
+    too_many = max(MIN_INTERRUPTIONS, facts.live_machines + EXTRA_INTERRUPTIONS)
+    for run in facts.unfinished:
+        # An interruption can also be after `now_us`, if an alert's message is written late.
+        waits_after_failure = run.used_retries > 0 and run.due_us > now_us
+        if run.interruptions >= too_many and not waits_after_failure:
+            cause = (
+                f"shutdowns have interrupted run {run.id} {run.interruptions} times, and it starts"
+                " again each time; stop nodes with `everbell stop --let-finish`, or raise the"
+                " grace period, `execution.shutdown_grace`"
+            )
+            # It counts from the slot, because each attempt resets the run's other times.
+            yield _stall(facts.job, "interrupted", run.key.slot_us, cause, run)
 
 
 def _hanging_stalls(job: Job, running: Sequence[Run]) -> Iterator[Problem]:

@@ -60,6 +60,13 @@ def _text(job: Definition, agents: list[Node], now_us: int, project: int | None)
     return f"{subject} with {label} has been offline since {since}"
 
 
+def count_live_machines(job: Job, nodes: Sequence[Node], now_us: int) -> int:
+    """Return how many nodes and agents are online, aren't drained, and could run a job."""
+    workers = [node for node in nodes if is_online(node, now_us) and "worker" in node.roles]
+    working = [node for node in workers if not (node.drained or node.is_finishing)]
+    return sum(can_run(node, job.definition, job.project_id) for node in working)
+
+
 def is_drained(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
     """Return whether a person has drained every machine that could run a job.
 
