@@ -353,7 +353,7 @@ export interface ExpectIn<Duration = number | string> {
   no_text?: Array<string> | null
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null; `future_run`, the time of the soonest run that was requested for later; `covers`, how many jobs an alert reports, counted up to 1,000. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. `no_run_days`: the days that the history covers, if the job is older and no run is known. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null; `future_run`, the time of the soonest run that was requested for later; `covers`, how many jobs an alert reports, counted up to 1,000. */
 export interface JobOut {
   id: number
   uuid: string
@@ -385,6 +385,7 @@ export interface JobOut {
   attention?: StallOut | null
   future_run?: string | null
   covers?: number | null
+  no_run_days?: number
   description: string
   schedule: string | null
   override: string | null
@@ -425,7 +426,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. `waited_for` is the code of the last limit that has delayed the run. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. `waited_for` is the code of the last limit that has delayed the run. `expired` is only present if just a summary of the run remains, which can't be read by its id or retried. */
 export interface RunOut {
   id: string
   job_id: number
@@ -445,6 +446,7 @@ export interface RunOut {
   downstream?: DownstreamOut
   work?: WorkOut
   matching_line?: string | null
+  expired?: boolean
   project_id: number
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
   trigger: "backfill" | "catch_up" | "chain" | "manual" | "retry" | "schedule"
@@ -489,7 +491,7 @@ export interface AttemptOut {
   error: string
 }
 
-/** A job that a run needs, with the `slot` that counts and the `run` that decides it. The run may start when all have the state `succeeded`, and is skipped if one has `skipped`. `not_run` is a slot that was skipped for another reason than its check, a person or `needs`. `why` is the error or the reason of the run. */
+/** A job that a run needs, with the `slot` that counts and the `run` that decides it. The run may start when all have the state `succeeded`, and is skipped if one has `skipped`. `not_run` is a slot that was skipped for another reason than its check, a person or `needs`. `why` is the error or the reason of the run. `run` is null once it has left the history. */
 export interface NeedOut {
   job: string
   slot: string | null
@@ -881,7 +883,7 @@ export interface ClusterOut {
   replication?: ReplicationOut | null
 }
 
-/** A run that takes over three times as long as the longest of the last ten successful runs. `usual_s` is their median; null = the job never succeeded. `blocked`: slots that were skipped or wait because the run has not ended. */
+/** A run that takes over three times as long as the longest of the last ten successful runs. `usual_s` is their median; null = no success is known. `blocked`: slots that were skipped or wait because the run has not ended. */
 export interface LongRunOut {
   run: string
   job: string

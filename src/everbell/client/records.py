@@ -400,7 +400,8 @@ class Job(Record, frozen=True, kw_only=True):
 
     ``ping_url``: the address to which an ``external`` job reports. ``start_url``: the address
     at which a POST starts the job. ``copy_of``: the id of the job that this one runs on one
-    machine.
+    machine. ``no_run_days``: the days that the history covers, if the job is older and no run
+    is known.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
@@ -438,6 +439,7 @@ class Job(Record, frozen=True, kw_only=True):
     attention: Stall | None = None
     future_run: datetime | None = None
     covers: int | None = None
+    no_run_days: float | None = None
     description: str = ""
     schedule: str | None = None
     override: str | None = None
@@ -489,7 +491,8 @@ class Run(Record, frozen=True, kw_only=True):
     lists only if ``include`` names it. ``needs`` is only in a single run, with the present
     state of the jobs that it needs; ``downstream`` only on request. ``matching_line`` is what
     ``grep`` found. ``work`` is in a single run, and in lists if ``include`` names it.
-    ``waited_for`` is the code of the last limit that has delayed the run.
+    ``waited_for`` is the code of the last limit that has delayed the run. ``expired`` is only
+    present if just a summary of the run remains, which can't be read by its id or retried.
     """
 
     id: str
@@ -509,6 +512,7 @@ class Run(Record, frozen=True, kw_only=True):
     downstream: Downstream | None = None
     work: Work | None = None
     matching_line: str | None = None
+    expired: bool | None = None
     project_id: int = 0
     state: str = ""
     trigger: str = ""
@@ -564,7 +568,8 @@ class Need(Record, frozen=True, kw_only=True):
 
     The run may start when all have the state ``succeeded``, and is skipped if one has
     ``skipped``. ``not_run`` is a slot that was skipped for another reason than its check, a
-    person or ``needs``. ``why`` is the error or the reason of the run.
+    person or ``needs``. ``why`` is the error or the reason of the run. ``run`` is null once it
+    has left the history.
     """
 
     job: str = ""
@@ -929,7 +934,7 @@ class Cluster(Record, frozen=True, kw_only=True):
 class LongRun(Record, frozen=True, kw_only=True):
     """A run that takes over three times as long as the longest of the last ten successful runs.
 
-    ``usual_s`` is their median; null = the job never succeeded. ``blocked``: slots that were
+    ``usual_s`` is their median; null = no success is known. ``blocked``: slots that were
     skipped or wait because the run has not ended.
     """
 

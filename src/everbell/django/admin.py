@@ -44,6 +44,7 @@ from everbell.django.job_pages import (
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words, state_words, when
 from everbell.domain.job import OUTPUT_TAG
+from everbell.domain.ledger.why import no_run_text
 
 
 @admin.register(Job)
@@ -131,7 +132,7 @@ class JobAdmin(JobPages):
         """How the last run ended, and its start; failures have an icon."""
         record = job.record
         if record.last_run is None:
-            return "-"
+            return no_run_text(record.no_run_days).capitalize() if record.no_run_days else "-"
         state = state_words(record.last_status or "")
         css_class = ""
         icon = ""

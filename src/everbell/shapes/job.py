@@ -37,6 +37,7 @@ class JobOut(Out, frozen=True, kw_only=True):
 
     ``ping_url``: the address to which an ``external`` job reports. ``start_url``: the address at
     which a POST starts the job. ``copy_of``: the id of the job that this one runs on one machine.
+    ``no_run_days``: the days that the history covers, if the job is older and no run is known.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
@@ -72,6 +73,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     attention: StallOut | msgspec.UnsetType | None = msgspec.UNSET
     future_run: Time | msgspec.UnsetType | None = msgspec.UNSET
     covers: int | msgspec.UnsetType | None = msgspec.UNSET
+    no_run_days: float | msgspec.UnsetType = msgspec.UNSET
 
 
 _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]

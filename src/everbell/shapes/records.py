@@ -160,7 +160,7 @@ class NeedOut(Out, frozen=True, kw_only=True):
 
     The run may start when all have the state ``succeeded``, and is skipped if one has ``skipped``.
     ``not_run`` is a slot that was skipped for another reason than its check, a person or ``needs``.
-    ``why`` is the error or the reason of the run.
+    ``why`` is the error or the reason of the run. ``run`` is null once it has left the history.
     """
 
     job: str
@@ -205,7 +205,8 @@ class RunOut(Out, frozen=True, kw_only=True):
     only if ``include`` names it. ``needs`` is only in a single run, with the present state of the
     jobs that it needs; ``downstream`` only on request. ``matching_line`` is what ``grep`` found.
     ``work`` is in a single run, and in lists if ``include`` names it. ``waited_for`` is the code of
-    the last limit that has delayed the run.
+    the last limit that has delayed the run. ``expired`` is only present if just a summary of the
+    run remains, which can't be read by its id or retried.
     """
 
     id: str
@@ -225,6 +226,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     downstream: DownstreamOut | msgspec.UnsetType = msgspec.UNSET
     work: WorkOut | msgspec.UnsetType = msgspec.UNSET
     matching_line: str | msgspec.UnsetType | None = msgspec.UNSET
+    expired: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class HoldIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):
@@ -369,7 +371,7 @@ class NodeOut(Out, frozen=True, kw_only=True):
 class LongRunOut(Out, frozen=True, kw_only=True):
     """A run that takes over three times as long as the longest of the last ten successful runs.
 
-    ``usual_s`` is their median; null = the job never succeeded. ``blocked``: slots that were
+    ``usual_s`` is their median; null = no success is known. ``blocked``: slots that were
     skipped or wait because the run has not ended.
     """
 

@@ -12,13 +12,14 @@ import msgspec
 
 from everbell import compat
 from everbell.core.health.failures import last_lines
+from everbell.core.results import last_runs
 from everbell.domain.audit import AuditEntry
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.health.health import Problem
 from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import planned_us
-from everbell.domain.ledger.why import reason_text
+from everbell.domain.ledger.why import DETAILS_EXPIRED, reason_text
 from everbell.domain.pipelines.needs import Need
 from everbell.domain.records import Credential, Hold, Project
 from everbell.domain.rights.masking import masked
@@ -72,6 +73,7 @@ from everbell.usecases.ledger.simulate import JobResult, Simulated
 from everbell.usecases.ledger.verify import Verified
 from everbell.usecases.projects.projects import by_ids
 from everbell.usecases.rights import control
+from everbell.usecases.runs.expired import known_days
 from everbell.usecases.runs.skipping import Skipped
 from everbell.usecases.schedule.preview import Preview
 from everbell.usecases.urls.job_urls import url_of
@@ -104,12 +106,18 @@ async def jobs(
     owners = await by_ids(services, {job.project_id for job in stored})
     ids = [job.id for job in stored]
     now_us = services.clock.now_us()
-    last_runs = await services.store.last_runs(ids, now_us) if stored and not are_new else {}
+    last = await last_runs(services.store, ids, now_us) if stored and not are_new else {}
+    ids_without_run = {job_id for job_id, (begun, _) in last.items() if begun is None}
+    # With ``on_each``, only the job's copies have runs.
+    unknown = [job for job in stored if job.id in ids_without_run and not job.definition.on_each]
+    no_run_days = await known_days(services, unknown)
     controlled_ids = await control.controlled(services, actor, stored)
     shown_jobs = []
     for job in stored:
-        last_run, last_skipped = last_runs.get(job.id, (None, None))
+        last_run, last_skipped = last.get(job.id, (None, None))
         shown = _job(job, owners.get(job.project_id), last_run, last_skipped)
+        if job.id in no_run_days:
+            shown = msgspec.structs.replace(shown, no_run_days=no_run_days[job.id])
         if job.id in controlled_ids:
             shown_jobs.append(_with_urls(services, shown, job))
         else:
@@ -179,12 +187,15 @@ def run(it: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> 
         reason=row.reason_parts.text,
         why=reason_text(row),
         attempts=shown_attempts,
+        expired=row.has_expired or msgspec.UNSET,
     )
 
 
 def need(it: Need) -> NeedOut:
     """Show a job that a run needs."""
     slot = None if it.slot_us is None else iso(it.slot_us)
+    if it.run is not None and it.run.has_expired:
+        return NeedOut(job=it.job, slot=slot, run=None, state=it.state, why=DETAILS_EXPIRED)
     run_id = None if it.run is None else it.run.id
     return NeedOut(job=it.job, slot=slot, run=run_id, state=it.state, why=it.detail)
 

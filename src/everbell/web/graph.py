@@ -8,6 +8,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from everbell.domain.ledger.marks import Mark
+from everbell.domain.ledger.why import DETAILS_EXPIRED
 from everbell.domain.pipelines.needs import Need, NeedState, has_given_up, has_waited
 from everbell.usecases.pipelines.slot_graph import Graph, Step, StepKey
 from everbell.web.rows import run_row
@@ -132,4 +133,6 @@ def _cell(step: Step, *, is_own: bool) -> Cell:
     says = "Gave up waiting" if has_given_up(need.run) else row.says
     if need.state in {"queued", "skipped"} and has_waited(need.run):
         says = "Waiting" if need.state == "queued" else "Skipped with a job that it needs"
+    if need.run.has_expired:
+        says += f"; {DETAILS_EXPIRED}"
     return Cell(need, row.mark, says, names)

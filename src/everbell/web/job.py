@@ -16,6 +16,7 @@ from everbell.domain.errors import JOB_DELETED, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.marks import mark_of
+from everbell.domain.ledger.why import no_run_text
 from everbell.domain.rights.masking import masked
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_of_slot
@@ -31,7 +32,7 @@ from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
-from everbell.usecases.runs import failed_work, future_runs, output_lines, runs
+from everbell.usecases.runs import expired, failed_work, future_runs, output_lines, runs
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
@@ -102,6 +103,11 @@ async def show_job(visit: Visit) -> Response:
     has_slots = job.enabled and not job.parked and timeline.schedule_of(job) is not None
     started = [slot.run for slot in past if slot.run is not None and slot.run.started_us]
     last = max(started, key=lambda run: run.started_us or 0, default=None)
+    last = last or await expired.last_summary(services, actor, job)
+    output = ""
+    if last is not None and not last.has_expired:
+        output = await output_lines.end_of_output(services, actor, last, OUTPUT_LINES)
+    known_days = {} if history else await expired.known_days(services, [job])
     shown_definition = replace(job.definition, action=masked(job.definition.action))
     # The graph is that of the run that is explained, or else of the latest or the first one.
     planned = (chosen, *(slot.run for slot in reversed(past)))
@@ -130,7 +136,7 @@ async def show_job(visit: Visit) -> Response:
         problems=[await attention.described(visit, problem) for problem in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
-        output=last and await output_lines.end_of_output(services, actor, last, OUTPUT_LINES),
+        output=output,
         bars=bars,
         bar_names={
             key: name
@@ -143,6 +149,7 @@ async def show_job(visit: Visit) -> Response:
         is_explained=at_us is not None or not is_plain,
         chosen=chosen and run_row(chosen, job, length=None, cause=causes.get(chosen.key, "")),
         history=history,
+        no_run=no_run_text(known_days[job.id]) if known_days else "it hasn't run yet",
         names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
         slots=(await preview.job_slots(services, job, 5, holds=all_holds))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),

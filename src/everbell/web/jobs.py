@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
+from everbell.domain.ledger.why import no_run_text
 from everbell.domain.records import Hold
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder, Page
 from everbell.usecases import holds, planned_holds
@@ -23,6 +24,7 @@ from everbell.usecases.jobs.job_pages import FINISHED_COUNTED, counted
 from everbell.usecases.ledger import timeline
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.projects import projects
+from everbell.usecases.runs import expired
 from everbell.web import strips
 from everbell.web.job_actions import started_text, subject_of
 from everbell.web.render import page
@@ -63,6 +65,8 @@ class Row(NamedTuple):
     usual_s: float | None
     next: Next
     hold: Hold | None
+    no_run: str
+    """What to say if there is no last run."""
 
 
 class Zones(NamedTuple):
@@ -173,6 +177,9 @@ async def row(
     all_holds = [*held, *plans]
     past, coming = await timeline.by_slot(visit.services, visit.actor, job, all_holds, (24, 4))
     ran = [slot.run for slot in past if slot.run is not None]
+    if not ran and (summary := await expired.last_summary(visit.services, visit.actor, job)):
+        ran = [summary]
+    known_days = {} if ran else await expired.known_days(visit.services, [job])
     causes = await causes_of_waits(visit.services, ran[-1:])
     took = [took_s(run) for run in ran if run.state == "succeeded"]
     return Row(
@@ -183,6 +190,7 @@ async def row(
         usual_s([seconds for seconds in took if seconds is not None]),
         next_start(job, held, future_us),
         holds.held_by(job, held),
+        no_run_text(known_days[job.id]) if known_days else "never ran",
     )
 
 

@@ -56,7 +56,7 @@ async def test_a_needed_job_keeps_its_schedule_unless_the_same_file_ends_the_nee
     [
         (None, "job `stock`, which `report` needs, doesn't exist yet"),
         ("7 2 * * *", "will use the run of 2026-02-02T02:07:00Z of `stock`, which runs again 7m"),
-        ("0 1 1 1 *", "are further apart than they are kept"),
+        ("0 1 1 1 *", ""),
         ("0 2 * * *", ""),
         ("30 1 * * *", ""),
         ("0 22 * * *", ""),

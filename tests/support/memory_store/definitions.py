@@ -286,7 +286,7 @@ class MemoryDefinitions(
                 run.state in FINAL and (run.finished_us or 0) < before_us for run in runs.values()
             )
             and (
-                not (job.failures or (runs and runs[max(runs)].state == "lost") or passed_over)
+                not (job.failures or self._last_state(job) == "lost" or passed_over)
                 or any(
                     key.job_id == job.id and row.is_dismissed
                     for key, row in self._data.failed.items()
@@ -295,13 +295,19 @@ class MemoryDefinitions(
             and not (await self.count_failed(WorkFilter(job_ids=(job.id,)))).total
         )
 
+    def _last_state(self, job: Job) -> str | None:
+        summaries = self._data.summaries.values()
+        expired = {run.key: run for run, _ in summaries if run.key.job_id == job.id}
+        runs = self._data.runs.get(job.id) or expired
+        return runs[max(runs)].state if runs else None
+
     def _is_in_state(self, job: Job, where: JobFilter, holds: list[Hold]) -> bool:
         runs = self._data.runs.get(job.id, {})
         return (
             (not where.running or any(run.state == "running" for run in runs.values()))
             and (not where.held or any(hold.covers(job) for hold in holds))
             and not (where.without_held and any(hold.covers(job) for hold in holds))
-            and (not where.last_state or (bool(runs) and runs[max(runs)].state == where.last_state))
+            and (not where.last_state or self._last_state(job) == where.last_state)
         )
 
     @noted

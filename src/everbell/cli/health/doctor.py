@@ -484,8 +484,6 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
     async with open_read_only(loaded) as store:
         settings = loaded.settings
         misread = await misread_commands(store, state().host())
-        work = await check_work(
-            store, now_us, settings.sign_in.access, settings.engine.history_days
-        )
+        work = await check_work(store, now_us, settings.sign_in.access)
         keys = await check_keys(store, LOCAL, now_us)
         return misread + work + keys + await check_alerts(store, settings)

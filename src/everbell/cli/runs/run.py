@@ -21,7 +21,7 @@ from everbell.cli.messages import (
     say,
     show_notes,
 )
-from everbell.cli.output import Column, count, print_answer, print_record
+from everbell.cli.output import Column, count, local_time, print_answer, print_record
 from everbell.cli.runs.future_runs import without_future
 from everbell.cli.runs.outbox import outbox_of, stored_job, with_requests
 from everbell.cli.values import DURATION, PAST, PERIOD_END, PERIOD_START, Choices
@@ -364,12 +364,11 @@ def _choose(
     if run_id is not None:
         return api, run_id if allows_request else _run_id_of(api, run_id)
     assert job_key is not None
-    job_id = _id_with_runs(get_job(api, job_key, project))
-    query, _ = without_future(api, {"job": job_id, "limit": 50})
+    job = get_job(api, job_key, project)
+    query, _ = without_future(api, {"job": _id_with_runs(job), "limit": 50})
     latest = api.call("runs_list", query=query)["data"]
     if not latest:
-        hint = f"start one with `everbell job run {job_key}`"
-        raise NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
+        raise _no_run_error(job, job_key)
     if started:
         candidates = latest
         if not any(map(_has_started, latest)):  # many runs can wait behind one that hangs
@@ -378,6 +377,20 @@ def _choose(
             return api, str(started_run["id"])
     chosen = next((run for run in latest if not _is_skipped_in_advance(run)), latest[0])
     return api, str(chosen["id"])
+
+
+def _no_run_error(job: dict[str, Any], job_key: str) -> NotFoundError:
+    """Explain an empty history. Starting a job that may have run would repeat its work."""
+    from everbell.domain.ledger.why import DETAILS_EXPIRED, no_run_text
+
+    if job["last_run"]:
+        started = local_time(job["last_run"], job["timezone"])
+        last_run = f"{started} ({state_text(job['last_status'])})"
+        return NotFoundError(f"the last run of `{job_key}` was at {last_run}; {DETAILS_EXPIRED}")
+    if days := job.get("no_run_days"):
+        return NotFoundError(f"job `{job_key}` has had {no_run_text(days)}")
+    hint = f"start one with `everbell job run {job_key}`"
+    return NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
 
 
 def _has_started(run: dict[str, Any]) -> bool:

@@ -224,13 +224,17 @@ class _Search:
     async def fix(self, need: Need, *, has_quit: bool) -> bool:
         """Add the commands for a slot that hasn't succeeded."""
         run = need.run
-        if run is not None and (has_given_up(run) or _waits(run)):
+        has_expired = run is not None and run.has_expired
+        if run is not None and not has_expired and (has_given_up(run) or _waits(run)):
             jobs = await self._store.get_jobs([need.job_id])
             return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)
 
         job_argument = quote(need.job) + self._project_option
         if need.state in _BROKEN:
             self._cause_by_job.setdefault(need.job_id, need)
+            if has_expired:  # too old for both a retry and a backfill
+                self._obstacle = self._obstacle or job_argument
+                return False
             if run is not None and not _is_inside_range(need, run):
                 downstream = has_quit or self._for_later
                 self._add(_retry(run, downstream=downstream))

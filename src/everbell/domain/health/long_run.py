@@ -60,7 +60,7 @@ def usual_s(durations_s: Sequence[float]) -> float | None:
 
 def long_run_text(job: str, running_s: float, usual_s: float | None, blocked: int) -> str:
     """Return how long a run has taken, how long it usually takes, and what it blocks."""
-    usual = "the job never succeeded" if usual_s is None else f"usually {rough_duration(usual_s)}"
+    usual = "no success is known" if usual_s is None else f"usually {rough_duration(usual_s)}"
     runs = "runs" if blocked > 1 else "run"
     blocks = f"; it blocks {blocked} scheduled {runs}" if blocked else ""
     return f"`{job}` has been running for {rough_duration(running_s)} ({usual}){blocks}"

@@ -25,6 +25,7 @@ AS_ASKED = "as its receiver has asked with `Retry-After`"
 FEWER_CALLS = "the receiver asked for fewer calls"
 NO_SCHEDULER = "no node has the role `scheduler`"
 NO_WORKER = "no node with the role `worker` takes runs"
+DETAILS_EXPIRED = "its details have expired"
 NO_NODE = "no node is up"
 CUT_OFF = "its node shut down before the run ended"
 _AGENT_GONE = (
@@ -107,6 +108,12 @@ def reason_text(run: Run) -> str:
     if run.attempt > 1 and run.started_us is None:
         return next_attempt_text(run)
     return "" if wait_in_reason(run) else run.reason_parts.text
+
+
+def no_run_text(days: float) -> str:
+    """Return what is known about a job that is older than the history, and has no run in it."""
+    period = "day" if days == 1 else f"{days:g} days"
+    return f"no run in the last {period}"
 
 
 def next_attempt_text(run: Run) -> str:

@@ -44,8 +44,8 @@ class _Around(NamedTuple):
     gap_us: int
 
 
-def warnings_of(job: Job, name: str, needed: Job | None, now_us: int, days: float) -> Iterator[str]:
-    """Yield the warnings about a job and one that it needs; runs are kept for ``days``."""
+def warnings_of(job: Job, name: str, needed: Job | None, now_us: int) -> Iterator[str]:
+    """Yield the warnings about a job and one that it needs."""
     if needed is None:
         yield f"job `{name:.80}`, which `{job.name:.80}` needs, doesn't exist yet"
         return
@@ -56,7 +56,7 @@ def warnings_of(job: Job, name: str, needed: Job | None, now_us: int, days: floa
             f"`{name:.80}` excludes {exclusion:.80}, but `{job.name:.80}` doesn't; if it runs then,"
             f" it uses an earlier run of `{name:.80}`"
         )
-    yield from _about_times(job, needed, now_us, days)
+    yield from _about_times(job, needed, now_us)
 
 
 def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:
@@ -72,13 +72,12 @@ def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:
     return ""
 
 
-def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[str]:
+def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
     schedule = _schedule(job, job.definition)
     needed_schedule = _schedule(needed, needed.definition)
     if schedule is None or needed_schedule is None:
         return
-    next_us = schedule.next_us(now_us)
-    if next_us is None:
+    if schedule.next_us(now_us) is None:
         return
     name = f"`{needed.name:.80}`"
     waiting = f"`{job.name:.80}`"
@@ -104,11 +103,6 @@ def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[st
             if schedule.tz != needed_schedule.tz:
                 why += f", in its time zone ({needed_schedule.tz})"
         yield f"{waiting} at {time_text(early.slot_us)} will use {used} of {name}, which {why}"
-    if _around(needed_schedule, next_us).gap_us > days * DAY_S * US:
-        yield (
-            f"the runs of {name} are further apart than they are kept ({days:g} days, setting"
-            f" engine.history_days), so {waiting} will fail when the last one is deleted"
-        )
 
 
 def _overtaken(schedule: Schedule, needed: Job, now_us: int) -> _Early | None:

@@ -60,9 +60,7 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     actor.require_all_projects("check the server")
     store = services.store
     now_us = services.clock.now_us()
-    work_findings = await check_work(
-        store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
-    )
+    work_findings = await check_work(store, now_us, services.settings.sign_in.access)
     nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
     node_findings = check_nodes(nodes, services.clock.now_us(), services.own_problems())
     findings = [*node_findings, *await _stopped(store), *work_findings]
@@ -188,7 +186,10 @@ def check_nodes(
 
 
 async def check_work(
-    store: Store, now_us: int, rules: Sequence[str] = (), history_days: float = math.inf
+    store: Store,
+    now_us: int,
+    rules: Sequence[str] = (),
+    history_days: float = math.inf,  # noqa: ARG001 - published, so callers may still pass it
 ) -> list[Finding]:
     """Find jobs that fail or can't start, long runs, clones, lost machines and broken references.
 
@@ -216,7 +217,7 @@ async def check_work(
     for job, name in (await broken_references(store))[:10]:
         text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
         findings.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
-    needs = await job_warnings.of_needs(store, now_us, history_days)
+    needs = await job_warnings.of_needs(store, now_us)
     findings += [Finding(WARN, "needs", text) for text in needs]
     findings += await _chains(store, rules)
     findings += await _holidays(store, now_us)

@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from everbell.core.results import last_runs
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
@@ -37,10 +38,8 @@ async def show(
     if "schedule_words" in wanted:
         columns["schedule_words"] = await services.offload.run(_words, jobs)
     if "last" in wanted or "usual_s" in wanted:
-        last_runs = await services.store.last_runs(
-            [job.id for job in jobs], services.clock.now_us()
-        )
-        last = [last_runs.get(job.id, (None, None))[0] for job in jobs]
+        by_job = await last_runs(services.store, [job.id for job in jobs], services.clock.now_us())
+        last = [by_job.get(job.id, (None, None))[0] for job in jobs]
         columns["last"] = [run and views.run(run, job) for run, job in zip(last, jobs, strict=True)]
         if "usual_s" in wanted:
             store = services.store

@@ -141,7 +141,7 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     return notes + await _still_blocked(services, job)
 
 
-async def of_needs(store: Store, now_us: int, days: float) -> list[str]:
+async def of_needs(store: Store, now_us: int) -> list[str]:
     """Return the warnings about the ``needs`` of all enabled jobs, except for missing jobs."""
     needing = await store.needing_jobs(None, None, LOOKUPS_MAX)
     jobs = (job for job in needing if job.enabled and not job.copy_of)
@@ -154,7 +154,7 @@ async def of_needs(store: Store, now_us: int, days: float) -> list[str]:
         text
         for job, name in pairs
         if (needed := named.get((job.project_id, name))) is not None
-        for text in warnings_of(job, name, needed, now_us, days)
+        for text in warnings_of(job, name, needed, now_us)
     )
     return list(islice(texts, WARNINGS_MAX))
 

@@ -12,6 +12,7 @@ from everbell.core.health.failures import Comparison, compare, last_line, with_l
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
+from everbell.core.results import recent_results
 from everbell.core.runs import read_work
 from everbell.core.waiting import full_limit, lingering_text
 from everbell.domain.agents.agents import is_online
@@ -26,6 +27,7 @@ from everbell.domain.job import (
     needed_names,
 )
 from everbell.domain.ledger.why import (
+    DETAILS_EXPIRED,
     NO_NODE,
     Summary,
     blocked_text,
@@ -42,6 +44,7 @@ from everbell.domain.run import ACTIVE, Run, RunKey, State
 from everbell.domain.runs.keys import is_later, is_replacement
 from everbell.domain.runs.run_rules import awaits_retry, waits
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.runs.work import deciding_run
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.schedule.parse import zone_in_prefix
@@ -129,7 +132,8 @@ async def why(services: Services, job: Job, at_us: int | None = None, actor: Act
     is_latest = at_us is None
     if at_us is None:
         last_slot_us = await services.offload.run(explainer.slot_before, now_us + 1)
-        latest_runs = await services.store.list_runs(RunFilter(job_id=job.id, to_us=now_us), 1)
+        where = RunFilter(job_id=job.id, to_us=now_us)
+        latest_runs = await recent_results(services.store, where, 1)
         last_run_us = latest_runs[0].key.slot_us if latest_runs else 0
         at_us = max(last_slot_us or 0, last_run_us) or now_us
     return await explainer.explain(at_us, is_latest=is_latest)
@@ -166,7 +170,7 @@ class _Explainer:
         retry = await self._retry_of(slot)
         retry_facts: list[str] = []
         if is_latest and slot and slot.run and retry:
-            retry_facts = [f"before that, run {slot.run.id} {slot.summary.text}"]
+            retry_facts = [f"before that, {_run_name(slot.run)} {slot.summary.text}"]
             slot = replace(slot, summary=summarize(retry, self._definition_of(retry)), run=retry)
             retry = None
         before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
@@ -327,7 +331,7 @@ class _Explainer:
         if slot_us is None:
             return None
         where = RunFilter(job_id=self._job.id, to_us=slot_us, triggers=("schedule", "catch_up"))
-        for run in await self._store.list_runs(where, BESIDE_MAX):
+        for run in await self._known_runs(where, BESIDE_MAX):
             if run.key.slot_us == slot_us or (run.until_us or 0) >= slot_us:
                 summary = summarize(run, self._definition_of(run))
                 return SlotOutcome(at_us=slot_us, summary=summary, run=run)
@@ -356,12 +360,21 @@ class _Explainer:
         return await self._first(where)
 
     async def _first(self, where: RunFilter) -> SlotOutcome | None:
-        for run in await self._store.list_runs(where, 1):
+        for run in await self._known_runs(where, 1):
             summary = summarize(run, self._definition_of(run))
             if run.state == "queued" and is_later(run.key) and run.key.slot_us > self._now_us:
                 summary = Summary("scheduled", " by a user or program")
             return SlotOutcome(at_us=run.key.slot_us, summary=summary, run=run)
         return None
+
+    async def _known_runs(self, where: RunFilter, limit: int) -> list[Run]:
+        """Return runs and summaries. ``recent_results`` ignores these filters for summaries."""
+        return [
+            run
+            for run in await recent_results(self._store, where, limit)
+            if not run.has_expired
+            or (run.trigger in where.triggers and run.key.slot_us >= (where.from_us or 0))
+        ]
 
     def _definition_of(self, run: Run) -> Definition:
         for version in self._versions:
@@ -414,7 +427,8 @@ class _Explainer:
             if run is not None and run.started_us and hint:
                 facts.append(hint)
             repair = await repair_for(self._store, self._job, waiting)
-            hint = repair.hint or hint
+            if run is None or not run.has_expired:  # or the hint would lead back here
+                hint = repair.hint or hint
         for problem in await Examiner(self._store, self._now_us).problems(self._job):
             is_about_run = run is not None and problem.run == run
             is_repeated = problem.cause == blocked or (is_about_run and problem.failures == 1)
@@ -442,7 +456,9 @@ class _Explainer:
             own_needs = needed_names(self._job.definition)
             earlier = [cause for cause in causes if cause.job not in own_needs][:NAMED_MAX]
             facts += [f"it began with {cause.text()}" for cause in earlier]
-        if run.state not in {"skipped", "missed"}:
+        if run.has_expired:
+            facts.append(DETAILS_EXPIRED)
+        elif run.state not in {"skipped", "missed"}:
             all_nodes = await self._store.list_nodes()
             agent = next(
                 (node for node in all_nodes if node.id == run.node and node.is_agent), None
@@ -456,7 +472,7 @@ class _Explainer:
                 facts.append(f"it waits for that agent, which has been silent since {since}")
         if retry is not None:
             how = "replaced by" if is_replacement(retry.key) else "retried as"
-            facts.append(f"it was {how} run {retry.id} ({retry.state})")
+            facts.append(f"it was {how} {_run_name(retry)} ({retry.state})")
         if advice := refusal_advice(run, self._job.definition):
             facts.append(advice)
         if run.reason == Wait.PROJECT_RUNS.reason:
@@ -472,7 +488,13 @@ class _Explainer:
         if run.until_us is not None:  # the slots of a range share a row, but not their work
             run = replace(run, key=RunKey(slot.at_us, self._job.id))
         work = await read_work(self._store, run)
-        return None if work.deciding.key in {run.key, work.key} else work.deciding
+        deciding = work.deciding
+        if slot.run.has_expired and not run.key.trigger_id:
+            summaries = await self._store.read_summaries([self._job.id])
+            of_job = summaries.get(self._job.id, ())
+            of_slot = [summary.run for summary in of_job if summary.work_slot_us == slot.at_us]
+            deciding = deciding_run([deciding, *of_slot])
+        return None if deciding.key in {run.key, work.key} else deciding
 
     def _version_facts(self, version: JobVersion, at_us: int, *, is_slot: bool) -> list[str]:
         newer = [other for other in self._versions if other.since_us >= at_us]
@@ -491,6 +513,8 @@ class _Explainer:
         self, state: str, run: Run | None, retry: Run | None, *, is_blocked: bool
     ) -> str:
         """Return the command that helps most; "" = none does."""
+        if run is not None and run.has_expired:
+            return ""
         project = await self._store.get_project(self._job.project_id)
         name = quote(self._job.name) + project_flag(project.name)
         if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
@@ -513,6 +537,10 @@ class _Explainer:
             return f"to queue such runs instead: everbell job edit {name} --overlap queue"
         can_catch_up = state in {"missed", "skipped"} and not is_retired(self._job)
         return f"to run it now: everbell job run {name}" if can_catch_up else ""
+
+
+def _run_name(run: Run) -> str:
+    return "an expired run" if run.has_expired else f"run {run.id}"
 
 
 def _active_fact(run: Run) -> str:

@@ -151,13 +151,12 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
     stored_jobs = await services.store.named_jobs([(job.project_id, name) for job, name in links])
     # ``jobs`` come last, so that they replace their stored versions.
     jobs_by_name = {(job.project_id, job.name): job for job in (*stored_jobs, *jobs)}
-    days = services.settings.engine.history_days
     now_us = services.clock.now_us()
 
     def all_warnings() -> Iterator[str]:
         for job, name in links:
             needed_job = jobs_by_name.get((job.project_id, name))
-            yield from warnings_of(job, name, needed_job, now_us, days)
+            yield from warnings_of(job, name, needed_job, now_us)
 
     def first_warnings() -> list[str]:
         return list(islice(all_warnings(), WARNINGS_MAX))

@@ -145,7 +145,7 @@ def test_a_run_that_takes_much_longer_than_usual(ready):
     [(level, _, text)] = [one for one in findings(cli) if one[1] == "long run"]
     assert level == "warn"
     assert text.startswith("`nightly` has been running for ")
-    assert "(the job never succeeded)" in text
+    assert "(no success is known)" in text
     assert cli("doctor") == 0
     assert "cancel it: `everbell run cancel 1-1`" in cli.out
     assert cli("status") == 0

@@ -1,0 +1,37 @@
+"""What can be said about a job whose runs are no longer in the history."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.core.ledger import deleted_until_us
+from everbell.core.results import last_runs
+from everbell.domain.job import Job
+from everbell.domain.run import Run
+from everbell.domain.times import DAY_US
+from everbell.usecases.context import Actor, Services, require_on
+
+
+async def last_summary(services: Services, actor: Actor, job: Job) -> Run | None:
+    """Return a job's last run if only its summary remains. Raises StoreError."""
+    require_on(actor, "read", job)
+    last = await last_runs(services.store, [job.id], services.clock.now_us())
+    run, _ = last.get(job.id, (None, None))
+    return run if run is not None and run.has_expired else None
+
+
+async def known_days(services: Services, jobs: Sequence[Job]) -> dict[int, float]:
+    """Return how many days the history covers, by the id of each job that is older than that.
+
+    Such a job may have run, even if no run is known. Raises StoreError.
+    """
+    if not jobs:
+        return {}
+    now_us = services.clock.now_us()
+    days = services.settings.engine.history_days
+    start_us = now_us - int(days * DAY_US)
+    deleted_us = await deleted_until_us(services.store)
+    if deleted_us > start_us:  # the setting was raised
+        start_us = deleted_us
+        days = max(1, (now_us - deleted_us) // DAY_US)
+    return {job.id: days for job in jobs if job.created_us < start_us}

@@ -1,0 +1,63 @@
+"""What people see of a job whose runs have left the history."""
+
+import pytest
+
+from everbell.domain.times import DAY_US
+from everbell.engine.retention import Retention
+from support.contracts.making import decision, end
+from support.diamond import job_body
+
+
+async def add_yearly_job(world):
+    made = await world.local.post("/jobs", job_body("vat", schedule="0 6 1 7 *"))
+    return await world.store.get_job(made.data["id"])
+
+
+@pytest.fixture(params=["succeeded", "failed"])
+async def expired(world, request):
+    job = await add_yearly_job(world)
+    await world.local.post("/jobs", job_body("report", "vat", schedule="0 6 1 9 *"))
+    slot_us = job.next_slot_us
+    planned = decision(job, next_us=slot_us + 365 * DAY_US)
+    [decided] = await world.store.decide("n1", [planned], slot_us)
+    [run] = decided.runs
+    result = end(run, state=request.param, started_us=slot_us, finished_us=slot_us + 1)
+    await world.store.finish([result], slot_us)
+    world.clock.us = slot_us + 40 * DAY_US
+    world.clock.agrees_with_database = lambda: True
+    world.clock.certain_us = world.clock.now_us
+    retention = Retention(world.clock, world.store, 30, audit_days=365)
+    while await retention.delete_batch() < retention.period_s:
+        pass
+    return (await world.local.get("/jobs?name=vat&include=last")).data[0]["last"]
+
+
+@pytest.fixture
+async def unknown(world):
+    await add_yearly_job(world)
+    world.clock.us += 40 * DAY_US
+
+
+async def test_the_api_shows_a_summary(world, expired):
+    listed = (await world.local.get(f"/jobs?last_state={expired['state']}")).data
+    why = (await world.local.get("/jobs/vat/why")).data
+
+    assert expired["expired"]
+    assert [job["last_status"] for job in listed] == [expired["state"]]
+    assert why["state"] == expired["state"]
+    assert "its details have expired" in why["facts"]
+    assert why["hint"] == ""
+
+
+async def test_pages_show_a_summary_without_a_link(expired, admin):
+    jobs, job, graph = [await admin.open(path) for path in ("jobs", "jobs/vat", "jobs/report")]
+
+    assert expired["state"].capitalize() in jobs.text
+    assert "The details of this run have expired" in job.text
+    assert "its details have expired" in graph.text
+    assert expired["id"] not in jobs.html + job.html + graph.html
+
+
+@pytest.mark.parametrize("path", ["jobs", "jobs/vat"])
+async def test_an_old_job_may_have_run(unknown, admin, path):
+    assert "No run in the last 30 days" in (await admin.open(path)).text
