@@ -97,11 +97,11 @@ class Installation:
         elif fate == "is moved":
             await self._repeat(job, slot, RunKey(slot_us + SEC, job.id, f"{INSTEAD}1"), "manual")
 
-    async def _repeat(self, job, slot, key, trigger):
+    async def _repeat(self, job, slot, key, trigger, fates=("succeeds", "fails")):
         self.clock.at_us += SEC
         await self.store.enqueue(replace(new_run(job, trigger=trigger), key=key, work=slot), NOW)
         [run] = await self.store.take_queued("n1", self.clock.at_us, 1, [key])
-        await self._end(job, run, self._chance.choice(["succeeds", "fails"]))
+        await self._end(job, run, self._chance.choice(fates))
 
     async def _end(self, job, run, fate):
         run = replace(run, started_us=self.clock.at_us)
@@ -182,4 +182,23 @@ async def test_an_older_summary_does_not_stand_in_for_the_required_slot():
     [need] = await read_slots(site.store, [(quarterly, site.clock.at_us)])
     assert any(run.state == "succeeded" for run, _ in summaries[len(latest) :])
     assert need.state == "no_run"
+    await site.store.close()
+
+
+async def test_a_late_retry_counts_while_it_outlasts_its_slot():
+    site = Installation(30, seed=0)
+    await site.add_jobs()
+    yearly = await site.store.get_job(site.ids[3])
+    slot = RunKey(yearly.next_slot_us, yearly.id)
+    await site._decide(yearly, "fails")
+    site.clock.at_us += 10 * DAY_US
+    retry = retry_key(slot, site.clock.at_us, "0a1b2c3d")
+    await site._repeat(yearly, slot, retry, "retry", fates=["succeeds"])
+
+    for days in (20, 35, 45):
+        await site.live_until(slot.slot_us + days * DAY_US)
+
+        yearly = await site.store.get_job(yearly.id)
+        [need] = await read_slots(site.store, [(yearly, site.clock.at_us)])
+        assert need.state == "succeeded", days
     await site.store.close()

@@ -39,8 +39,10 @@ from everbell.domain.run import Run
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.work import deciding_run
-from everbell.ports.store import Store
+from everbell.ports.store import RunFilter, Store
 
+RETRIES_MAX = 100
+"""How many remaining runs of an expired slot are read."""
 DETAIL_MAX = 300
 """How many characters of a run's error a need shows."""
 
@@ -61,13 +63,17 @@ async def read_latest_rows(store: Store, wanted: Sequence[tuple[Job, int]]) -> l
         required_us = _scheduled_slot_us(job, at_us) if job.id in summaries else None
         if required_us is None:
             continue
-        stored_keys = {run.key for run in rows}
-        rows.extend(
+        # A late retry stays in the ledger after its slot has expired.
+        where = RunFilter(job_id=job.id, from_us=required_us, to_us=required_us, future=None)
+        of_slot = [
             run
             for run, _ in summaries[job.id]
-            if is_of_slot(run.key) and run.key not in stored_keys
             if run.key.slot_us <= required_us <= (run.until_us or run.key.slot_us)
-        )
+        ]
+        of_slot += await store.list_runs(where, RETRIES_MAX)
+        by_key = {run.key: run for run in of_slot if is_of_slot(run.key)}
+        by_key.update((run.key, run) for run in rows)
+        rows[:] = by_key.values()
     return row_lists
 
 
