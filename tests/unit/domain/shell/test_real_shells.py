@@ -130,7 +130,7 @@ def test_what_a_release_delivered_still_arrives(shells, release):
         env=releases.environment(release),
         text=True,
     )
-    for argv, (old_argv, old_unread, _) in zip(commands, json.loads(answer), strict=True):
+    for argv, (old_argv, old_unread, *_) in zip(commands, json.loads(answer), strict=True):
         delivery = deliver(argv, ARGUMENTS)
         if len(old_unread) == len(ARGUMENTS) or (list(delivery.argv), []) == (
             old_argv,
