@@ -41,7 +41,7 @@ async def last_runs(
     summaries = await store.read_summaries(unknown_ids) if unknown_ids else {}
     for job_id, of_job in summaries.items():
         _, skipped = last[job_id]
-        begun = _matching(of_job, RunFilter(states=(*RESULTS, "cancelled")))
+        begun = _matching(of_job, RunFilter(states=(*RESULTS, "cancelled"), future=None))
         skips = _matching(of_job, RunFilter(states=("skipped",)))
         last[job_id] = (next(iter(begun), None), skipped or next(iter(skips), None))
     return last

@@ -24,7 +24,7 @@ def named_by_python(release):
     source = "\n".join(file.read_text() for file in stores.rglob("*.py"))
     functions = functions_in((stores / "postgres/schema.sql").read_text())
     # Either the first argument of `arrays.call`, or a call in a query.
-    called = re.findall(r"""(?:call\(\s*"|SELECT |FROM |\*, )(\w+)["(]""", source)
+    called = re.findall(r"""(?:call\(\s*"|SELECT |FROM |[*}], )(\w+)["(]""", source)
     return functions.keys() & set(called)
 
 

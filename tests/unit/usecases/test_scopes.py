@@ -14,6 +14,7 @@ from everbell.usecases.context import Actor
 NEEDS = {
     "read": """holds.list_all jobs.get jobs.list_all limits.get limits.list_all nodes.survey
         projects.get projects.list_all runs.get runs.list_all secrets.get secrets.list_all
+        expired.last_summary
         simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
         outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
@@ -50,7 +51,8 @@ NEEDS = {
         agents.add agents.remove people.invite people.get people.list_all people.reset
         people.set_role people.remove audit.names audit.deleted_jobs""",
 }
-STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
+STEPS = """credentials.expiring doctor.check_keys status.expiring_keys
+    chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids
     quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts
     start_urls.start job_warnings.of_jobs job_warnings.of_plan jobs.by_ids renames.follow_rename

@@ -67,7 +67,8 @@ async def _without_overdue_work(store: Store, jobs: Sequence[Job], overdue_us: i
     if not working:
         return []
     # Few runs are that old, so one list is cheaper than a search for each job.
-    old_runs = await store.list_runs(RunFilter(states=UNFINISHED, to_us=overdue_us), ROWS)
+    where = RunFilter(states=UNFINISHED, to_us=overdue_us, future=None)
+    old_runs = await store.list_runs(where, ROWS)
     if len(old_runs) == ROWS:
         return []
     busy_ids = {run.key.job_id for run in old_runs}
