@@ -17,7 +17,7 @@ from everbell.ports.store import RunFilter, Store
 async def recent_results(store: Store, where: RunFilter, limit: int) -> list[Run]:
     """Return the latest runs of the job ``where.job_id``, like ``list_runs``.
 
-    Summaries are only filtered by ``states`` and ``to_us``.
+    Summaries are only filtered by ``future``, ``states``, ``triggers``, ``from_us`` and ``to_us``.
     """
     assert where.job_id is not None
     runs = {where.job_id: await store.list_runs(where, limit)}
@@ -61,9 +61,13 @@ async def _filled_up(
 
 
 def _matching(summaries: Iterable[Summary], where: RunFilter) -> list[Run]:
+    if where.future:  # an expired run has ended
+        return []
     return [
         run
         for run, _ in summaries
         if not where.states or run.state in where.states
+        if not where.triggers or run.trigger in where.triggers
+        if where.from_us is None or run.key.slot_us >= where.from_us
         if where.to_us is None or run.key.slot_us <= where.to_us
     ]

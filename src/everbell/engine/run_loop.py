@@ -186,6 +186,7 @@ class RunLoop(Service):
         self._first_begun_us = NEVER_US
         """When the first pass began that reached the database. ``STARTING`` ends at that slot."""
         self._announced_keys: list[RunKey] = []
+        """The followers for which this node has last woken the others."""
         self._replaced_until_us: dict[RunKey, int] = {}
         """By queued slot, up to which time the policy ``replace`` still has to cancel runs."""
 

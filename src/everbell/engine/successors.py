@@ -191,7 +191,7 @@ class Successors(Service):
             self._unjudged_failures -= 1
 
     async def _screen(self, ends: list[_End]) -> list[_Past | None]:
-        """Return the past of each end; None = it is no news, or its job was deleted."""
+        """Return the past of each end; None = nothing to report, or its job was deleted."""
         store = self._store
         troubles = await self._read_troubles({end.job.id for end in ends if end.is_success})
         timed = [

@@ -66,7 +66,7 @@ class Row(NamedTuple):
     next: Next
     hold: Hold | None
     no_run: str
-    """What to say if there is no last run."""
+    """The text to show for a job without a known run."""
 
 
 class Zones(NamedTuple):

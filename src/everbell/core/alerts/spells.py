@@ -141,16 +141,14 @@ class Spells:
         job: Job,
         now_us: int,
         facts: Facts | None = None,
-        *,
-        ends: Ends | None = None,
     ) -> Spells:
         """Read the spells of a job.
 
-        ``facts`` describe the job's health. Without them, ``ends`` reads them if they are needed.
+        ``facts`` describe the job's health. Without them, they are read when they are needed.
         """
         entries = await store.recall([spell_scope(job.id)])
         stored = {key: value for _, key, value in entries}
-        return cls(store, job, stored, now_us, facts, ends=ends or Ends(store))
+        return cls(store, job, stored, now_us, facts, ends=Ends(store))
 
     def of(self, alert: Job) -> Spell | None:
         """Return the latest spell that an alert reported."""

@@ -101,7 +101,7 @@ async def _passed_since(
 def _are_enough(facts: Facts) -> bool:
     if not all(run.state == "succeeded" and run.trigger in PLANNED for run in facts.results):
         return False
-    # Only the other runs show whether a person has cancelled a run, or a newer slot.
+    # Only the other runs show whether a run was cancelled by a person or by a newer slot.
     if len(facts.passed) == PASSED_MAX or any(run.state == "cancelled" for run in facts.passed):
         return False
     # The record may know of an end that the latest slots hide.

@@ -331,7 +331,7 @@ class _Explainer:
         if slot_us is None:
             return None
         where = RunFilter(job_id=self._job.id, to_us=slot_us, triggers=("schedule", "catch_up"))
-        for run in await self._known_runs(where, BESIDE_MAX):
+        for run in await recent_results(self._store, where, BESIDE_MAX):
             if run.key.slot_us == slot_us or (run.until_us or 0) >= slot_us:
                 summary = summarize(run, self._definition_of(run))
                 return SlotOutcome(at_us=slot_us, summary=summary, run=run)
@@ -360,21 +360,12 @@ class _Explainer:
         return await self._first(where)
 
     async def _first(self, where: RunFilter) -> SlotOutcome | None:
-        for run in await self._known_runs(where, 1):
+        for run in await recent_results(self._store, where, 1):
             summary = summarize(run, self._definition_of(run))
             if run.state == "queued" and is_later(run.key) and run.key.slot_us > self._now_us:
                 summary = Summary("scheduled", " by a user or program")
             return SlotOutcome(at_us=run.key.slot_us, summary=summary, run=run)
         return None
-
-    async def _known_runs(self, where: RunFilter, limit: int) -> list[Run]:
-        """Return runs and summaries. ``recent_results`` ignores these filters for summaries."""
-        return [
-            run
-            for run in await recent_results(self._store, where, limit)
-            if not run.has_expired
-            or (run.trigger in where.triggers and run.key.slot_us >= (where.from_us or 0))
-        ]
 
     def _definition_of(self, run: Run) -> Definition:
         for version in self._versions:
