@@ -86,6 +86,8 @@ class CommonStore(ABC):
 
     _entry: AuditEntry | None = None
     """The audit entry that is stored with each change."""
+    _reads_are_current = True
+    """Whether a read is sure to see every change that was committed before it."""
 
     @abstractmethod
     async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:
@@ -147,7 +149,14 @@ class CommonStore(ABC):
     revise_many = _writes(remembered.revise_many)
     recall = _reads(remembered.recall)
     recall_many = _reads(remembered.recall_many)
-    meta = _writes(remembered.meta)
+    _read_meta = _reads(remembered.meta)
+    _write_meta = _writes(remembered.meta)
+
+    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
+        """See DefinitionStore. A mere read doesn't wait for the writer."""
+        if value is None and self._reads_are_current:
+            return await self._read_meta(key)
+        return await self._write_meta(key, value, overwrite=overwrite)
 
     async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:
         """See DefinitionStore."""

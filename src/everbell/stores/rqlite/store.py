@@ -70,6 +70,7 @@ class RqliteStore(SqlStore):
 
     unseen_s = 0.0
     sees_deaths = False
+    _reads_are_current = False
 
     def __init__(self, client: Client, *, has_members: bool) -> None:
         super().__init__(writer=Replay(client, counts=True), reader=Replay(client))
