@@ -9,14 +9,17 @@ it plans. Those others raise StoreError.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 
 from msgspec.structs import replace
 
+from everbell.domain.job import ExternalAction
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
-from everbell.domain.run import UNFINISHED
+from everbell.domain.remembered import Topic
+from everbell.domain.run import UNFINISHED, RunKey
 from everbell.domain.runs.work import lists_its_slot
+from everbell.domain.urls.pings import scope_of, undecided_slots
 from everbell.engine.catalog import Catalog
 from everbell.ports.store import RunFilter, Store
 
@@ -71,6 +74,26 @@ async def with_held_catch_ups(
         if releases_us.get(run.key.job_id, 0) > run.key.slot_us
     }
     return [replace(job, follows_catch_ups=True) if job.id in held_ids else job for job in due]
+
+
+async def with_reported_slots(
+    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+) -> list[DueJob]:
+    """Return the due jobs, with ``reported_us`` set on external jobs whose slots have passed."""
+    key_by_scope: dict[Topic, RunKey] = {}
+    for job in due:
+        entry = catalog.get(job.id, job.version) if job.next_slot_us <= now_us else None
+        if entry and entry.schedule and isinstance(entry.job.definition.action, ExternalAction):
+            for slot_us in undecided_slots(entry.schedule, job.next_slot_us, now_us, QUEUE_MAX):
+                key = RunKey(slot_us, job.id)
+                key_by_scope[scope_of(key)] = key
+    if not key_by_scope:
+        return due
+    reported_us: dict[int, set[int]] = defaultdict(set)
+    for scope, _, _ in await store.recall(list(key_by_scope)):
+        key = key_by_scope[Topic(scope)]
+        reported_us[key.job_id].add(key.slot_us)
+    return [replace(job, reported_us=tuple(reported_us[job.id])) for job in due]
 
 
 async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> list[DueJob]:

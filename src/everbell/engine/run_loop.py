@@ -48,6 +48,7 @@ from everbell.engine.late_slots import (
     with_held_catch_ups,
     with_late_runs,
     with_listed_marks,
+    with_reported_slots,
     with_stranded_runs,
 )
 from everbell.engine.missed_slots import report_missed
@@ -301,6 +302,7 @@ class RunLoop(Service):
             due = await self._needs.discount_waiting(due)
             due = await with_late_runs(self._store, self._catalog, due, self.clock.now_us())
             due = await with_held_catch_ups(self._store, self._catalog, due, self.clock.now_us())
+            due = await with_reported_slots(self._store, self._catalog, due, self.clock.now_us())
             if self._mode is Mode.STARTING:
                 due = await with_stranded_runs(self._store, due, self.clock.now_us())
             plans = self._plan_jobs(due, free, {*earlier_plans, *self._planned_holds.plans})

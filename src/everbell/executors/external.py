@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Action, ExternalAction
+from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.remembered import Topic
-from everbell.domain.run import Outcome
+from everbell.domain.run import Outcome, RunKey
 from everbell.domain.times import duration_text
 from everbell.domain.urls.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.executors.deadline import Deadline
@@ -24,6 +25,8 @@ POLL_S = 2.0
 """How often pings that other processes received are read."""
 OVERLAP_US = 60 * US
 """How far back each poll reads: clocks differ, and slow writes appear late."""
+ON_TIME_US = US
+"""A run that starts this soon after its slot needs no query about holds."""
 LATE_START_S = 60.0
 """A run that starts late, after an outage, waits at least this long: senders may try again."""
 
@@ -62,6 +65,7 @@ class ExternalExecutor:
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Wait for the end of the job, for as long as the action allows."""
         assert isinstance(work.action, ExternalAction)
+        released_us = await self._released_us(work.run.key)
         scope = scope_of(work.run.key)
         inbox = _Inbox()
         self._inboxes[scope] = inbox
@@ -69,8 +73,10 @@ class ExternalExecutor:
             self._poller = asyncio.get_running_loop().create_task(self._poll())
         self.wake()
         grace_s = work.action.grace_s
-        late_us = self._clock.now_us() + int(min(grace_s, LATE_START_S) * US)
-        until_us = max(work.run.key.slot_us + int(grace_s * US), late_us)
+        late_us = self._clock.now_us()
+        if not released_us:  # during a hold, no ping was refused
+            late_us += int(min(grace_s, LATE_START_S) * US)
+        until_us = work.run.key.slot_us + int(grace_s * US)
         started_us: int | None = None
         handled_count = 0
         try:
@@ -81,14 +87,15 @@ class ExternalExecutor:
                 for ping in new_pings:
                     if ping.text:
                         sink.write("out", ping.text)
+                    if ping.kind == "none" and until_us <= released_us:
+                        return Outcome(state="skipped", reason="held")
                     if ping.kind in ENDS:
                         outcome = _outcome(work, ping, started_us)
                         return replace(outcome, took_s=_took_s(inbox.pings, ping))
                     if started_us is None:
                         started_us = max(ping.at_us, work.run.key.slot_us)
                         until_us = started_us + int((work.timeout_s - grace_s) * US)
-                        until_us = max(until_us, late_us)
-                left_s = (until_us - self._clock.now_us()) / US
+                left_s = (max(until_us, late_us) - self._clock.now_us()) / US
                 if left_s > 0:
                     await Deadline(cancel, left_s).run(inbox.changed.wait())
                     continue
@@ -100,6 +107,18 @@ class ExternalExecutor:
         finally:
             del self._inboxes[scope]
         return Outcome(state="cancelled")
+
+    async def _released_us(self, key: RunKey) -> int:
+        """Return the end of the hold that has kept a run from starting; 0 = there was none."""
+        assert self._store is not None
+        if self._clock.now_us() - key.slot_us < ON_TIME_US:
+            return 0
+        try:
+            releases = await self._store.list_releases(key.job_id)
+        except StoreError:
+            return 0  # at worst, a missing end raises an alarm
+        release = deciding_release(key.slot_us, releases)
+        return release.until_us if release else 0
 
     async def _close(self, scope: Topic, inbox: _Inbox) -> None:
         """Add the last pings of a run that has waited long enough, or else its end.

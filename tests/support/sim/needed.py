@@ -18,21 +18,25 @@ def is_for_a_slot(key: RunKey) -> bool:
     return not key.trigger_id or (key.trigger_id[0] == "r" and key.trigger_id[-1] != "m")
 
 
-def _in_place_of(row: Run, later: list[Run]) -> Iterator[int]:
-    """Yield the later slots that had passed when a row was recorded as missed."""
-    until_us = row.finished_us if row.state == "missed" else 0
+def _in_place_of(row: Run, later: list[Run], *, catches_up: bool) -> Iterator[int]:
+    """Yield the later slots that had passed when a row was recorded as missed, or as held."""
+
+    def replaced_until_us(run: Run) -> int:
+        is_held = (run.state, run.reason) == ("skipped", "held")
+        return run.finished_us if is_held or (catches_up and run.state == "missed") else 0
+
+    until_us = replaced_until_us(row)
     for other in later:
         if other.key.slot_us > until_us:
             return
-        if other.state == "missed":
-            until_us = max(until_us, other.finished_us)
+        until_us = max(until_us, replaced_until_us(other))
         yield other.key.slot_us
 
 
 def needs_come_first(history: History) -> Iterator[Violation]:
     """Before a check or an action starts, the latest slot of each needed job has succeeded.
 
-    If that slot was missed under the policy ``latest``, one that ran in its place may have.
+    If that slot was missed under ``latest``, or held, one that ran in its place may have.
     The run of ``run-instead``, or its retry, counts for the slot that it replaces.
     The simulation never edits ``needs``. Deleted jobs are left out, because their slots are gone.
     """
@@ -72,8 +76,8 @@ def needs_come_first(history: History) -> Iterator[Violation]:
             if latest is not None and latest.until_us is not None and latest.until_us <= slot_us:
                 needed_us = latest.until_us
             slots = [needed_us]
-            if latest is not None and ids[name] in catches_up:
-                slots += _in_place_of(latest, rows[count:])
+            if latest is not None:
+                slots += _in_place_of(latest, rows[count:], catches_up=ids[name] in catches_up)
                 if latest.key.slot_us < slot_us and slot_us > history.end_wall_us:
                     # The clock was ahead, and its correction has deleted the missed slots.
                     slots += [row.key.slot_us for row in rows[count:]]

@@ -4,44 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import Definition, Expect, ExternalAction, Then
+from everbell.domain.job import Expect, ExternalAction, Then
 from everbell.domain.ledger.why import summarize
 from everbell.domain.urls.job_urls import ping_token
-from everbell.executors.external import ExternalExecutor
-from everbell.shapes.job import Draft
-from everbell.usecases.context import LOCAL
-from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
-from everbell.usecases.urls import pings
 from support.engine_bench import make_job, passes
+from support.external_jobs import SLOT_S, equip, make, ping
 from support.sim.cluster import SECRET
 from support.small_cluster import run_on_small_cluster
-
-SLOT_S = 30
-"""When the first slot comes; the simulation takes real time for each virtual hour."""
-
-
-def equip(life):
-    """Give a node of the simulator the real executor."""
-    executor = ExternalExecutor(life.clock, life.store)
-    life.engine.dependencies.executors["external"] = executor
-
-
-async def make(small, name="backup", *, grace_s=20.0, **given):
-    """Store an external job."""
-    for life in small.cluster.lives.values():
-        equip(life)
-    small.services.checks["external"] = lambda _: None
-    action = ExternalAction(grace_s=grace_s)
-    given = {"schedule": f"@every {SLOT_S}s", "overlap": "allow", **given}
-    draft = Draft(definition=Definition(name=name, action=action, **given))
-    return (await jobs.create(small.services, LOCAL, [draft]))[0]
-
-
-async def ping(small, job, kind="success", **more):
-    """Report as another machine does."""
-    found = await pings.find_job(small.services, ping_token(SECRET, job))
-    return await pings.receive(small.services, found, kind, **more)
 
 
 @pytest.mark.parametrize(

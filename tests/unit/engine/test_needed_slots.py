@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import repair_after
 from everbell.domain.job import US, Misfire, Needs
+from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, MACHINES
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
@@ -82,6 +83,29 @@ def test_the_run_that_replaced_a_missed_slot_counts_for_it(seconds):
         assert run.started_us >= caught_up.finished_us
         await passes(120)
         assert [it.run for it in await needs_of(small.store, report, run.key)] == [caught_up]
+
+    run_on_small_cluster(tell)
+
+
+@pytest.mark.parametrize("seconds", [320, 1220])  # single rows, and a range
+@pytest.mark.parametrize("policy", ["skip", "latest", "all"])
+@pytest.mark.parametrize("choice", ["skip", "once"])
+def test_only_the_slot_that_a_release_catches_up_counts_for_held_ones(choice, policy, seconds):
+    async def tell(small):
+        small.script["sync", "work"] = [(5, DONE)]
+        sync = await small.job("sync", schedule="0 * * * * *", misfire=Misfire(policy=policy))
+        report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
+        hold = await holds.add(small.services, LOCAL, "job", sync.id)
+        await passes(seconds)
+        await holds.release(small.services, LOCAL, hold.id, choice)
+        await passes(120)
+        [run] = await small.rows(report)
+        [need] = await needs_of(small.store, report, run.key)
+        if choice == "skip":
+            assert (need.state, run.started_us) == ("not_run", None)
+        else:
+            assert (run.state, need.run.trigger) == ("succeeded", "catch_up")
+            assert run.started_us >= need.run.finished_us
 
     run_on_small_cluster(tell)
 

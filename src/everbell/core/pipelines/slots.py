@@ -10,8 +10,8 @@ that slot takes several steps, because not every slot has its own row in the led
 - Slots before the job existed, or while it was disabled, have no row at all.
 
 Another run can also take the place of the slot's own. Under the misfire policy ``latest``, a later
-slot runs in place of a missed one. And with ``run-instead``, a person skips a slot and runs its
-work at another time (``with_replacements`` adds those runs).
+slot runs in place of a missed one, and after a release with ``once`` in place of a held one. With
+``run-instead``, a person skips a slot and runs its work at another time (``with_replacements``).
 
 ``latest_rows`` is the result of ``read_latest_rows`` for the job and the time: the runs of the
 latest planned slot, and of the latest backfilled one. All functions raise StoreError.
@@ -26,13 +26,13 @@ from msgspec.structs import replace
 from everbell.core.runs import with_replacements
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, compile_schedule
+from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.ledger.why import reason_text
 from everbell.domain.pipelines.needs import (
     Need,
     has_given_up,
     is_left_undone,
     latest_slot,
-    replaced_until_us,
     state_of,
 )
 from everbell.domain.run import Run
@@ -96,18 +96,28 @@ async def _with_moved_runs(store: Store, runs: list[Run]) -> list[Run]:
 async def need_of_job(store: Store, job: Job, latest_rows: list[Run], at_us: int) -> Need:
     """Return the slot that counts: the latest up to ``at_us``, or the one that replaced it."""
     need = await need_of_latest_slot(store, job, latest_rows, at_us)
-    # A missed slot is replaced by the latest slot up to the time when it was recorded as missed.
-    # That slot may have been missed too, so repeat.
+    # The slot that replaced another may have been replaced too, so repeat.
     while need.run is not None:
-        missed_at_us = replaced_until_us(need.run, job.definition)
-        if missed_at_us is None or missed_at_us <= at_us:
+        until_us = await replaced_until_us(store, job, need.run)
+        if until_us is None or until_us <= at_us:
             break
-        at_us = missed_at_us
+        at_us = until_us
         [latest_rows] = await read_latest_rows(store, [(job, at_us)])
         slot_us = latest_slot(latest_rows)
         if slot_us is not None and slot_us > (need.slot_us or 0):
             need = await _need_of_slot(store, job, latest_rows, slot_us)
     return need
+
+
+async def replaced_until_us(store: Store, job: Job, run: Run) -> int | None:
+    """Return the time whose latest slot has run in place of this one; None = none may have."""
+    if run.state == "missed" and job.definition.misfire.policy == "latest":
+        return run.finished_us
+    if run.state == "skipped" and run.reason == "held":
+        release = deciding_release(run.key.slot_us, await store.list_releases(job.id))
+        if release is not None and release.choice == "once":
+            return release.until_us - 1  # a slot at the very end isn't held
+    return None
 
 
 async def need_of_copy(

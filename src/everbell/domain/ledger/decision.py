@@ -55,7 +55,8 @@ class DueJob(Record, frozen=True, gc=False):
     the active runs have had no attempt because a limit of the node is full. ``has_late_run``:
     one of the queued runs catches up a slot. ``stranded``: how many of the active runs are
     due and only waited for a node to start. ``follows_catch_ups``: the next slot is the first after
-    a hold, whose slots are still catching up. The node fills in these four.
+    a hold, whose slots are still catching up. ``reported_us``: the passed slots of an external job
+    for which pings have arrived. The node fills in these five.
     """
 
     id: int
@@ -69,6 +70,7 @@ class DueJob(Record, frozen=True, gc=False):
     has_late_run: bool = False
     stranded: int = 0
     follows_catch_ups: bool = False
+    reported_us: tuple[int, ...] = ()
 
 
 def with_releases(jobs: Iterable[DueJob], release_rows: Iterable[tuple[Any, ...]]) -> list[DueJob]:

@@ -2,21 +2,26 @@
 
 Holds that overlap are one *period*, and its last release decides its slots. The misfire policy
 decides the slots outside all periods, unless a later release covers earlier slots too.
+
+Neither a hold nor an outage stops an external job, which runs on another machine. So each of its
+slots with pings gets a run, which records the result, and its other held slots are skipped.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from itertools import groupby
 from typing import Literal, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Definition, Misfire
+from everbell.domain.job import US, Definition, ExternalAction, Misfire
 from everbell.domain.ledger.decision import EarlierSlots, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX, SlotToRun
 from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.run import Trigger
 
 RESTORE_REASON = "restored from a backup"
 """How the reason of the hold of ``restore`` begins, in every version."""
@@ -108,10 +113,27 @@ def stretches(slots: list[int], releases: Iterable[Release]) -> list[Stretch]:
     return latest_first[::-1]
 
 
+def deciding_release(slot_us: int, releases: Iterable[Release]) -> Release | None:
+    """Return the period whose choice decides a slot; None = the slot wasn't held."""
+    [stretch] = stretches([slot_us], releases)
+    return stretch.decider if isinstance(stretch.decider, Release) else None
+
+
+def releases_for(job: Definition, releases: Sequence[Release]) -> Sequence[Release]:
+    """Return releases as they apply to a job. An external job has nothing to catch up."""
+    if isinstance(job.action, ExternalAction):
+        return [replace(release, choice="skip") for release in releases]
+    return releases
+
+
 def choose(
-    all_stretches: Sequence[Stretch], job: Definition, now_us: int, grace_us: int
+    all_stretches: Sequence[Stretch],
+    job: Definition,
+    now_us: int,
+    grace_us: int,
+    reported_us: Collection[int] = (),
 ) -> ChosenSlots:
-    """Return which slots run. A slot is on time for ``grace_us``."""
+    """Return which slots run. A slot is on time for ``grace_us``. ``reported_us`` have pings."""
     slots_by_decider: dict[Decider, list[int]] = {}
     for stretch in all_stretches:
         slots_by_decider.setdefault(stretch.decider, []).extend(stretch.slots)
@@ -125,12 +147,26 @@ def choose(
     unheld = slots_by_decider.get("policy", [])
     to_run += _by_policy(job.misfire, unheld, last_released_us, now_us, grace_us)
 
+    if reported_us:
+        slots_us = {slot for stretch in all_stretches for slot in stretch.slots}
+        to_run = _with_reported(to_run, slots_us.intersection(reported_us))
+
     chosen_us = {chosen.slot_us for chosen in to_run}
+    # A slot that runs splits its stretch, because a range must not contain it.
     dropped = [
-        Stretch(stretch.decider, [slot for slot in stretch.slots if slot not in chosen_us])
+        Stretch(stretch.decider, list(neighbours))
         for stretch in all_stretches
+        for is_chosen, neighbours in groupby(stretch.slots, chosen_us.__contains__)
+        if not is_chosen
     ]
     return ChosenSlots(sorted(to_run, key=lambda chosen: chosen.slot_us), dropped)
+
+
+def _with_reported(to_run: list[SlotToRun], reported_us: set[int]) -> list[SlotToRun]:
+    """Add the slots with pings. All slots then wait in line, so that no overlap drops a result."""
+    triggers: dict[int, Trigger] = dict.fromkeys(reported_us, "catch_up")
+    triggers.update((chosen.slot_us, chosen.trigger) for chosen in to_run)
+    return [SlotToRun(slot, trigger, follows_catch_ups=True) for slot, trigger in triggers.items()]
 
 
 def _by_policy(

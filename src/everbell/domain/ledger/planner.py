@@ -18,7 +18,7 @@ from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Definition, Misfire, Record
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision
 from everbell.domain.ledger.overlap import QUEUE_MAX, OverlapRule, SlotToRun
-from everbell.domain.ledger.passed_slots import Stretch, choose, stretches
+from everbell.domain.ledger.passed_slots import Stretch, choose, releases_for, stretches
 from everbell.domain.run import UNDECIDED_MAX
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
@@ -98,7 +98,7 @@ def plan(
     if due.releases:
         releases = [release.seen_at(now_us) for release in due.releases]
         releases.sort(key=lambda release: release.until_us)
-        due = replace(due, releases=tuple(releases))
+        due = replace(due, releases=tuple(releases_for(definition, releases)))
     horizon_us = now_us + options.look_ahead_us
     if options.held_from_us is not None:
         if due.next_slot_us >= options.held_from_us:
@@ -179,7 +179,7 @@ def _choose_slots(
     """Return the slots that should run, and the rows of the others."""
     if not due.releases and slots[0] >= now_us - options.grace_us:  # the usual case
         return [SlotToRun(slot, "schedule") for slot in slots], []
-    choice = choose(stretches(slots, due.releases), job, now_us, options.grace_us)
+    choice = choose(stretches(slots, due.releases), job, now_us, options.grace_us, due.reported_us)
     marks: list[SlotDecision] = []
     for stretch in choice.dropped:
         marks += _marks(stretch.slots, *stretch.fate, ranges=options.ranges)

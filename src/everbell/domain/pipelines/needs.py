@@ -3,7 +3,7 @@
 For a slot, each needed job counts with its latest slot at or before it. Only runs that do the
 work of a slot wait and count: planned runs, backfills, runs of ``run-instead``, and their retries.
 Other manual runs and chained runs don't. If that slot was missed under the misfire policy
-``latest``, the slot that ran in its place counts.
+``latest``, or skipped by a release with ``once``, the slot that ran in its place counts.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
-from everbell.domain.job import US, Definition, Needs, Record
+from everbell.domain.job import US, Needs, Record
 from everbell.domain.reasons import NEEDS as NEEDS  # noqa: PLC0414 - offered here too
 from everbell.domain.reasons import NEEDS_MET as NEEDS_MET  # noqa: PLC0414 - offered here too
 from everbell.domain.run import PLANNED, Outcome, Run
@@ -113,6 +113,8 @@ def reason_after_wait(run: Run) -> str:
 def state_of(run: Run) -> NeedState:
     """Return what the deciding run of a slot means for runs that need it."""
     match run.state:
+        case "skipped" if run.reason == "held":
+            return "not_run"
         case "skipped":
             is_by_job = run.started_us is not None or run.reason in {NEEDS, "nothing_to_do"}
             return "skipped" if is_by_job or run.skip_note is not None else "not_run"
@@ -130,12 +132,6 @@ def latest_slot(runs: Iterable[Run]) -> int | None:
         run.key.slot_us for run in runs if run.trigger in PLANNED or run.trigger == "backfill"
     )
     return max(slots_us, default=None)
-
-
-def replaced_until_us(run: Run, definition: Definition) -> int | None:
-    """Return the time whose latest slot has replaced a missed run; None = none may have."""
-    is_replaced = run.state == "missed" and definition.misfire.policy == "latest"
-    return run.finished_us if is_replaced else None
 
 
 def is_left_undone(runs: Sequence[Run]) -> bool:

@@ -11,6 +11,7 @@ import msgspec
 from everbell.domain.job import US, Record
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import PLANNED, RunKey, Trigger
+from everbell.domain.schedule import Schedule
 
 EARLY_US = 60 * US
 """How long before its planned time a run can be reported: clocks differ, and jobs can be short."""
@@ -121,6 +122,16 @@ def _repeated(ping: Ping, runs: Sequence[ReportedRun], within_us: float = inf) -
             if is_same and ping.at_us - earlier.at_us < within_us:
                 return run.key
     return None
+
+
+def undecided_slots(schedule: Schedule, cursor_us: int, now_us: int, limit: int) -> list[int]:
+    """Return the latest slots that have passed since a job's cursor, newest first."""
+    slots: list[int] = []
+    slot_us = schedule.previous_us(now_us + 1)
+    while slot_us is not None and slot_us >= cursor_us and len(slots) < limit:
+        slots.append(slot_us)
+        slot_us = schedule.previous_us(slot_us)
+    return slots
 
 
 def scope_of(key: RunKey) -> Topic:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
 from everbell.core.pipelines.repair import repair_of
+from everbell.core.pipelines.slots import replaced_until_us
 from everbell.core.runs import with_replacements, work_key
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, compile_schedule
@@ -16,7 +17,6 @@ from everbell.domain.pipelines.needs import (
     Need,
     has_given_up,
     must_wait,
-    replaced_until_us,
 )
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
@@ -170,10 +170,10 @@ async def _slots_behind(store: Store, job: Job, slot_us: int, dependent: Job) ->
 
 
 async def _first_replaced_us(store: Store, job: Job, slot_us: int) -> int:
-    """Return the first of the missed slots that a slot may have replaced, or else that slot."""
+    """Return the first of the slots that a slot may have replaced, or else that slot."""
     where = RunFilter(job_id=job.id, to_us=slot_us, triggers=tuple(sorted(PLANNED)))
     for run in await store.list_runs(where, STEPS_MAX):
-        if (replaced_until_us(run, job.definition) or 0) >= slot_us:
+        if (await replaced_until_us(store, job, run) or 0) >= slot_us:
             slot_us = run.key.slot_us
     return slot_us
 
