@@ -4,10 +4,12 @@ import math
 
 import pytest
 
-from everbell.domain.job import NotifyAction, Retry
+from everbell.domain.job import US, NotifyAction, Retry, Rights
+from everbell.domain.runs.keys import later_key
 from everbell.domain.runs.turns import LINES_MAX, PATIENCE_S, Turns
 from everbell.usecases.context import LOCAL
-from everbell.usecases.projects import projects
+from everbell.usecases.projects import limits, projects
+from everbell.usecases.runs import runs
 from support.engine_bench import make_run
 from support.eventually import eventually
 from support.rate_limits import AtATime, Bucket, Window
@@ -131,6 +133,51 @@ async def test_a_turn_does_not_cost_the_next_slot(world):
     await world.clock.sleep(60)
 
     assert "skipped" not in {run.state for run in await world.ledger(job)}
+
+
+@with_receivers()
+async def test_jobs_with_the_default_overlap_take_turns_at_one_url(world):
+    world.limit = Bucket(2)
+    tomorrow_us = world.clock.now_us() + 86_400 * US
+
+    for number in range(CALLS):
+        job = await world.job(f"remind{number}", call(SICK, "limited"), retry=Retry(max=2))
+        # A run that isn't due doesn't wait for the job's place.
+        await runs.trigger(world.services, job, later_key(tomorrow_us, job.id, Rights.EXEC, "a"))
+        await world.request(job)
+
+    assert await delivered(world, within_s=30) == CALLS
+
+
+@pytest.mark.parametrize("overlap", ["skip", "allow"])
+@with_receivers()
+async def test_a_turn_does_not_block_a_shared_limit(world, overlap):
+    world.limit = Window(0, 1)
+    await limits.put(world.services, LOCAL, "crm", 1)
+    quota = await world.job(
+        "quota", call(SICK, "limited"), retry=Retry(max=5), limits=("crm",), overlap=overlap
+    )
+    sync = await world.job("sync", call(HEALTHY, "sync"), limits=("crm",))
+    await world.request(quota)
+    await world.wait_for_request(SICK)
+
+    [run] = await world.request(sync)
+    await world.clock.sleep(15)
+
+    assert world.done["sync"] == [run.id]
+
+
+@pytest.mark.parametrize("max_running", [1, 2])
+@with_receivers()
+async def test_a_turn_does_not_block_a_due_run_of_the_same_job(world, max_running):
+    world.limit = Window(0, 1)
+    action = call(SICK, "limited")
+    job = await world.job("remind", action, retry=Retry(max=5), max_running=max_running)
+
+    requested = await world.request(job, max_running + 1)
+    await world.clock.sleep(15)
+
+    assert set(world.arrived["limited"]) == {run.id for run in requested}
 
 
 def take_turn(turns, run, now_s):

@@ -89,7 +89,7 @@ class AttemptRunner:
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
         self._retry_turns = (
-            RetryTurns(clock, catalog, defaults) if settings.callbacks.adapt else None
+            RetryTurns(clock, store, catalog, defaults) if settings.callbacks.adapt else None
         )
         self._events = events
         self._labels = labels
@@ -315,10 +315,17 @@ class AttemptRunner:
         if attempt.cancel.is_set():
             stopped = attempt.stop_reason or "cancelled"
         run = attempt.run
-        settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
-        if outcome.code is None or job is None or self._retry_turns is None:
+        if outcome.state == "succeeded" and job is not None and self._retry_turns is not None:
+            self._retry_turns.on_accepted(run, job)
+        return settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
+
+    async def paced(
+        self, run: Run, job: Job, outcome: Outcome, settlement: Settlement
+    ) -> Settlement:
+        """Put off the retry of a refused callback until its turn. May wait for the database."""
+        if self._retry_turns is None:
             return settlement
-        return self._retry_turns.paced(run, job, outcome, settlement)
+        return await self._retry_turns.paced(run, job, outcome, settlement)
 
     def result(
         self,

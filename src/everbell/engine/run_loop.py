@@ -40,6 +40,7 @@ from everbell.domain.ledger.planner import SlotPlan
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.records import Hold
 from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
+from everbell.domain.runs.turns import TOO_MANY_REQUESTS
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.due_jobs import DueJobReader
 from everbell.engine.inflight import Attempt
@@ -581,6 +582,12 @@ class RunLoop(Service):
         run = attempt.run
         settlement = self._attempts.settle(attempt, outcome, job, now_us)
         self._attempts.store_output(attempt, last=True)
+        if outcome.code == TOO_MANY_REQUESTS and job is not None:
+            self._make_room(attempt)
+            with self._finisher.expecting(run):
+                settlement = await self._attempts.paced(run, job, outcome, settlement)
+            if attempt.stop_reason == "fenced":
+                return
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
         if is_followed and job is not None and self._successors.may_follow(run, job, settlement):
@@ -599,7 +606,7 @@ class RunLoop(Service):
         self._finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 
     def _make_room(self, attempt: Attempt) -> None:
-        """Let another run start while an attempt that has ended waits for its successors."""
+        """Let another run start while an attempt that has ended waits for the database."""
         attempt.has_ended = True
         if len(self._inflight.running) <= ATTEMPTS_MAX:
             self._inflight.release(attempt)
