@@ -1,5 +1,6 @@
 """`callbacks.rates` holds for the whole cluster, and needs no retries."""
 
+from contextlib import nullcontext
 from itertools import pairwise
 from unittest.mock import Mock
 
@@ -7,6 +8,8 @@ import pytest
 
 from everbell.domain.job import US, Retry
 from everbell.domain.runs.shared_rates import Senders, SharedRate
+from everbell.usecases.context import LOCAL
+from everbell.usecases.projects import projects
 from support.eventually import eventually
 from support.rate_limits import Bucket
 from support.receivers import BASE_US, HEALTHY, SICK, call, with_receivers
@@ -64,6 +67,30 @@ async def test_other_destinations_do_not_wait(world):
     await world.clock.sleep(0.5)
 
     assert len(world.requests[HEALTHY]) == CALLS
+
+
+@pytest.mark.parametrize("node_count", [1, 2])
+@pytest.mark.parametrize(
+    ("rate", "settings"),
+    [
+        *((rate, rate_of(rate)) for rate in (2, 1, 0.5, 0.13)),
+        (0.5, {"callbacks.rate": 0.5, "callbacks.burst": 1}),
+    ],
+)
+@with_receivers()
+async def test_projects_take_turns(world, settings, rate, node_count):
+    shop = await projects.create(world.services, LOCAL, "shop")
+    backlog = await world.job("backlog", call(SICK, "backlog"), overlap="allow")
+    few = await world.job("few", call(SICK, "few"), shop.id, overlap="allow")
+    async with world.second_node() if node_count == 2 else nullcontext():
+        await world.request(backlog, CALLS)
+        await world.clock.sleep(3)
+
+        await world.request(few, 3)
+        await world.clock.sleep(8 * node_count / rate)
+
+        assert len(world.done["few"]) == 3
+        assert len(world.done["backlog"]) >= 4
 
 
 def node(name, **fields):

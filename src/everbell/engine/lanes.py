@@ -293,7 +293,20 @@ class WorkerQueue:
                 self.crowded[lane] = runs[0].steps
                 late += (local for local in late_in_lane if not local.is_checked)
         self._heads = heads
-        return late
+        staying = self._taking_turns() if late else set()
+        return [local for local in late if local not in staying]
+
+    def _taking_turns(self) -> set[LocalRun]:
+        """Return the first run of each lane that waits for a rate, if several projects do.
+
+        These runs keep the order of their lanes. In the database's queue, the project with the
+        oldest backlog would come first each time. A single project's runs needn't stay, and another
+        node may be able to send them sooner.
+        """
+        lanes = [lane for lane, wait in self.blocked().items() if wait is Wait.RATE]
+        if len({lane.project_id for lane in lanes}) <= 1:
+            return set()
+        return {self._heads[lane].local for lane in lanes if lane in self._heads}
 
     def why_crowded(self, lane: Lane) -> Wait | None:
         """Return why the runs of a lane are left to other nodes; None = they aren't.
