@@ -84,6 +84,7 @@ class World:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
     The path `slow` always accepts two requests in a second, and answers the others with 429.
+    The path `drops` closes the connection after its first request, without a response.
     The path `limited` obeys ``limit``, one of ``support.rate_limits``.
 
     ``arrived`` and ``done`` have the ids of runs, by path; the function's path is `thread`.
@@ -155,6 +156,8 @@ class World:
             self.about_node.append(NodeMessage(path, data))
         if path == "fails" and not self._recovered.is_set():
             return web.Response(status=503)
+        if path == "drops" and self.arrived[path] == ids:
+            request.transport.close()
         if path == "slow":
             now_s = self.clock.monotonic()
             if sum(now_s - at_s < 0.999 for at_s in self._accepted_s) >= 2:

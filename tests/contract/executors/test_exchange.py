@@ -96,8 +96,15 @@ async def test_a_request_is_repeated_only_if_its_idle_connection_may_have_been_c
     assert outcome.state == ("succeeded" if repeats else "failed")
 
 
-@pytest.mark.parametrize(("is_reset", "state"), [(False, "succeeded"), (True, "failed")])
-async def test_a_response_without_a_length_must_not_end_in_a_reset(http, is_reset, state):
+@pytest.mark.parametrize(
+    ("header", "is_reset", "error"),
+    [
+        (b"", False, ""),
+        (b"", True, "reset the connection after status 200"),
+        (b"content-length: 99\r\n", True, "before the end of its response"),
+    ],
+)
+async def test_a_response_without_a_length_must_not_end_in_a_reset(http, header, is_reset, error):
     has_begun = asyncio.Event()
 
     class Sink:
@@ -105,14 +112,15 @@ async def test_a_response_without_a_length_must_not_end_in_a_reset(http, is_rese
             has_begun.set()
 
     async def respond(writer):
-        writer.write(b"HTTP/1.0 200 OK\r\n\r\none line\n")
+        writer.write(b"HTTP/1.0 200 OK\r\n%s\r\none line\n" % header)
         await has_begun.wait()
         linger = struct.pack("ii", is_reset, 0)  # lingering for 0 s closes with a reset
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
     async with target(respond) as url:
         outcome = await call(http, HttpAction(url=url), Sink())
-    assert outcome.state == state
+    assert outcome.state == ("failed" if is_reset else "succeeded")
+    assert error in outcome.error
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])

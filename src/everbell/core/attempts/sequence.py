@@ -25,7 +25,13 @@ from everbell.domain.job import Action, Expect
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Outcome
 from everbell.ports.clock import Clock
-from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, LeaseInDoubt, OutputSink
+from everbell.ports.executor import (
+    LEASE_RECHECK_S,
+    RESENT_NOTE,
+    AttemptRequest,
+    LeaseInDoubt,
+    OutputSink,
+)
 
 NO_START = b"everbell: min_duration was not checked, because the job didn't report its start\n"
 _COLOUR = re.compile(rb"\x1b(?:\[[0-9;:]{0,60}[mK]|\(B)")
@@ -132,7 +138,7 @@ class TextSearch:
 
     def write(self, stream: str, data: bytes) -> None:
         """Search the next piece of a stream, and add the texts that it completes to ``found``."""
-        if not self._missing:
+        if not self._missing or (stream == "err" and data == RESENT_NOTE):
             return
         if self._skips_line and stream == "out":
             _, line_end, data = data.partition(b"\n")

@@ -11,6 +11,7 @@ import logging
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from everbell.core.attempts.output import end_of_text
 from everbell.core.lookup import find_job, jobs_by_name
@@ -23,6 +24,8 @@ from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
 from everbell.domain.runs.keys import links as count_earlier_runs
+from everbell.ports.executor import RESENT_NOTE
+from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewRun, Store
 
 log = logging.getLogger(__name__)
@@ -144,4 +147,10 @@ async def _end_of_output(store: Store, run: Run) -> tuple[str, Any]:
         value = msgspec.json.decode(result) if result else None
     except msgspec.DecodeError:
         value = None  # the limit on output has cut it
-    return end_of_text(chunks, TEXT_BYTES), value
+    return end_of_text(map(_without_resent_note, chunks), TEXT_BYTES), value
+
+
+def _without_resent_note(chunk: OutputChunk) -> OutputChunk:
+    if chunk.stream != "err":
+        return chunk
+    return replace(chunk, data=chunk.data.replace(RESENT_NOTE, b""))

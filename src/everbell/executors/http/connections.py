@@ -15,7 +15,12 @@ from aiohttp.http import RawResponseMessage
 from aiohttp.streams import StreamReader
 from aiohttp.tracing import Trace
 
-from everbell.executors.http.error_messages import HEAD_MAX, EndlessAnswer, HeadTooLarge
+from everbell.executors.http.error_messages import (
+    HEAD_MAX,
+    EndlessAnswer,
+    HeadTooLarge,
+    ResponseReset,
+)
 from everbell.ports.clock import Clock
 from everbell.ports.executor import LEASE_RECHECK_S, LeaseInDoubt
 
@@ -138,7 +143,8 @@ class AnswerReader(ResponseHandler):
                 super().data_received(rest)
         if exc is not None and self._body is not None and not self._body.is_eof():
             # aiohttp would take even a reset as the regular end of a body without a length.
-            self._body.set_exception(aiohttp.ClientPayloadError(str(exc)))
+            kind = ResponseReset if isinstance(exc, ConnectionError) else aiohttp.ClientPayloadError
+            self._body.set_exception(kind(str(exc)))
         super().connection_lost(exc)
 
     def _parse(self, data: bytes) -> None:

@@ -22,6 +22,10 @@ class HeadTooLarge(aiohttp.ClientError):
     """A response has more than ``HEAD_MAX`` bytes of headers."""
 
 
+class ResponseReset(aiohttp.ClientPayloadError):
+    """The connection was reset during the body of a response."""
+
+
 def where(target: URL) -> str:
     """Return the host and port of a URL."""
     host = target.raw_host or ""
@@ -55,6 +59,14 @@ def proxy_error_text(error: Exception, target: URL, proxy: URL) -> str:
     if isinstance(error, aiohttp.ClientConnectorError) and (error.host, error.port) == place:
         return f"the proxy is unavailable: {error_text(error, proxy)}"
     return ""
+
+
+def reset_text(target: URL, status: int) -> str:
+    """Return the message for a reset response without a length, which often looks complete."""
+    return (
+        f"{where(target)} reset the connection after status {status}, so the response may be"
+        " incomplete; the receiver should read the request's body, or send Content-Length"
+    )
 
 
 def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:

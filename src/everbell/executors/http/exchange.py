@@ -27,8 +27,10 @@ from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.connections import SENDING, Connector, Sending
 from everbell.executors.http.error_messages import (
     HEAD_MAX,
+    ResponseReset,
     error_text,
     proxy_error_text,
+    reset_text,
     status_text,
     where,
 )
@@ -36,7 +38,7 @@ from everbell.executors.http.proxy import proxy_for
 from everbell.executors.http.resending import TimedBody, can_resend
 from everbell.executors.http.resolver import GuardedResolver, SystemResolver, TrackingResolver
 from everbell.ports.clock import Clock
-from everbell.ports.executor import AfterCut, LeaseInDoubt, OutputSink
+from everbell.ports.executor import RESENT_NOTE, AfterCut, LeaseInDoubt, OutputSink
 
 MAX_RETRY_AFTER_S = 86400.0
 RETRYABLE = frozenset({408, 425, 429})
@@ -139,7 +141,7 @@ class Exchange:
         try:
             if proxy is not None:
                 await self._check_name(request.target)
-            response = await self._send_or_resend(request, sending, proxy)
+            response = await self._send_or_resend(request, sending, proxy, sink)
         except (RefusedError, LeaseInDoubt):
             raise  # neither is a failure of the target
         except Exception as error:  # noqa: BLE001 - the executor boundary
@@ -160,7 +162,7 @@ class Exchange:
         try:
             await _read_response(request, sending, response, outcome, sink)
         except Exception as error:  # noqa: BLE001 - the executor boundary
-            return request.settled or _failure(error, request.target)
+            return request.settled or _incomplete(error, request.target, response)
         finally:
             # A connection can only be reused if its response was read completely.
             if response.content.at_eof():
@@ -170,13 +172,14 @@ class Exchange:
         return outcome
 
     async def _send_or_resend(
-        self, request: Request, sending: Sending, proxy: URL | None
+        self, request: Request, sending: Sending, proxy: URL | None, sink: OutputSink
     ) -> aiohttp.ClientResponse:
         try:
             return await self._send_once(request, sending, proxy, is_fresh=request.runs_once)
         except aiohttp.ClientConnectionError:
             if not can_resend(request.method, sending):
                 raise
+        sink.write("err", RESENT_NOTE)
         if not request.holds():
             raise LeaseInDoubt
         return await self._send_once(request, sending, proxy, is_fresh=True)
@@ -284,6 +287,14 @@ def _unanswered(error: Exception, target: URL, proxy: URL | None) -> Outcome:
     proxy_error = "" if proxy is None else proxy_error_text(error, target, proxy)
     if proxy_error:
         return Outcome(state="failed", error=proxy_error)
+    return _failure(error, target)
+
+
+def _incomplete(error: Exception, target: URL, response: aiohttp.ClientResponse) -> Outcome:
+    """Return the outcome of a request whose response couldn't be read to its end."""
+    marks_its_end = "content-length" in response.headers or "transfer-encoding" in response.headers
+    if isinstance(error, ResponseReset) and not marks_its_end:
+        return Outcome(state="failed", error=reset_text(target, response.status))
     return _failure(error, target)
 
 
