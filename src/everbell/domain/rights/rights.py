@@ -109,7 +109,11 @@ def recorded_rights(
         taken = Rights.EXEC if follower is None else rights_for(follower, followers)
         return author < Rights.ANY_USER or taken > own_rights(definition)
 
-    names = (link.job for link in definition.then if is_notable(followers.get(link.job)))
+    names = (
+        link.job
+        for link in definition.then
+        if link.job in definition.then_rights or is_notable(followers.get(link.job))
+    )
     return {name: min(author, link_rights(definition, name)) for name in names}
 
 

@@ -17,6 +17,10 @@ from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
 from everbell.usecases.context import Actor, Services
 
+_WHOLE_CHAIN = ""
+"""The key in a kept ``then_rights`` for the rights that it took to control the job. No follower has
+this name, and release 1.6 can still read the definition."""
+
 
 def can_keep(job: Job) -> bool:
     """Return whether a job can be undeleted. A one-time job would forget that it has run."""
@@ -52,7 +56,7 @@ async def find(services: Services, key: int | str, project_id: int | None) -> li
 
 
 async def read(services: Services, actor: Actor, deleted: DeletedJob) -> Definition | None:
-    """Return a kept definition, without the approvals of its followers; None = no key decrypts it.
+    """Return a kept definition; None = no key decrypts it.
 
     Raises ForbiddenError unless the actor's rights were enough to control the job.
     """
@@ -64,14 +68,17 @@ async def read(services: Services, actor: Actor, deleted: DeletedJob) -> Definit
     definition, problem = await services.offload.run(decode, text, deleted.name)
     if problem:
         return None
-    actor.require_rights(rights_for(definition, {}))
-    return replace(definition, then_rights={})
+    then_rights = dict(definition.then_rights)
+    # Release 1.6 recorded the rights of the whole chain in each link instead.
+    taken = then_rights.pop(_WHOLE_CHAIN, rights_for(definition, {}))
+    actor.require_rights(taken)
+    return replace(definition, then_rights=then_rights)
 
 
 async def _seal(services: Services, job: Job, deleted_us: int) -> DeletedJob:
-    # Its followers may be gone or others when it is read, so its links record what they take now.
+    # Its followers may be gone or others when it is read, so record what they take now.
     taken = await Chains(services.store, job.project_id).rights(job.definition)
-    then_rights = {link.job: taken for link in job.definition.then}
+    then_rights = job.definition.then_rights | {_WHOLE_CHAIN: taken}
     definition = replace(job.definition, then_rights=then_rights)
     if await services.offload.run(counts_from_creation, definition):
         definition = replace(definition, anchor_us=job.created_us)  # so that it keeps its times

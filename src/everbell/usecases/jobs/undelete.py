@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import cast
 
+from everbell.core.rights import Edit
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError
-from everbell.domain.job import Job, PythonAction
+from everbell.domain.job import Definition, Job, PythonAction
 from everbell.domain.jobs.deleted import KEPT_DAYS, DeletedJob
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services, as_key
 from everbell.usecases.jobs import deletions, jobs, kept_definitions
 from everbell.usecases.projects import projects
+from everbell.usecases.rights import control
+from everbell.usecases.rights.approval import ProjectEdit, approve
 
 _FROM_BACKUP = "create the job again, or take it from a backup"
 _NOTES = (
@@ -38,12 +42,18 @@ async def undelete(
         message = f"job {deleted.name!r:.80} can't be decrypted, because the secret key has changed"
         raise ConflictError(message, hint=_FROM_BACKUP)
     await _refuse_taken_name(services, deleted)
+    edit = ProjectEdit(deleted.project_id, Edit(None, definition))
+    approval = await approve(services, actor, [edit], keeps_links=True)
+    await control.record_rises(services, approval.raised_jobs)
+    approved = cast("Definition", approval.definitions[0])  # only a deletion has none
     draft = Draft(
-        definition=definition, project=deleted.project_id, enabled=False, may_have_ended=True
+        definition=approved, project=deleted.project_id, enabled=False, may_have_ended=True
     )
     # Only its own program can check a function, and did so before the job was first stored.
     is_function = isinstance(definition.action, PythonAction)
-    [job] = await jobs.create(services, actor, [draft], are_checked=is_function)
+    [job] = await jobs.create(
+        services, actor, [draft], are_checked=is_function, checks_rights=False
+    )
     with suppress(StoreError):  # the job is back, and the record expires anyway
         await services.store.erase_deleted_job(deleted.job_id)
     for note in _NOTES:

@@ -70,14 +70,17 @@ class _Rise(Record, frozen=True):
     after: Rights
 
 
-async def approve(services: Services, actor: Actor, edits: Sequence[ProjectEdit]) -> Approval:
+async def approve(
+    services: Services, actor: Actor, edits: Sequence[ProjectEdit], *, keeps_links: bool = False
+) -> Approval:
     """Check the edits of one request as a whole. This stores nothing.
 
+    ``keeps_links``: the actor didn't write the definitions, so no link gains the actor's rights.
     Raises ForbiddenError, and ConflictError if users with fewer rights could still feed a command.
     """
     edits_by_project = defaultdict[int, list[Edit]](list)
     for project_id, edit in edits:
-        edits_by_project[project_id].append(edit)
+        edits_by_project[project_id].append(edit if keeps_links else _without_old_link_rights(edit))
     definitions_by_project = {}
     raised_jobs = []
     for project_id, project_edits in edits_by_project.items():
@@ -123,9 +126,8 @@ class _ProjectChange:
 
     # 1. The actor's rights over the edited jobs --------------------------------------------------
 
-    async def _authorize(self, requested: Sequence[Edit]) -> list[Edit]:
+    async def _authorize(self, edits: Sequence[Edit]) -> list[Edit]:
         """Check each edited job before and after; return the edits with their author's rights."""
-        edits = [_without_old_link_rights(edit) for edit in requested]
         chains_after = Chains(self._store, self._project_id, edits)
         authorized = []
         for edit in edits:

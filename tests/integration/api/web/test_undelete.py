@@ -114,6 +114,37 @@ async def test_a_command_and_the_job_that_fed_it_need_exec(world, name):
     assert (await world.local.post(f"/jobs/{name}/undelete")).status == 200
 
 
+@pytest.mark.parametrize("follower", [None, HOOK, COMMAND], ids=["missing", "hook", "command"])
+@pytest.mark.parametrize(
+    ("author", "undeleter"), [("writer", "admin"), ("writer", "writer"), ("admin", "admin")]
+)
+async def test_a_link_keeps_its_rights(world, follower, author, undeleter):
+    clients = {"admin": world.local, "writer": await world.client(scopes=["read", "write"])}
+    body = {"name": "nightly", "action": HOOK, "then": [{"job": "load"}]}
+    if follower is HOOK:
+        await world.job(name="load", action=HOOK)
+    created = await clients[author].post("/jobs", body)
+    if follower is COMMAND:
+        await world.job(name="load", action=COMMAND)
+    before = await world.store.get_job(created.data["id"])
+    await delete(world)
+
+    response = await clients[undeleter].post("/jobs/nightly/undelete")
+
+    after = await world.store.get_job(response.data["id"])
+    assert after.definition == before.definition
+    is_blocked = author == "writer" and follower is COMMAND
+    assert ("doesn't start after" in response.text) == is_blocked
+
+
+async def test_a_writer_may_undelete_an_ordinary_chain_of_an_administrator(world):
+    await world.job(name="load", action=HOOK)
+    await world.job(action=HOOK, then=[{"job": "load"}])
+    await delete(world)
+    client = await world.client(scopes=["read", "write"])
+    assert (await client.post("/jobs/nightly/undelete")).status == 200
+
+
 async def test_another_project_finds_nothing(world):
     await world.job(action=HOOK)
     await delete(world)

@@ -75,7 +75,7 @@ def test_a_link_never_allows_more_than_its_author_and_an_administrators_is_rarel
         job, expected = jobs["a"], {}
         for name in (it.job for it in job.then):
             taken = EXEC if jobs.get(name) is None else by_paths(jobs, own, name, True)
-            if author < ANY_USER or taken > own["a"]:
+            if author < ANY_USER or taken > own["a"] or name in job.then_rights:
                 expected[name] = min(author, job.then_rights.get(name, ANY_USER))
         assert rights.recorded_rights(job, author, jobs) == expected
 
