@@ -13,7 +13,7 @@ from collections import Counter, defaultdict
 
 from msgspec.structs import replace
 
-from everbell.domain.job import ExternalAction
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.remembered import Topic
@@ -83,7 +83,7 @@ async def with_reported_slots(
     key_by_scope: dict[Topic, RunKey] = {}
     for job in due:
         entry = catalog.get(job.id, job.version) if job.next_slot_us <= now_us else None
-        if entry and entry.schedule and isinstance(entry.job.definition.action, ExternalAction):
+        if entry and entry.schedule and kind_of(entry.job.definition.action).runs_elsewhere:
             for slot_us in undecided_slots(entry.schedule, job.next_slot_us, now_us, QUEUE_MAX):
                 key = RunKey(slot_us, job.id)
                 key_by_scope[scope_of(key)] = key

@@ -17,7 +17,8 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Definition, ExternalAction, Misfire
+from everbell.domain.job import US, Definition, Misfire
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import EarlierSlots, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX, SlotToRun
 from everbell.domain.records import Hold, ReleaseChoice
@@ -121,7 +122,7 @@ def deciding_release(slot_us: int, releases: Iterable[Release]) -> Release | Non
 
 def releases_for(job: Definition, releases: Sequence[Release]) -> Sequence[Release]:
     """Return releases as they apply to a job. An external job has nothing to catch up."""
-    if isinstance(job.action, ExternalAction):
+    if kind_of(job.action).runs_elsewhere:
         return [replace(release, choice="skip") for release in releases]
     return releases
 
