@@ -6,7 +6,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.domain.digits import whole_number
@@ -26,6 +26,9 @@ from everbell.ports.primaries import Primaries
 from everbell.ports.store import Store
 from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.recent import Recent
+
+if TYPE_CHECKING:  # it loads the parser of schedules, which short commands don't need
+    from everbell.domain.jobs.gap_warning import GapWarning
 
 
 class VersionMismatch(ConflictError):
@@ -61,6 +64,7 @@ class Services:
     store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations;
     ``background`` returns one for a step of work that outlasts its request, see ``recent``.
     ``warn`` receives each warning about a change: an interface shows it, or else it is logged.
+    ``warn_of_gap``, if set, receives the warning about a doubled or dropped run instead.
     ``own_problems`` returns what is wrong with this process or its disk, without the database.
     ``primaries`` is set if the URL of the database lists several hosts.
     """
@@ -84,6 +88,7 @@ class Services:
     identity: IdentityProvider | None = None
     agent_desk: AgentDesk | None = None
     warn: Callable[[str], None] = logging.getLogger(__name__).warning
+    warn_of_gap: Callable[[GapWarning], None] | None = None
     own_problems: Callable[[], list[ServerProblem]] = list
     primaries: Primaries | None = None
 

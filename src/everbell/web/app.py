@@ -152,7 +152,10 @@ class _Resource:
         visit.share = limits.share(actor.caller)
         visit.page_work = self.offload(f"pages of {actor.caller}")
         visit.services = dataclasses.replace(
-            self.services, offload=self.offload(actor.caller), warn=visit.warnings.append
+            self.services,
+            offload=self.offload(actor.caller),
+            warn=visit.warnings.append,
+            warn_of_gap=visit.gap_warnings.append,
         )
 
     async def _respond(self, visit: Visit) -> Response:

@@ -167,7 +167,7 @@ async def undo_version(visit: Visit) -> Response:
 async def _warnings(visit: Visit, job: Job, wanted: Definition) -> tuple[str, ...]:
     """Return what a change would do to the job's runs. Saving it reports an invalid schedule."""
     try:
-        return (await preview(visit.services, job, wanted, enabled=job.enabled)).warnings
+        return visit.warnings_of(await preview(visit.services, job, wanted, enabled=job.enabled))
     except UserError:
         return ()
 

@@ -433,4 +433,5 @@ async def _effects_of_saving(
     if job is None or wanted == job.definition:
         return []
     account = await change_account.preview(visit.services, job, wanted, enabled=job.enabled)
-    return [text for text in account.warnings if not any(other in text for other in shown)]
+    warnings = visit.warnings_of(account)
+    return [text for text in warnings if not any(other in text for other in shown)]

@@ -147,6 +147,10 @@ def bare(visit: Visit, template: str, status: int = 200, **values: Any) -> Respo
     shared = {"frame": None, "status_message": message, "theme": theme if theme in THEMES else ""}
     deleted_id = cookies.read(visit.request, cookies.DELETED) if message else ""
     shared["deleted_id"] = deleted_id if deleted_id.isdecimal() else ""
+    doubled = cookies.read(visit.request, cookies.DOUBLED) if message else ""
+    doubled_id, _, doubled_slot = doubled.partition("/")
+    shared["doubled_id"] = doubled_id if doubled_id.isdecimal() else ""
+    shared["doubled_slot"] = doubled_slot
     if visit.errors and status == 200:
         status = 422
     response = HTMLResponse(str(part(visit, template, **shared | values)), status)
@@ -154,4 +158,6 @@ def bare(visit: Visit, template: str, status: int = 200, **values: Any) -> Respo
         cookies.write(visit.request, response, cookies.SAID, "", lasts_s=0)
     if deleted_id:
         cookies.write(visit.request, response, cookies.DELETED, "", lasts_s=0)
+    if doubled:
+        cookies.write(visit.request, response, cookies.DOUBLED, "", lasts_s=0)
     return response

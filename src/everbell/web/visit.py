@@ -16,6 +16,7 @@ from starlette.responses import Response
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, ForbiddenError, UserError, ValidationError
 from everbell.domain.job import Job
+from everbell.domain.jobs.gap_warning import GapWarning
 from everbell.domain.records import Hold, Scope
 from everbell.domain.times import counts_from_start, parse_period_end, parse_time
 from everbell.serving.limits import Share
@@ -23,6 +24,7 @@ from everbell.shapes.times import zone_of
 from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs.change_account import ChangeAccount
 from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.rights import control
 from everbell.web import cookies
@@ -46,6 +48,7 @@ class Visit:
     ``page_work`` decodes the form and renders the page, off the event loop. Unlike
     ``services.offload``, it doesn't wait for the expensive requests of the same caller.
     ``warnings``: what ``services.warn`` has received; ``done`` shows them.
+    ``gap_warnings``: the same for ``services.warn_of_gap``.
     """
 
     request: Request
@@ -65,6 +68,7 @@ class Visit:
     form: MultiDict = field(default_factory=MultiDict)
     errors: dict[str, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
+    gap_warnings: list[GapWarning] = field(default_factory=list)
 
     @property
     def is_post(self) -> bool:
@@ -190,8 +194,24 @@ class Visit:
 
     def done(self, message: str, *parts: object, **query: object) -> Response:
         """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
-        message = "; ".join((message, *(warning.replace("`", "") for warning in self.warnings)))
-        return self.go(self.back or self.url(*parts, **query), message)
+        # With several jobs, one button wouldn't say which run it skips.
+        has_button = [warning.gap.kind for warning in self.gap_warnings] == ["doubled"]
+        # These come first, because a long message is cut.
+        texts = [gap.text(self.times.when, has_skip_button=has_button) for gap in self.gap_warnings]
+        texts += self.warnings
+        message = "; ".join((message, *(text.replace("`", "") for text in texts)))
+        response = self.go(self.back or self.url(*parts, **query), message)
+        if has_button:
+            [doubled] = self.gap_warnings
+            run = f"{doubled.job.id}/{doubled.gap.next_us}"
+            cookies.write(self.request, response, cookies.DOUBLED, run, lasts_s=30)
+        return response
+
+    def warnings_of(self, account: ChangeAccount) -> tuple[str, ...]:
+        """Return the warnings that ``done`` is going to show if a change is saved."""
+        if account.gap_warning is None:
+            return account.notes
+        return (account.gap_warning.text(self.times.when, has_skip_button=True), *account.notes)
 
     def go(self, url: str, message: str = "") -> Response:
         """Go to a page, and say what was done there."""

@@ -114,7 +114,7 @@ def test_remote_with_a_key_and_live_output(home):
         assert "did you mean `slow`" in remote("job", "get", "slwo", code=5).stderr
         edited = remote("job", "edit", "slow", "--cron", "0 3 * * *", "--env", "KEY=private").stdout
         assert 'schedule: none -> "0 3 * * *"' in edited
-        assert 'action.env.KEY: none -> "********"' in edited
+        assert "action.env.KEY: changed" in edited
         assert "every day at 03:00" in remote("job", "get", "slow").stdout
         remote("credential", "list", code=4)
     finally:

@@ -46,7 +46,9 @@ def edit(time, app, **fields):
         await jobs.change(services, LOCAL, old.id, lambda _: draft)
         return warnings
 
-    return time.perform(change())
+    # A removed exclusion is always named, but these tests are about slots.
+    notes = time.perform(change())
+    return [text for text in notes if "these exclusions" not in text]
 
 
 def assert_verified(time):

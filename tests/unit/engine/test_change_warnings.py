@@ -71,7 +71,7 @@ def test_the_last_warning_says_what_then_happens(times_s, run_count):
             warning = await day.move_to(after_s)
 
         assert await day.run_count() == run_count
-        assert ("everbell job run bill" in warning) == (run_count == 0)
+        assert ("everbell backfill bill" in warning) == (run_count == 0)
         assert (warning == "") == (run_count == 1)
         assert ("everbell job skip-next bill" in warning) == (run_count == 2)
 

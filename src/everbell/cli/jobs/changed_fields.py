@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -16,11 +17,17 @@ if TYPE_CHECKING:
 
 SHOWN_CHARS = 200
 """Enough for a command or a URL, but a script doesn't fill the screen."""
+_PRIVATE_PARTS = frozenset({"action", "check", "data"})
+"""A URL, an argument or data can contain a password that the server doesn't recognize."""
 
 
-def show_fields(changes: Iterable[dict[str, Any]]) -> None:
+def show_fields(changes: Iterable[dict[str, Any]], *, hides_private: bool = False) -> None:
     """Print a line for each changed field, with its old and its new value."""
     for change in changes:
+        part = change["field"].partition(".")[0]
+        if hides_private and part in _PRIVATE_PARTS:
+            click.echo(f"    {change['field']}: changed")
+            continue
         before = _value(change["before"])
         after = _value(change["after"])
         click.echo(f"    {change['field']}: {before} -> {after}")
@@ -35,7 +42,8 @@ def show_fields_of_version(api: Api, job: dict[str, Any]) -> None:
         return
     for version in versions:
         if version["version"] == job["version"]:
-            show_fields(version["fields"])
+            # Without a terminal, the output often goes into the log of a deployment.
+            show_fields(version["fields"], hides_private=not sys.stdout.isatty())
 
 
 def _value(value: Any) -> str:

@@ -12,6 +12,7 @@ NOTICE = timedelta(days=60)
 LEAST_DATES = 3
 LEAST_SPAN = timedelta(days=90)
 """Fewer dates, or dates that are closer together, are an exception that needs no renewal."""
+NAMED_MAX = 5
 _SHORT = {day[:3] for day in WEEKDAYS}
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
@@ -30,6 +31,23 @@ def is_weekdays(exclusion: str) -> bool:
     """Return whether an exclusion is a list of whole weekdays, such as ``sat,sun``."""
     parts = [part.strip().lower() for part in re.split("[,-]", exclusion)]
     return all(part.isalpha() and part[:3] in _SHORT for part in parts)
+
+
+def removed_exclusion_notes(old: Definition, new: Definition, today: date) -> list[str]:
+    """Return a sentence about the exclusions that a change removes, unless they have passed."""
+    remaining = set(new.exclude)
+    removed = []
+    for exclusion in old.exclude:
+        if exclusion in remaining:
+            continue
+        last = last_day(exclusion)
+        if last is None or last >= str(today):
+            removed.append(exclusion)
+    if not removed:
+        return []
+    more = f", and {len(removed) - NAMED_MAX} more" if len(removed) > NAMED_MAX else ""
+    listed = ", ".join(f"`{exclusion:.80}`" for exclusion in removed[:NAMED_MAX])
+    return [f"job `{new.name:.80}` no longer has these exclusions: {listed}{more}"]
 
 
 def running_out(definition: Definition, today: date) -> date | None:

@@ -6,15 +6,17 @@ twice. Moving it from 09:00 to 06:00 drops this month's run.
 
 from __future__ import annotations
 
+from datetime import date
 from typing import Literal, NamedTuple
+from zoneinfo import ZoneInfo
 
 import msgspec
 
 from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.base import aware
 
-LONG = 1.5
-SHORT = 0.5
-"""A gap at the edit is reported if it is this much longer, or shorter, than in both schedules."""
+HALF = 0.5
+"""A run that moves by less than this share of a period is still the same run."""
 FREQUENT_US = 3_600_000_000
 """If slots are closer than this, one more or less is harmless, and it is too late to act."""
 MISSED_MAX = 20
@@ -24,10 +26,8 @@ MISSED_MAX = 20
 class EditGap(msgspec.Struct, frozen=True, kw_only=True):
     """Slots that are missed or run twice because of the time of the edit.
 
-    ``missed``: the time from the last slot to the next is at least 1.5 times as long as in either
-    schedule. ``slots_us`` don't run: they are in the past for the new schedule, and the old
-    schedule no longer counts. ``doubled``: that time is at most half as long; the slot in
-    ``slots_us`` repeats what has just run.
+    ``missed``: ``slots_us`` don't run. They are in the past for the new schedule, and the old
+    schedule no longer counts. ``doubled``: the slot in ``slots_us`` repeats what has just run.
     """
 
     kind: Literal["missed", "doubled"]
@@ -54,7 +54,7 @@ class Edit(NamedTuple):
         next_us = self.after.next_us(self.now_us)
         if ran_us is None or next_us is None:
             return None
-        if next_us - ran_us > SHORT * min(self._periods_us(), default=0):
+        if next_us - ran_us > HALF * min(self._periods_us(), default=0):
             return None
         return EditGap(kind="doubled", last_us=ran_us, next_us=next_us, slots_us=(next_us,))
 
@@ -62,13 +62,52 @@ class Edit(NamedTuple):
         """Return the slots that the change moves into the past, where they don't run."""
         # The ledger may no longer have the last slot: a month can be longer than the history.
         last_us = max(ran_us or 0, self.before.previous_us(self.now_us + 1) or 0)
-        passed_us = self.after.slots_us(max(last_us, created_us), MISSED_MAX, self.now_us)
-        if not last_us or not passed_us or self.before.next_us(self.now_us) is None:
+        planned_us = self.before.next_us(self.now_us)
+        if not last_us or planned_us is None or not self._is_dropped(planned_us):
             return None
         next_us = self.after.next_us(self.now_us)
-        if next_us is not None and next_us - last_us < LONG * max(self._periods_us()):
+        until_us = None if next_us is None else next_us - 1
+        dropped_us = self.before.slots_us(self.now_us, MISSED_MAX, until_us)
+        passed_us: list[int] = []
+        slot_us = self.after.previous_us(self.now_us + 1)
+        # A more frequent schedule has many past slots, but the job loses only what was planned.
+        while slot_us is not None and len(passed_us) < len(dropped_us):
+            if slot_us <= max(last_us, created_us):
+                break
+            if self._replaces(slot_us, last_us, planned_us):
+                passed_us.insert(0, slot_us)
+            slot_us = self.after.previous_us(slot_us)
+        if not passed_us:
             return None
         return EditGap(kind="missed", last_us=last_us, next_us=next_us, slots_us=tuple(passed_us))
+
+    def _is_dropped(self, planned_us: int) -> bool:
+        """Return whether the new schedule's next run is too late to count as the planned one."""
+        next_us = self.after.next_us(self.now_us)
+        if next_us is None:
+            return True
+        periods_us = self._periods_us()
+        following_us = self.before.next_us(planned_us)
+        if following_us is not None:
+            periods_us.append(following_us - planned_us)
+        # The shortest period counts, because a weekend would hide the loss of a whole weekday.
+        return next_us - planned_us >= HALF * min(periods_us)
+
+    def _replaces(self, slot_us: int, last_us: int, planned_us: int) -> bool:
+        """Return whether a past slot is the new time of the planned run, not of the last one."""
+        planned_day = self._day(planned_us)
+        is_on_planned_day = self._day(slot_us) == planned_day
+        is_on_last_day = self._day(slot_us) == self._day(last_us)
+        if is_on_planned_day and not is_on_last_day:
+            return True
+        if is_on_last_day and not is_on_planned_day:
+            next_us = self.after.next_us(self.now_us)
+            if next_us is None or self._day(next_us) != planned_day:
+                return False  # the slot's day has had its run, and the planned day was removed
+        return planned_us - slot_us <= slot_us - last_us
+
+    def _day(self, at_us: int) -> date:
+        return aware(at_us, ZoneInfo(self.after.tz)).date()
 
     def _periods_us(self) -> list[int]:
         """Return the time from the last slot to the next, for each schedule that has both."""

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from shlex import quote
-from zoneinfo import ZoneInfo
-
 from msgspec.structs import replace
 
 from everbell.domain.job import Definition, Job, Record
 from everbell.domain.jobs.changes import FieldChange, field_changes
 from everbell.domain.jobs.edits import change_notes, reschedules, restarted, with_stored_parts
+from everbell.domain.jobs.gap_warning import GapWarning
+from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.schedule_notes import schedule_notes
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import PLANNED, State
 from everbell.domain.schedule.edit_gap import Edit, EditGap
-from everbell.domain.times import local_text
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.context import Services
+from everbell.usecases.jobs.gap_advice import warning_for
 from everbell.usecases.jobs.replanning import carried
 
 _BEGUN: tuple[State, ...] = ("claimed", "running", "succeeded", *sorted(FAILED))
@@ -28,14 +26,26 @@ _BEGUN: tuple[State, ...] = ("claimed", "running", "succeeded", *sorted(FAILED))
 class ChangeAccount(Record, frozen=True, kw_only=True):
     """What a change does. ``job``, with its pins and cursor, is stored with ``undecided``.
 
-    ``edit_gap`` is the run that it doubles or drops, which ``warnings`` names too.
+    ``gap_warning`` is about the run that it doubles or drops; ``notes`` are the other warnings.
     """
 
     old: Job
     job: Job
     undecided: UndecidedSlots | None
-    edit_gap: EditGap | None
-    warnings: tuple[str, ...]
+    gap_warning: GapWarning | None
+    notes: tuple[str, ...]
+
+    @property
+    def edit_gap(self) -> EditGap | None:
+        """The run that the change doubles or drops."""
+        return None if self.gap_warning is None else self.gap_warning.gap
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """All warnings as text."""
+        if self.gap_warning is None:
+            return self.notes
+        return (*self.notes, self.gap_warning.text())
 
     @property
     def fields(self) -> tuple[FieldChange, ...]:
@@ -43,9 +53,16 @@ class ChangeAccount(Record, frozen=True, kw_only=True):
         return field_changes(self.old.definition, self.job.definition)
 
 
-class _Finding(Record, frozen=True):
-    gap: EditGap
-    warning: str
+def warn_of(services: Services, account: ChangeAccount) -> None:
+    """Pass the warnings of a stored change to the interface."""
+    for note in account.notes:
+        services.warn(note)
+    if account.gap_warning is None:
+        return
+    if services.warn_of_gap is None:
+        services.warn(account.gap_warning.text())
+    else:
+        services.warn_of_gap(account.gap_warning)
 
 
 async def account_for(
@@ -53,23 +70,22 @@ async def account_for(
 ) -> ChangeAccount:
     """Return what happens if ``old`` becomes ``new``. It stores nothing; raises as ``carried``."""
     job, undecided, slot_notes = await carried(services, old, new, now_us, ranges=ranges)
-    warnings = [*change_notes(old.definition, job.definition), *slot_notes]
-    finding = None
+    notes = [*change_notes(old.definition, job.definition), *slot_notes]
+    gap_warning = None
     if reschedules(old.definition, job.definition):
         if old.definition.on_each and job.definition.on_each:
-            finding = await _gap_of_a_copy(services, old, job, now_us)
+            gap_warning = await _gap_of_a_copy(services, old, job, now_us)
         else:
-            finding = await _gap(services, old, job, now_us)
-        if finding is not None:
-            warnings.append(finding.warning)
+            gap_warning = await _gap(services, old, job, now_us)
         if not job.copy_of:
-            warnings += await services.offload.run(schedule_notes, old.definition, job.definition)
+            notes += removed_exclusion_notes(old.definition, job.definition, day_of(now_us))
+            notes += await services.offload.run(schedule_notes, old.definition, job.definition)
     return ChangeAccount(
         old=old,
         job=job,
         undecided=undecided,
-        edit_gap=None if finding is None else finding.gap,
-        warnings=tuple(warnings),
+        gap_warning=gap_warning,
+        notes=tuple(notes),
     )
 
 
@@ -83,7 +99,7 @@ async def preview(
     return await account_for(services, job, new, now_us)
 
 
-async def _gap_of_a_copy(services: Services, old: Job, new: Job, now_us: int) -> _Finding | None:
+async def _gap_of_a_copy(services: Services, old: Job, new: Job, now_us: int) -> GapWarning | None:
     """A job that runs on each machine has no slots, so its first copy stands for it."""
     copies, _ = await services.store.list_jobs(
         JobFilter(copy_of=old.id, enabled=True), Page(limit=1)
@@ -94,11 +110,11 @@ async def _gap_of_a_copy(services: Services, old: Job, new: Job, now_us: int) ->
     wanted = replace(new.definition, name=copy.name, run_on=copy.definition.run_on)
     changed = replace(copy, definition=wanted, enabled=new.enabled)
     changed = (await carried(services, copy, changed, now_us)).job
-    finding = await _gap(services, copy, changed, now_us)
-    return finding and replace(finding, warning=f"{finding.warning}; check its other copies too")
+    warning = await _gap(services, copy, changed, now_us)
+    return warning and replace(warning, is_for_all_copies=True)
 
 
-async def _gap(services: Services, old: Job, new: Job, now_us: int) -> _Finding | None:
+async def _gap(services: Services, old: Job, new: Job, now_us: int) -> GapWarning | None:
     """Return the run that a change doubles or drops, according to the ledger."""
     # `carried` has the warnings about the run of a one-time job.
     if not (old.enabled and new.enabled) or old.definition.is_one_time:
@@ -106,7 +122,7 @@ async def _gap(services: Services, old: Job, new: Job, now_us: int) -> _Finding 
     edit = await services.offload.run(_edit_that_may_matter, old, new, now_us)
     if edit is None:
         return None
-    where = RunFilter(job_id=old.id, states=_BEGUN, triggers=tuple(PLANNED), to_us=now_us)
+    where = RunFilter(job_id=old.id, states=_BEGUN, triggers=(*PLANNED, "backfill"), to_us=now_us)
     ran_us = None
     for run in await services.store.list_runs(where, 1):
         has_given_up_waiting = run.state == "failed" and run.started_us is None
@@ -114,8 +130,7 @@ async def _gap(services: Services, old: Job, new: Job, now_us: int) -> _Finding 
     gap = await services.offload.run(_doubled_or_missed, edit, old, new, ran_us)
     if gap is None:
         return None
-    project = await services.store.get_project(new.project_id)
-    return _Finding(gap, _warning(gap, new.name, project.name, ZoneInfo(edit.after.tz)))
+    return await warning_for(services, new, edit, gap)
 
 
 def _edit_that_may_matter(old: Job, new: Job, now_us: int) -> Edit | None:
@@ -134,18 +149,3 @@ def _doubled_or_missed(edit: Edit, old: Job, new: Job, ran_us: int | None) -> Ed
         return doubled if doubled.next_us == new.next_slot_us else None
     was_skipped = (old.next_slot_us or 0) > (edit.before.next_us(edit.now_us) or 0)
     return None if was_skipped else edit.missed(ran_us, old.created_us)
-
-
-def _warning(gap: EditGap, name: str, project: str, zone: ZoneInfo) -> str:
-    job = f"job `{name:.80}`"
-    target = f"{quote(name)}{project_flag(project)}"
-    slot = local_text(gap.slots_us[-1], zone)
-    if gap.kind == "doubled":
-        return (
-            f"{job} has run for {local_text(gap.last_us, zone)}, and this change runs it again on"
-            f" {slot}; to prevent that: `everbell job skip-next {target}`"
-        )
-    return (
-        f"{job} loses a run, because its new time, {slot}, has passed;"
-        f" to run it now: `everbell job run {target}`"
-    )

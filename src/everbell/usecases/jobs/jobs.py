@@ -39,7 +39,7 @@ from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import deletions, kept_definitions, referrers
-from everbell.usecases.jobs.change_account import account_for
+from everbell.usecases.jobs.change_account import account_for, warn_of
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.pipelines.chains import refuse_cycles
@@ -516,8 +516,7 @@ async def _swap(
             continue
         services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])
-        for warning in account.warnings:
-            services.warn(warning)
+        warn_of(services, account)
         is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
         if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
             services.warn(_ENDED.format(stored.name))

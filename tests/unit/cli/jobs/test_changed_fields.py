@@ -1,6 +1,9 @@
 """``job create``, ``get`` and ``edit`` say what they have understood."""
 
 import json
+import sys
+
+import pytest
 
 WORDS = "every day at 03:00"
 
@@ -15,7 +18,8 @@ def test_create_and_get_show_the_schedule_in_words(ready):
         assert "words" not in ready.out.lower()
 
 
-def test_edit_shows_the_changed_fields_without_secrets(ready):
+def test_edit_shows_the_changed_fields_without_secrets(ready, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     assert ready("job", "create", "j", "--tag", "a", "--env", "KEY=first", "--", "true") == 0
     edit = ("job", "edit", "j", "--tag", "b", "--env", "KEY=second")
     assert ready(*edit) == 0
@@ -25,6 +29,21 @@ def test_edit_shows_the_changed_fields_without_secrets(ready):
     ]
     assert ready(*edit) == 0
     assert "->" not in ready.out
+
+
+@pytest.mark.parametrize(
+    "words", ["--http https://a.example/?key={}", '--data "{}"', "--check {}", "-- echo {}"]
+)
+def test_a_log_gets_no_values_of_the_action_check_or_data(ready, words):
+    assert ready("job", "create", "j", "--", "true") == 0
+
+    for number in (1, 2):
+        options = words.format(f"hunter{number}").split()
+        assert ready("job", "edit", "j", "--tag", f"t{number}", *options) == 0
+
+        assert "hunter" not in ready.out
+        assert ": changed" in ready.out
+        assert f'-> ["t{number}"]' in ready.out
 
 
 def test_output_for_programs_has_nothing_else(ready):

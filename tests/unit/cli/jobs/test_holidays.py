@@ -85,7 +85,9 @@ def test_reading_says_how_much_is_excluded_and_an_edit_what_is_removed(ready):
     )
     assert "excludes 7 days of the next 12 months (5 from Monday to Friday): 'Fête';" in ready.err
     assert ready("job", "edit", "pay", "--exclude", "sun", "--exclude", days[1]) == 0
-    assert days[2] in ready.out + ready.err
+    assert f"job `pay` no longer has these exclusions: `{days[2]}`, " in ready.err
+    assert ", and 2 more" in ready.err
+    assert days[0] not in ready.err
 
 
 def test_an_imported_timer_keeps_its_weekdays(ready):
@@ -96,5 +98,5 @@ def test_an_imported_timer_keeps_its_weekdays(ready):
     assert ready("job", "edit", "pay", "--exclude", "@h.ics") == 0
     assert stored(ready) == ["sun,sat", *days]
     assert ready("job", "edit", "pay", "--exclude", "Sunday") == 0
-    assert "sun,sat" in ready.out + ready.err
+    assert "no longer has these exclusions: `sun,sat`" in ready.err
     assert stored(ready) == ["Sunday"]

@@ -5,6 +5,7 @@ A new field of a job needs values in ``support.job_values``.
 
 import json
 import random
+import re
 import shlex
 import shutil
 from datetime import UTC, datetime
@@ -203,6 +204,8 @@ def assert_same_warnings(ways, entrance, notes):
     """Compare what an entrance has just shown with the API's notes."""
     expected = {text.replace("--project api", f"--project {entrance}") for text in notes}
     if entrance == "form":
+        # Pages have their own times and advice for these; see test_change_advice.py.
+        expected = {re.sub("(has run for|loses a run).*", r"\1", text) for text in expected}
         page = squeezed(ways.person.page.text)
         assert [text for text in expected if squeezed(text) not in page] == []
         assert expected or "savedj;" not in page
@@ -304,6 +307,22 @@ def test_each_entrance_warns_of_the_same_schedule(ready, monkeypatch, old, new, 
         assert ways.jobs("form")["j"].definition.schedule == old
         ways.press("Save")
         assert_same_warnings(ways, "form", notes)
+
+
+def test_each_entrance_names_a_dropped_exclusion(ways):
+    job = smallest_job("http") | {"schedule": "0 9 1 * *"}
+    for project in ENTRANCES:
+        create(ways, project, job | {"exclude": ["2001-12-24", "2999-12-23", "2999-12-24"]})
+    change = Change("exclude", ["2999-12-23"])
+    note = "job `j` no longer has these exclusions: `2999-12-24`"
+
+    assert note in patch(ways, "api", {"exclude": change.value}).text
+    assert apply_file(ways, change.applied_to(job))
+    assert_same_warnings(ways, "file", [note])
+    assert ways.cli("job", "edit", "j", "--project=command", "-q", "--exclude", *change.value) == 0
+    assert_same_warnings(ways, "command", [note])
+    assert edit_by_form(ways, change, "http", is_valid=True)
+    assert_same_warnings(ways, "form", [note])
 
 
 WORDS = {

@@ -141,9 +141,42 @@ def test_every_slot_is_kept_gone_or_new_and_the_seam_is_true(before, after, now)
     if before == after:
         assert found.edit_gap is None
     if found.edit_gap is not None:
-        gap = found.edit_gap.next_us - found.edit_gap.last_us
-        gaps = [one.next_us(now) - one.previous_us(now + 1) for one in (old, new)]
-        assert gap >= 1.5 * max(gaps) if found.edit_gap.kind == "missed" else gap <= min(gaps) / 2
+        is_later = new.next_us(now) > old.next_us(now)
+        assert is_later == (found.edit_gap.kind == "missed")
+        assert all(new.next_us(slot - 1) == slot for slot in found.edit_gap.slots_us)
+
+
+UNEVEN_DAYS = ["* * *", "* * 1-5", "* * 2,4", "* * 6,0", "1,2,15 * *"]
+YEAR = range(us("2026-01-01T00:00"), us("2027-01-01T00:00"), DAY)
+
+
+@pytest.mark.parametrize("days", UNEVEN_DAYS)
+@pytest.mark.parametrize(
+    "hours", ["9 6", "6 9", "5 6", "9 10", "9,17 6,17", "9,11 6,11", "9,10 5,6", "6,17 9,17"]
+)
+def test_on_each_day_of_a_year_the_gap_is_what_really_runs(days, hours):
+    old, new = (parse_schedule(f"0 {hour} {days}") for hour in hours.split())
+    for midnight in YEAR:
+        now = midnight + 7 * HOUR
+        ran = old.slots_us(midnight, 9, now) + new.slots_us(now, 9, midnight + DAY)
+        extra = len(ran) - len(new.slots_us(midnight, 9, midnight + DAY))
+
+        gap = gap_of(old, new, now)
+
+        assert (gap is None) == (extra == 0), times([now])
+        if gap is not None:
+            assert gap.kind == ("doubled" if extra > 0 else "missed")
+            assert len(gap.slots_us) == abs(extra)
+
+
+@pytest.mark.parametrize("days", UNEVEN_DAYS[1:])
+@pytest.mark.parametrize("hour", [6, 9, 10, 23])
+def test_a_removed_day_is_not_a_lost_run(days, hour):
+    old = parse_schedule("0 9 * * *")
+    new = parse_schedule(f"0 {hour} {days}")
+    for midnight in YEAR:
+        if not new.slots_us(midnight, 1, midnight + DAY):
+            assert gap_of(old, new, midnight + 7 * HOUR) is None, times([midnight])
 
 
 def test_load_counts_per_hour_and_names_the_busiest_minute():

@@ -1,0 +1,80 @@
+"""Finds out what helps against a doubled or dropped run, and which other jobs that affects."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+from msgspec.structs import replace
+
+from everbell.core.ledger import deleted_until_us
+from everbell.core.pipelines.needed import needing
+from everbell.domain.job import Job
+from everbell.domain.jobs.gap_warning import NAMED_MAX, GapWarning
+from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.schedule.base import MAX_US
+from everbell.domain.schedule.edit_gap import Edit, EditGap
+from everbell.domain.times import DAY_US
+from everbell.usecases.context import Services
+
+NEEDING_MAX = 1000
+"""How many of the jobs that need one job are checked."""
+
+
+class _SkippedPeriod(NamedTuple):
+    """The time in which a job's latest slot is a skipped one; ``until_us`` is not included."""
+
+    job: Job
+    from_us: int
+    until_us: int
+
+
+async def warning_for(services: Services, job: Job, edit: Edit, gap: EditGap) -> GapWarning:
+    """Return the warning for a job as it is after the edit. Raises StoreError."""
+    project = await services.store.get_project(job.project_id)
+    warning = GapWarning(gap=gap, job=job, project=project.name, zone=ZoneInfo(edit.after.tz))
+    if gap.kind == "missed":
+        return replace(warning, can_backfill=await _can_backfill(services, job, gap))
+    [slot_us] = gap.slots_us
+    following_us = await services.offload.run(edit.after.next_us, slot_us)
+    skipped = _SkippedPeriod(job, slot_us, following_us or MAX_US)
+    return replace(warning, also_skipped=await _also_skipped(services, skipped))
+
+
+async def _can_backfill(services: Services, job: Job, gap: EditGap) -> bool:
+    """Return whether ``backfill`` accepts the missed slots of an enabled job."""
+    if job.parked or job.quarantined:
+        return False
+    if job.definition.overlap == "replace" and len(gap.slots_us) > 1:
+        return False
+    history_us = int(services.settings.engine.history_days * DAY_US)
+    deleted_us = await deleted_until_us(services.store)
+    return gap.slots_us[0] >= max(services.clock.now_us() - history_us, deleted_us)
+
+
+async def _also_skipped(services: Services, first: _SkippedPeriod) -> tuple[str, ...]:
+    """Return the names of the jobs that need a skipped slot, directly or through other jobs."""
+    names: list[str] = []
+    pending = [first]
+    while pending and len(names) <= NAMED_MAX:
+        needed = pending.pop(0)
+        dependents = await needing(services.store, needed.job, NEEDING_MAX)
+        for skipped in await services.offload.run(_skipped_periods, dependents, needed):
+            if skipped.job.name not in names:
+                names.append(skipped.job.name)
+                pending.append(skipped)
+    return tuple(names)
+
+
+def _skipped_periods(dependents: list[Job], needed: _SkippedPeriod) -> list[_SkippedPeriod]:
+    """Return a period for each job that has a slot while the job that it needs is skipped."""
+    periods = []
+    for job in dependents:
+        schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+        if schedule is None or not job.enabled:
+            continue
+        from_us = schedule.next_us(needed.from_us - 1)
+        if from_us is not None and from_us < needed.until_us:
+            until_us = schedule.next_us(needed.until_us - 1)
+            periods.append(_SkippedPeriod(job, from_us, until_us or MAX_US))
+    return periods
