@@ -85,7 +85,7 @@ async def reset_person(call: Call) -> Response:
 async def remove_person(call: Call) -> Response:
     """Remove a person, which ends their sessions.
 
-    The header `x-everbell-note` names the API keys from that person that still work.
+    The header `x-everbell-note` names that person's API keys and invitations that still work.
     """
     await people.remove(call.services, call.actor, call.key)
     return no_content(call.warnings)

@@ -55,7 +55,8 @@ class Credential(Record, frozen=True):
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
     rotation. ``archived`` = revoked. ``origin``: how a session began, see
-    ``usecases.rights.origins``; for an agent, its labels. Only API keys have a known ``creator``.
+    ``usecases.rights.origins``; for an agent, its labels. ``creator``: who created an API key, or
+    the latest link of a person.
     """
 
     id: int

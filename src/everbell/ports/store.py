@@ -186,7 +186,10 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
         ...
 
     async def change_credential(self, credential: Credential, was: Credential) -> Credential:
-        """Store hashes, scopes, expiry, ``archived``. Raises NotFoundError, StoreConflict."""
+        """Store hashes, scopes, expiry, ``archived`` and the creator.
+
+        Raises NotFoundError, StoreConflict.
+        """
         ...
 
     async def add_jobs(

@@ -70,7 +70,8 @@ async def change_credential(sql: Sql, credential: Credential, was: Credential) -
     """See DefinitionStore.change_credential."""
     changed = await sql.returning(
         "UPDATE credentials SET secret_hash = $1, scopes = $2, expires_us = $3, archived = $4,"
-        " old_hash = $5, old_until_us = $6"
+        " old_hash = $5, old_until_us = $6, creator_kind = $11, creator_name = $12,"
+        " creator_key_id = $13, creator_issuer = $14, creator_subject = $15"
         " WHERE id = $7 AND secret_hash = $8 AND scopes = $9 AND archived = $10"
         f" RETURNING {_COLUMNS}",
         credential.secret_hash,
@@ -83,6 +84,11 @@ async def change_credential(sql: Sql, credential: Credential, was: Credential) -
         was.secret_hash,
         " ".join(was.scopes),
         was.archived,
+        credential.creator.kind,
+        credential.creator.name,
+        credential.creator.key_id,
+        credential.creator.issuer,
+        credential.creator.subject,
     )
     if not changed:
         await get_credential(sql, credential.id)  # raises another error if it doesn't exist

@@ -110,5 +110,5 @@ async def remove_person(visit: Visit) -> Response:
         await people.remove(visit.services, visit.actor, person.id)
         return visit.done(f"Removed {person.name}", "people")
 
-    text = "Their sessions end. Jobs and API keys that they created stay."
+    text = "Their sessions end. Jobs, API keys and invitations that they created stay."
     return await ask(visit, _sheet(visit, (f"Remove {person.name}?", text, "Remove")), remove)

@@ -111,11 +111,13 @@ class DefinitionsContract:
         with pytest.raises(ConflictError):
             await store.add_credential(credential(uuid="other"))
 
-    async def test_a_credential_keeps_its_creator(self, store: Store) -> None:
+    async def test_a_credential_stores_its_creator(self, store: Store) -> None:
         creator = Creator(kind="person", name="ann", key_id=3, issuer="proxy", subject="7")
         stored = await store.add_credential(credential(creator=creator))
-        await store.change_credential(credential(id=stored.id, archived=True), stored)
-        assert (await store.get_credential(stored.id)).creator == creator
+        assert stored.creator == creator
+        other = Creator(kind="key", name="ci", key_id=4)
+        await store.change_credential(replace(stored, creator=other), stored)
+        assert (await store.get_credential(stored.id)).creator == other
 
     async def test_changing_a_credential_stores_hashes_scopes_expiry_and_archived(
         self, store: Store

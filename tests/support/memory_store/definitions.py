@@ -181,6 +181,7 @@ class MemoryDefinitions(
             scopes=credential.scopes,
             expires_us=credential.expires_us,
             archived=credential.archived,
+            creator=credential.creator,
             old_hash=credential.old_hash,
             old_until_us=credential.old_until_us,
         )

@@ -13,7 +13,7 @@ from everbell.ports.identity import Flow, ProviderUnavailable
 from everbell.ports.store import Page
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
-from everbell.usecases.rights.people import MAX_PEOPLE
+from everbell.usecases.rights.credentials import MAX_PEOPLE
 
 UNBLOCKING_CRYPTOGRAPHY = 50
 """From this version on, other threads continue while a password is hashed."""

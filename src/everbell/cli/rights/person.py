@@ -76,7 +76,10 @@ def set_role(name: str, role: str) -> None:
 @click.argument("name")
 @yes_option
 def remove(name: str, *, yes: bool) -> None:
-    """Remove NAME, and end their sessions. Their API keys stay valid, and are listed."""
+    """Remove NAME, and end their sessions.
+
+    The API keys and open invitations that they created stay valid, and are listed.
+    """
     api = connect(state(), changes=True)
     confirm(f"Remove `{name}`?", yes=yes)
     answer = api.call("people_remove", name)

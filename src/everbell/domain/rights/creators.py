@@ -1,4 +1,4 @@
-"""Which API keys come from a person or from another key, and the note that names them."""
+"""Which API keys and invitations come from a person or a key, and the notes that name them."""
 
 from __future__ import annotations
 
@@ -21,6 +21,18 @@ def keys_from(source: Creator, keys: Iterable[Credential]) -> list[Credential]:
     own_ids = {key.id for key in keys_by_id.values() if _is_same(key.creator, source)}
     creator_ids = {key.id: key.creator.key_id for key in keys_by_id.values()}
     return [keys_by_id[key_id] for key_id in with_descendants(own_ids, creator_ids)]
+
+
+def invited_by(
+    source: Creator, people: Iterable[Credential], keys: Iterable[Credential]
+) -> list[Credential]:
+    """Return the people whose latest link comes from a person, directly or through ``keys``."""
+    key_ids = {key.id for key in keys_from(source, keys)}
+    return [
+        person
+        for person in people
+        if _is_same(person.creator, source) or person.creator.key_id in key_ids
+    ]
 
 
 def with_descendants(key_ids: Collection[int], creator_ids: Mapping[int, int | None]) -> list[int]:
@@ -60,3 +72,14 @@ def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:
     which = "it" if len(names_by_id) == 1 else "each"
     how = f"revoke {which} with `everbell credential revoke ID`, or on the page API keys"
     return f"{keys} from {person[:80]} still {verb} ({how}): {', '.join(named)}"
+
+
+def open_invitations_note(person: str, invited: Collection[Credential]) -> str:
+    """Return a note that names a person's open invitations, and says how to revoke them."""
+    named = [guest.name[:NAME_LENGTH] for guest in invited]
+    if len(named) > NAMED_KEYS:
+        named[NAMED_KEYS:] = [f"and {len(named) - NAMED_KEYS:,} more in the list of people"]
+    invitations = count(len(invited), "invitation")
+    verb = "works" if len(invited) == 1 else "work"
+    how = "replace a link with `everbell person reset NAME`, or on the page People"
+    return f"{invitations} from {person[:80]} still {verb} ({how}): {', '.join(named)}"

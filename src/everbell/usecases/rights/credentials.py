@@ -20,7 +20,12 @@ from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.machines.machines import commands_user
 from everbell.domain.records import LIVING, SCOPES, Creator, Credential, Scope
-from everbell.domain.rights.creators import keys_from, remaining_keys_note
+from everbell.domain.rights.creators import (
+    invited_by,
+    keys_from,
+    open_invitations_note,
+    remaining_keys_note,
+)
 from everbell.domain.rights.key_expiry import expires_soon
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Page, Store
@@ -32,6 +37,8 @@ from everbell.usecases.rights import origins, users
 
 ORDINARY: tuple[Scope, ...] = ("read", "run", "write")
 """The scopes of a new credential if the request has none."""
+
+MAX_PEOPLE = 10_000
 
 TRIES = 5
 """How many times to try a change that conflicts with other requests."""
@@ -203,7 +210,7 @@ def _is_usable(credential: Credential, now_us: int) -> bool:
 
 
 async def warn_of_remaining(services: Services, actor: Actor, source: Creator) -> None:
-    """Pass the working API keys from a person or a key to ``services.warn``, if there are any.
+    """Pass the working API keys and invitations from a person or a key to ``services.warn``.
 
     An actor of one project learns only about the keys of that project.
     """
@@ -213,6 +220,13 @@ async def warn_of_remaining(services: Services, actor: Actor, source: Creator) -
     if working:
         names_by_id = {key.id: key.name or key.api_key for key in working}
         services.warn(remaining_keys_note(source.name, names_by_id))
+    if actor.project_id is not None:
+        return
+    people, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+    # A person's link lasts until `old_until_us`, which is cleared when they choose a password.
+    waiting = [person for person in people if not person.archived and person.old_until_us > now_us]
+    if invited := invited_by(source, waiting, visible):
+        services.warn(open_invitations_note(source.name, invited))
 
 
 def actor_of(services: Services, credential: Credential) -> Actor:

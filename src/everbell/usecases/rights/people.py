@@ -35,9 +35,9 @@ from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import credentials, origins, users
+from everbell.usecases.rights.credentials import MAX_PEOPLE
 
 INVITATION_S = 86_400
-MAX_PEOPLE = 10_000
 
 
 class Invitation(NamedTuple):
@@ -84,12 +84,13 @@ async def _scopes(services: Services, role: str, project_id: int | None) -> tupl
     return ROLES[role]
 
 
-def _invited(services: Services, person: Credential) -> Invitation:
+async def _invited(services: Services, actor: Actor, person: Credential) -> Invitation:
     secret = api_secret(services.entropy)
     person = replace(
         person,
         secret_hash=_keyed(services, "invitation", secret),
         old_until_us=services.clock.now_us() + INVITATION_S * US,
+        creator=await origins.creator_of(services, actor),
     )
     return Invitation(person, f"/ui/welcome?link={person.api_key}.{secret}")
 
@@ -118,7 +119,7 @@ async def invite(
         raise LimitError(f"there are {MAX_PEOPLE:,} people", hint="remove some")
     uuid = uuid7(services.clock, services.entropy)
     new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
-    person, path = _invited(services, replace(new, old_hash=uuid))
+    person, path = await _invited(services, actor, replace(new, old_hash=uuid))
     try:
         person = await audited_store(services, actor, "person.invite").add_credential(person)
     except ConflictError:
@@ -175,7 +176,7 @@ async def _change(
 async def _change_as_administrator(
     services: Services, actor: Actor, what: str, new: Credential, was: Credential
 ) -> Credential:
-    """Store a changed person, and warn of their API keys, which don't end with their sessions."""
+    """Store a changed person, and warn of their API keys and invitations, which stay valid."""
     stored = await _change(services, actor, what, new, was)
     origin = origins.Origin(issuer=origins.PASSWORD, key=was.id)
     await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, was.name))
@@ -185,7 +186,7 @@ async def _change_as_administrator(
 async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
     """Replace a person's password, or their earlier link, by a new link."""
     was = await get(services, actor, key)
-    person, path = _invited(services, was)
+    person, path = await _invited(services, actor, was)
     stored = await _change_as_administrator(services, actor, "person.reset", person, was)
     return Invitation(stored, path)
 

@@ -99,3 +99,24 @@ async def test_every_change_that_ends_a_persons_sessions_names_their_keys(world,
 
     await administrator(world, site, "ann")  # another person with the same name
     assert note_of(await world.local.delete("/people/ann")) == ""
+
+
+async def test_removing_a_person_names_their_open_invitations(world, site):
+    async def invite(person, name):
+        await person.open("people/new")
+        await person.press("Invite", name=name)
+
+    ann = await administrator(world, site, "ann")
+    await administrator(world, site, "bob")
+    await ann.open("people/bob/reset")
+    await ann.press("Create link")
+    for name in ("eve", "removed", "replaced"):
+        await invite(ann, name)
+    await invite(await using(site, await create_key(ann, "ci")), "joe")
+    await world.local.delete("/people/removed")
+    await world.local.post("/people/replaced/reset")
+
+    note = note_of(await world.local.delete("/people/ann"))
+
+    assert "3 invitations from ann still work" in note
+    assert note.endswith(": bob, eve, joe")
