@@ -14,7 +14,7 @@ from everbell.cli.api import Api
 from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect
 from everbell.cli.hold_notes import hold_text
-from everbell.cli.messages import UsageError, plain, say
+from everbell.cli.messages import UsageError, plain, say, show_notes
 from everbell.cli.output import (
     Column,
     count,
@@ -171,10 +171,11 @@ def remove(name: str) -> None:
     api = connect(state(), changes=True)
     nodes = api.call("nodes_list")["data"]
     named = [member for member in nodes if name in {member["name"], member["id"]}]
-    api.call("nodes_remove", name)
+    answer = api.call("nodes_remove", name)
     agent = next((node["name"] for node in named if "agent" in node["roles"]), None)
     if agent is None:
         say(f"node {name} removed")
+        show_notes(answer)
     else:
         say(f"{agent} is an agent, so it stays listed as offline")
         say(f"hint: to remove it for good: everbell agent remove {quote(agent)}")
@@ -450,7 +451,8 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     for name in sorted(dead & blocked):
         click.echo(f"  {name}  running, but it starts no jobs until it can write")
     for name in sorted(dead - blocked):
-        click.echo(f"  {name}  dead; if it won't return: everbell node remove {quote(name)}")
+        removal = f"everbell node remove {quote(name)}"
+        click.echo(f"  {name}  dead; if it won't return, replace it, or remove it: {removal}")
 
 
 def _show_agents(agents: list[dict[str, Any]]) -> None:

@@ -46,6 +46,11 @@ class Machines:
     async def begin_stopping(self, name):
         self.running[name] = replace(self.running[name], state="draining")
 
+    async def step_aside(self, name):
+        row = self.running.pop(name)
+        roles = (*row.roles, "finishing")
+        self.running[f"old_{name}"] = replace(row, state="draining", roles=roles)
+
     async def drain(self, name):
         await self.store.drain(name, "repair", self.now_us)
 
@@ -86,6 +91,14 @@ async def machines(postgres_server):
         ("kill a, start new, kill new", ["new"]),
         ("kill a, start new, stop new", []),
         ("stop b, stop c, kill a, start b", []),
+        ("kill a, step_aside b, start b", ["a"]),
+        ("kill a, step_aside b, start b, stop old_b", ["a"]),
+        ("kill a, step_aside b, start b, start new", []),
+        ("kill a, start a, step_aside a", []),
+        ("kill a, start a, step_aside a, stop old_a", []),
+        ("step_aside a, start a, kill a", ["a"]),
+        ("step_aside a, start a, kill old_a", []),
+        ("step_aside a, kill old_a", []),
     ],
 )
 async def test_a_crashed_server_is_lost_until_it_is_replaced(machines, story, lost):

@@ -1,24 +1,40 @@
-"""`node remove` doesn't claim to have removed an agent."""
+"""`node remove` doesn't claim to have removed an agent, and gives no false all-clear."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
+from everbell.domain.cluster.replication import Replication
 from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import node
 
 pytestmark = pytest.mark.slow
 
 
+async def add_dead_machine(role):
+    store = await SqliteStore.open(Path("everbell.db"))
+    await store.heartbeat(node("web1", state="dead", roles=(role,)))
+    await store.close()
+
+
 @pytest.mark.parametrize("role", ["agent", "worker"])
 def test_it_points_to_the_command_for_agents(ready, role):
-    async def add_dead_machine():
-        store = await SqliteStore.open(Path("everbell.db"))
-        await store.heartbeat(node("web1", state="dead", roles=(role,)))
-        await store.close()
-
-    asyncio.run(add_dead_machine())
+    asyncio.run(add_dead_machine(role))
     assert ready("node", "remove", "web1") == 0, ready.err
     assert ("everbell agent remove web1" in ready.err) == (role == "agent")
     assert ("node web1 removed" in ready.err) == (role == "worker")
+
+
+@pytest.mark.parametrize("members", ["ab", "abc"])
+@pytest.mark.parametrize("command", ["node remove web1", "doctor"])
+def test_two_members_survive_no_failure(ready, monkeypatch, command, members):
+    async def replication(_):
+        return Replication("a", tuple(members), ())
+
+    monkeypatch.setattr(SqliteStore, "replication", replication)
+    asyncio.run(add_dead_machine("worker"))
+
+    ready(*command.split())
+
+    assert ("can survive no failure" in ready.out + ready.err) == (members == "ab")

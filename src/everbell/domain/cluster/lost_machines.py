@@ -30,8 +30,14 @@ class LostMachine(Record, frozen=True):
 
 
 def is_server(node: Node) -> bool:
-    """Return whether ``everbell start`` has started a node, which hasn't stepped aside."""
-    return has_directory(node.labels) and not node.is_agent and not node.is_finishing
+    """Return whether ``everbell start`` has started a node."""
+    return has_directory(node.labels) and not node.is_agent
+
+
+def _last_serving_us(node: Node) -> int:
+    """Return the latest time at which a node is known to have taken new runs."""
+    # A node that has stepped aside still sends heartbeats, and may outlive its successor.
+    return node.started_us if node.is_finishing else node.heartbeat_us
 
 
 def unreplaced(nodes: Sequence[Node], crashed_ids: Collection[str]) -> list[LostMachine]:
@@ -41,7 +47,7 @@ def unreplaced(nodes: Sequence[Node], crashed_ids: Collection[str]) -> list[Lost
     the other nodes replaces none, even under new names, and two crashes need two new servers.
     """
     lives_by_name: dict[str, list[Node]] = {}
-    for node in sorted(filter(is_server, nodes), key=lambda node: node.heartbeat_us):
+    for node in sorted(filter(is_server, nodes), key=_last_serving_us):
         lives_by_name.setdefault(node.name, []).append(node)
     last_lives = (lives[-1] for lives in lives_by_name.values() if not lives[-1].drained)
     ended = [node for node in last_lives if node.id in crashed_ids or not node.is_up]

@@ -87,7 +87,8 @@ def _has_lost_node(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
     """Return whether a node that could run a job has crashed, and no such node has replaced it."""
     latest = {node.name: node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}
     able = [node for node in nodes if node_runs(latest[node.name], job.definition, job.project_id)]
-    crashed_ids = {node.id for node in able if node.state != "left" and not is_online(node, now_us)}
+    staying = [node for node in able if node.state != "left" and not node.is_finishing]
+    crashed_ids = {node.id for node in staying if not is_online(node, now_us)}
     # A drained node that returns from its service doesn't replace another node, so only its first
     # row counts.
     first = {node.name: node for node in sorted(able, key=lambda node: -node.started_us)}

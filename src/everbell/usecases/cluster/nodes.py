@@ -21,6 +21,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, Actor, Services, missing
+from everbell.usecases.health.lost_machines import RESERVE_HINT, reserve_warning
 
 _GONE = frozenset({"dead", "left"})
 _SUMS = ("workers", "running", "queued", "rss_bytes", "cpu_percent")
@@ -203,7 +204,7 @@ async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
 
 
 async def remove(services: Services, actor: Actor, key: str) -> None:
-    """Remove a dead node by id, or all dead nodes of a name.
+    """Remove a dead node by id, or all dead nodes of a name. Warn if rqlite has no member to spare.
 
     Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive.
     """
@@ -218,6 +219,8 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
     for node in chosen:
         store = audited_store(services, actor, "node.remove", target=node.name)
         await store.remove_node(node.id, services.clock.now_us())
+    if warning := await reserve_warning(services.store):
+        services.warn(f"{warning}; {RESERVE_HINT}")
 
 
 async def check_store(services: Services) -> None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from shlex import quote
 
+from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.times import time_text
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
+
+RESERVE_HINT = "add a member, for example with `everbell node join` on a new machine"
 
 
 async def of_cluster(services: Services, actor: Actor) -> list[ServerProblem]:
@@ -26,6 +29,15 @@ async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem
         for machine in await store.lost_machines()
         if machine.since_us <= now_us - LOST_US
     ]
+
+
+async def reserve_warning(store: Store) -> str:
+    """Return a warning if rqlite can survive no failure; "" = it can, or isn't used."""
+    replication = await store.replication()
+    if replication is None or replication.may_fail > 0:
+        return ""
+    members = count(len(replication.members) - len(replication.unreachable), "reachable member")
+    return f"rqlite has {members} and can survive no failure: if one fails, all jobs stop"
 
 
 def _detail(machine: LostMachine) -> str:
