@@ -523,13 +523,14 @@ export interface WorkOut {
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
 }
 
-/** A hold: no new runs start in its scope. `target`: the name of its job or project. Only a planned hold has `starts_at`. Its `created_at` is the same time. */
+/** A hold: no new runs start in its scope. `target`: the name of its job or project. Only a planned hold has `starts_at`. Its `created_at` is the same time. `project`: the name of the held project, or of the held job's project. */
 export interface HoldOut {
   id: number
   scope: string
   target: string | null
   then: "each" | "once" | "skip" | null
   starts_at?: string | null
+  project?: string | null
   target_id: number
   reason: string
   who: string

@@ -11,8 +11,10 @@ from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
+from everbell.shapes.records import HoldOut
 from everbell.usecases import views
 from everbell.usecases.jobs import batches, finished, job_warnings
+from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.runs.repeats import after_storing
 
 _RESULTS = list[BatchResultOut]
@@ -33,7 +35,7 @@ async def run_many(call: Call) -> Response:
             notes = await job_warnings.of_manual_run(call.services, call.actor, job)
         for note in notes:
             call.services.warn(f"`{job.name}`: {note}")
-    return answer([_shown(outcome) for outcome in outcomes], **call.notes)
+    return answer([_shown(outcome, {}) for outcome in outcomes], **call.notes)
 
 
 @Endpoint("POST /batch/changes", "jobs_change_many", "write", body=ChangeManyIn, answer=_RESULTS)
@@ -52,7 +54,10 @@ async def change_many(call: Call) -> Response:
         end=end,
         pause_retries=body.pause_retries,
     )
-    return answer([_shown(outcome) for outcome in outcomes], **call.notes)
+    added = batches.new_holds(outcomes)
+    call.warnings.extend(await hold_warnings.of_new_holds(call.services, call.actor, added))
+    shown_holds = dict(zip(added, await views.holds(call.services, added), strict=True))
+    return answer([_shown(outcome, shown_holds) for outcome in outcomes], **call.notes)
 
 
 @Endpoint(
@@ -83,7 +88,7 @@ async def delete_finished(call: Call) -> Response:
     return answer(await finished.delete(call.services, call.actor, where))
 
 
-def _shown(outcome: batches.Result) -> BatchResultOut:
+def _shown(outcome: batches.Result, shown_holds: dict[Hold, HoldOut]) -> BatchResultOut:
     job = outcome.job
     created = outcome.made
     error = outcome.error
@@ -91,7 +96,7 @@ def _shown(outcome: batches.Result) -> BatchResultOut:
         key=str(outcome.key),
         job_id=None if job is None else job.id,
         run=views.run(created, job) if isinstance(created, Run) else None,
-        hold=views.hold(created, job.name) if job and isinstance(created, Hold) else None,
+        hold=shown_holds[created] if isinstance(created, Hold) else None,
         code=None if error is None else error.code,
         error=None if error is None else error.message,
     )

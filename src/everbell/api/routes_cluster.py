@@ -36,6 +36,7 @@ from everbell.usecases import audit, holds, planned_holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import as_key, missing
 from everbell.usecases.health import long_runs, overview, stalls
+from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.schedule import outlook
 from everbell.usecases.schedule.preview import PreviewRequest, preview
 
@@ -72,6 +73,7 @@ async def create_hold(call: Call) -> Response:
         pause_retries=body.pause_retries,
     )
     notes = await holds.warnings_of(call.services, call.actor, hold)
+    notes += await hold_warnings.of_new_holds(call.services, call.actor, [hold])
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     [shown] = await views.holds(call.services, [hold])
     return answer(shown, 201, **extra)
@@ -95,6 +97,7 @@ async def _plan_hold(call: Call, body: HoldIn, start: str) -> Response:
         pause_retries=body.pause_retries,
     )
     [shown] = await views.planned_holds(call.services, [plan])
+    call.warnings.extend(await hold_warnings.of_new_holds(call.services, call.actor, [plan]))
     return answer(shown, 201, **call.notes)
 
 
@@ -210,9 +213,12 @@ async def resume_node(call: Call) -> Response:
 
 @Endpoint("DELETE /nodes/{id}", "nodes_remove", "admin", key=_NODE, errors=(409,))
 async def remove_node(call: Call) -> Response:
-    """Remove a dead node."""
+    """Remove a dead node.
+
+    The header `x-everbell-note` says if rqlite can then survive no failure.
+    """
     await nodes.remove(call.services, call.actor, call.key)
-    return no_content()
+    return no_content(call.warnings)
 
 
 @Endpoint("GET /cluster", "cluster_get", "read", answer=ClusterOut)

@@ -54,6 +54,7 @@ from everbell.usecases.jobs import (
     text_search,
 )
 from everbell.usecases.jobs.waiting_retries import waiting_retry_notes
+from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
@@ -438,6 +439,7 @@ async def hold_job(call: Call) -> Response:
         pause_retries=body.pause_retries,
     )
     notes = await holds.warnings_of(call.services, call.actor, hold)
+    notes += await hold_warnings.of_new_holds(call.services, call.actor, [hold])
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     [shown] = await views.holds(call.services, [hold])
     return answer(shown, 201, **extra)

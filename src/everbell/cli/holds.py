@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from shlex import quote
 from typing import Any, get_args
 
 import click
@@ -11,8 +12,8 @@ from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
 from everbell.cli.hold_notes import hold_text, planned_holds
-from everbell.cli.messages import UsageError, say, show_notes
-from everbell.cli.output import Column, print_answer, print_record
+from everbell.cli.messages import UsageError, note, say, show_notes
+from everbell.cli.output import Column, local_time, print_answer, print_record
 from everbell.cli.values import TIME, PlannedEnd, default_help
 from everbell.client.errors import ApiError, Invalid
 from everbell.core.importing import local_zone
@@ -30,6 +31,9 @@ COLUMNS: list[Column] = [
     ("MISSED RUNS", "then"),
     ("PAUSES RETRIES", "pause_retries"),
 ]
+_LIST_HINT = "`everbell hold list` shows the ID of each hold"
+# Without EVERBELL_PROJECT, because scripts that set it expect the holds of all projects.
+_project_filter = click.option("-p", "--project", help="Only in this project: name, id or uuid.")
 
 
 def _options(function: Any) -> Any:
@@ -96,10 +100,11 @@ def project(key: str, **options: str | bool | None) -> None:
 def job(key: str, project: str | None, **options: str | bool | None) -> None:
     """Pause a job."""
     api = connect(state(), changes=True)
-    _create(api, {"scope": "job", "target": get_job(api, key, project)["id"], **options})
+    held = get_job(api, key, project)
+    _create(api, {"scope": "job", "target": held["id"], **options}, held["timezone"])
 
 
-def _create(api: Api, body: dict[str, Any]) -> None:
+def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None:
     if not body["pause_retries"]:
         del body["pause_retries"]  # an older server refuses the field
     if start := body.pop("from_"):
@@ -108,7 +113,9 @@ def _create(api: Api, body: dict[str, Any]) -> None:
         body["from"] = start
     answer = api.call("holds_create", body=body)
     created = answer["data"]
-    print_record({**answer, "data": _shown(created)}, _columns(has_plans=bool(start)))
+    print_record({**answer, "data": _shown(created)}, _columns([created]))
+    if job_zone and _window(created, job_zone) != _window(created, local_zone()):
+        note(f"in the job's time zone, {job_zone}, the hold lasts {_window(created, job_zone)}")
     show_notes(answer)
     if start:
         say(f"cancel it with: everbell hold release {created['id']}")
@@ -116,24 +123,52 @@ def _create(api: Api, body: dict[str, Any]) -> None:
         say(f"release it with: everbell hold release {created['id']} --missed once|each|skip")
 
 
+def _window(row: dict[str, Any], zone: str) -> str:
+    """Return the times of a hold in a zone; "" = it has no end."""
+    if not row["until"]:
+        return ""
+    return f"from {local_time(row['created_at'], zone)} until {local_time(row['until'], zone)}"
+
+
 @hold.command("list")
-def list_() -> None:
-    """List active and planned holds."""
+@_project_filter
+def list_(project: str | None) -> None:
+    """List active and planned holds. With --project, global holds are listed too."""
     api = connect(state(), reads=True)
     answer = api.call("holds_list")
-    rows = answer["data"]
-    plans = planned_holds(api)
+    project = _project_name(api, project)
+    rows = [row for row in answer["data"] if row["scope"] == "all" or _is_in(row, project)]
+    plans = [plan for plan in planned_holds(api) if plan["scope"] == "all" or _is_in(plan, project)]
+    if project is not None:
+        answer["page"] |= {"limit": len(rows), "total": len(rows)}
     if state().form == "table":
         rows += plans
     elif plans:
         answer["planned"] = plans  # programs take each row for an active hold
-    print_answer({**answer, "data": [_shown(row) for row in rows]}, _columns(has_plans=bool(plans)))
+    print_answer({**answer, "data": [_shown(row) for row in rows]}, _columns(rows))
 
 
-def _columns(*, has_plans: bool) -> list[Column]:
+def _project_name(api: Api, key: str | None) -> str | None:
+    return None if key is None else get_project(api, key)["name"]
+
+
+def _is_in(row: dict[str, Any], project: str | None) -> bool:
+    """Return whether a hold is that of the named project, or of one of its jobs; None = any."""
+    if project is None:
+        return True
+    if "project" not in row:
+        raise UsageError("--project needs a server of Everbell 1.7 or later", hint="leave it out")
+    return bool(row["project"] == project)
+
+
+def _columns(rows: list[dict[str, Any]]) -> list[Column]:
     columns = list(COLUMNS)
-    if has_plans and state().form == "table":
+    if state().form != "table":
+        return columns
+    if any(row.get("starts_at") for row in rows):
         columns.insert(columns.index(("UNTIL", "until")), ("STARTS", "starts_at"))
+    if any(row["scope"] == "job" and row.get("project") not in {None, "default"} for row in rows):
+        columns.insert(columns.index(("REASON", "reason")), ("PROJECT", "project"))
     return columns
 
 
@@ -160,15 +195,21 @@ def _shown(row: dict[str, Any]) -> dict[str, Any]:
     help="For each job, run the missed runs once, run each of them, or skip them."
     " Required, except for a planned hold.",
 )
-def release(hold_id: str | None, missed: str | None) -> None:
+@_project_filter
+def release(hold_id: str | None, missed: str | None, project: str | None) -> None:
     """Release a hold, and decide what to do with the runs missed during it.
 
     NAME is that of the held job or project. Without an argument, it releases the only active hold.
     Manual runs that were waiting start in any case. To cancel a planned hold, give its ID.
     """
     api = connect(state(), changes=True)
+    project = _project_name(api, project)
     if hold_id is None or not hold_id.isdigit():
-        hold_id = _active_hold_id(api, hold_id)
+        hold_id = _active_hold_id(api, hold_id, project)
+    elif project is not None:
+        rows = [*planned_holds(api), *api.call("holds_list")["data"]]
+        if not any(str(row["id"]) == hold_id and _is_in(row, project) for row in rows):
+            raise NotFoundError(f"no hold {hold_id} in project `{project}`", hint=_LIST_HINT)
     try:
         answer = api.call("holds_release", hold_id, body={"missed": missed} if missed else {})
     except Invalid:
@@ -189,30 +230,40 @@ def release(hold_id: str | None, missed: str | None) -> None:
             _show_remaining_hold(api, scope, released["target_id"])
 
 
-def _active_hold_id(api: Api, name: str | None) -> str:
+def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:
     """Return the id of the only active hold, or of the only one of a job or project with a name.
 
     Raises UsageError, and NotFoundError for a name without a hold.
     """
     active = api.call("holds_list")["data"]
-    matching = [row for row in active if name is None or row.get("target") == name]
+
+    def is_meant(row: dict[str, Any]) -> bool:
+        return name in {None, row.get("target")} and _is_in(row, project)
+
+    matching = list(filter(is_meant, active))
     if len(matching) == 1:
         return str(matching[0]["id"])
-    hint = "`everbell hold list` shows the ID of each hold"
+    hint = _LIST_HINT
     if matching and name is None:
         raise UsageError(f"there are {len(matching)} holds", hint=hint)
     if matching:
         choices = (f"{row['id']} (of {row['scope']} {row['target_id']})" for row in matching)
         message = f"{len(matching)} held jobs or projects are named `{name}`"
-        raise UsageError(message, hint=f"give the ID of the hold: {' or '.join(choices)}")
-    plans = [plan for plan in planned_holds(api) if name is None or plan["target"] == name]
+        hint = f"give the ID of the hold: {' or '.join(choices)}"
+        projects = sorted({row.get("project") or "" for row in matching})
+        if len(projects) == len(matching):
+            hint = "add " + " or ".join(f"--project {quote(owner)}" for owner in projects)
+        raise UsageError(message, hint=hint)
+    plans = list(filter(is_meant, planned_holds(api)))
     if plans:
         hint = f"{hold_text(plans[0])}; `everbell hold release {plans[0]['id']}` cancels it"
     elif not active:
         hint = ""
+    where = f" in project `{project}`" if project else ""
     if name is None:
-        raise UsageError("nothing is on hold", hint=hint)
-    raise NotFoundError(f"no job or project `{name}` has its own active hold", hint=hint)
+        message = f"nothing{where} has its own active hold" if project else "nothing is on hold"
+        raise UsageError(message, hint=hint)
+    raise NotFoundError(f"no job or project `{name}`{where} has its own active hold", hint=hint)
 
 
 def _show_remaining_hold(api: Api, scope: str, target_id: int) -> None:

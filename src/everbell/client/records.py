@@ -611,7 +611,8 @@ class Work(Record, frozen=True, kw_only=True):
 class Hold(Record, frozen=True, kw_only=True):
     """A hold: no new runs start in its scope. ``target``: the name of its job or project.
 
-    Only a planned hold has ``starts_at``. Its ``created_at`` is the same time.
+    Only a planned hold has ``starts_at``. Its ``created_at`` is the same time. ``project``: the
+    name of the held project, or of the held job's project.
     """
 
     id: int
@@ -619,6 +620,7 @@ class Hold(Record, frozen=True, kw_only=True):
     target: str | None = None
     then: str | None = None
     starts_at: datetime | None = None
+    project: str | None = None
     target_id: int = 0
     reason: str = ""
     who: str = ""

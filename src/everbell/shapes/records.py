@@ -270,12 +270,14 @@ class HoldOut(Out, frozen=True, kw_only=True):
     """A hold: no new runs start in its scope. ``target``: the name of its job or project.
 
     Only a planned hold has ``starts_at``. Its ``created_at`` is the same time.
+    ``project``: the name of the held project, or of the held job's project.
     """
 
     scope: str
     target: str | None
     then: ReleaseChoice | None
     starts_at: Time | None = None
+    project: str | None = None
 
 
 class PreviewIn(In, frozen=True, kw_only=True):

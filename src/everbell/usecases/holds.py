@@ -164,8 +164,7 @@ def require_release(actor: Actor, hold: Hold) -> None:
 
 
 async def _visible(services: Services, actor: Actor) -> list[Hold]:
-    holds = await services.store.list_holds()
-    return [hold for hold in holds if await is_visible(services, actor, hold)]
+    return await visible_among(services, actor, await services.store.list_holds())
 
 
 async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
@@ -179,7 +178,7 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     project_id = await project_of(services, hold)
     store = audited_store(services, actor, f"hold.release.{choice}", hold, project_id=project_id)
     # Before the release, because nodes decide the slots at once.
-    warnings = await release_warnings(services, hold, choice, project_id)
+    warnings = await release_warnings(services, hold, choice)
     now_us = services.clock.now_us()
     released = await store.release(hold_id, choice, now_us, is_manual=True, plan_at_us=now_us)
     for warning in warnings:
@@ -236,17 +235,21 @@ async def project_of(services: Services, hold: Hold) -> int | None:
     return hold.target_id if hold.scope == "project" else None
 
 
-async def is_visible(services: Services, actor: Actor, hold: Hold) -> bool:
-    """Return whether a hold affects a project of the actor."""
-    if actor.project_id is None or hold.scope == "all":
-        return True
-    if hold.scope == "project":
-        return hold.target_id == actor.project_id
-    try:
-        job = await services.store.get_job(hold.target_id)
-    except NotFoundError:
-        return False
-    return actor.sees(job.project_id)
+async def target_jobs(services: Services, holds: Iterable[Hold]) -> dict[int, Job]:
+    """Return the jobs that are the targets of holds or plans, by id, with one query."""
+    job_ids = sorted({hold.target_id for hold in holds if hold.scope == "job"})
+    stored = await services.store.get_jobs(job_ids) if job_ids else []
+    return {job.id: job for job in stored}
+
+
+async def visible_among(services: Services, actor: Actor, holds: list[Hold]) -> list[Hold]:
+    """Return those of the holds or plans that affect a project of the actor."""
+    if actor.project_id is None:
+        return holds
+    held_jobs = await target_jobs(services, holds)
+    own_ids = [job.id for job in held_jobs.values() if actor.sees(job.project_id)]
+    targets = set(hold_targets(actor.project_id, *own_ids))
+    return [hold for hold in holds if (hold.scope, hold.target_id) in targets]
 
 
 async def warnings_of(

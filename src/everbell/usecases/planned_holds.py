@@ -65,7 +65,7 @@ async def list_all(services: Services, actor: Actor) -> list[Hold]:
     """Return the plans that affect projects of the actor, in the order of their starts."""
     actor.require("read")
     plans = await services.store.list_planned_holds()
-    return [plan for plan in plans if await holds.is_visible(services, actor, plan)]
+    return await holds.visible_among(services, actor, plans)
 
 
 async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
@@ -73,7 +73,7 @@ async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
     actor.require("write")
     plans = {plan.id: plan for plan in await services.store.list_planned_holds()}
     plan = plans.get(plan_id)
-    if plan is None or not await holds.is_visible(services, actor, plan):
+    if plan is None or not await holds.visible_among(services, actor, [plan]):
         raise missing("hold", plan_id)
     holds.require_release(actor, plan)
     project_id = await holds.project_of(services, plan)

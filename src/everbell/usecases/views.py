@@ -382,21 +382,28 @@ def _simulated_job(job_result: JobResult) -> JobFateOut:
 # --- the rest ------------------------------------------------------------------------------------
 
 
-def hold(it: Hold, target: str | None = None) -> HoldOut:
-    """Show a hold; ``target`` is the name of its job or project."""
-    return show(HoldOut, it, target=target, then=it.then if it.until_us is not None else None)
+def hold(it: Hold, target: str | None = None, project: str | None = None) -> HoldOut:
+    """Show a hold; ``target`` is the name of its job or project, ``project`` of its project."""
+    then = it.then if it.until_us is not None else None
+    return show(HoldOut, it, target=target, project=project, then=then)
 
 
 async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
     """Show holds with the names of their jobs and projects."""
     job_ids = sorted({record.target_id for record in found if record.scope == "job"})
     stored = await services.store.get_jobs(job_ids) if job_ids else []
-    owners = await by_ids(
-        services, {record.target_id for record in found if record.scope == "project"}
-    )
-    names = {("job", job.id): job.name for job in stored}
-    names |= {("project", project.id): project.name for project in owners.values()}
-    return [hold(record, names.get((record.scope, record.target_id))) for record in found]
+    jobs_by_id = {job.id: job for job in stored}
+    project_ids = {record.target_id for record in found if record.scope == "project"}
+    owners = await by_ids(services, project_ids | {job.project_id for job in stored})
+    project_names = {project.id: project.name for project in owners.values()}
+
+    def named(record: Hold) -> HoldOut:
+        if record.scope == "job" and (job := jobs_by_id.get(record.target_id)):
+            return hold(record, job.name, project_names.get(job.project_id))
+        name = project_names.get(record.target_id) if record.scope == "project" else None
+        return hold(record, name, name)
+
+    return [named(record) for record in found]
 
 
 async def planned_holds(services: Services, plans: Sequence[Hold]) -> list[HoldOut]:

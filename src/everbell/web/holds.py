@@ -10,11 +10,12 @@ from starlette.responses import Response
 
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Job
-from everbell.domain.records import ReleaseChoice
+from everbell.domain.records import Hold, ReleaseChoice
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import missing
 from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, jobs
+from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.overview import job_row
@@ -64,12 +65,13 @@ async def hold_jobs(visit: Visit) -> Response:
                 services, actor, scope, target, reason=why, end=end, pause_retries=pause_retries
             )
             notes = await holds.warnings_of(services, actor, new_hold, with_hint=False)
+            await _warn(visit, [new_hold])
             destination = ("jobs", keys[0]) if selected_jobs else ()
             return visit.done(". ".join(("The hold is on", *notes)), *destination)
         results = await batches.perform(
             services, actor, "hold", keys, reason=why, end=end, pause_retries=pause_retries
         )
-        return _done(visit, results, "on hold")
+        return await _done(visit, results, "on hold")
 
     done = await submit(visit, hold, ("scope", "reason", "from", "until", "then"))
     return done or await page(visit, "hold.html", jobs=selected_jobs, project=project)
@@ -106,10 +108,10 @@ async def _plan(
             end=end,
             pause_retries=pause_retries,
         )
-        return _done(visit, results, f"will be on hold {period}")
+        return await _done(visit, results, f"will be on hold {period}")
     job_id = selected[0].id if selected else None
     target = {"all": None, "project": project, "job": job_id}[scope]
-    await planned_holds.add(
+    plan = await planned_holds.add(
         services,
         actor,
         scope,
@@ -119,15 +121,22 @@ async def _plan(
         end=end,
         pause_retries=pause_retries,
     )
+    await _warn(visit, [plan])
     destination = ("jobs", job_id) if selected else ()
     return visit.done(f"The hold is planned {period}", *destination)
 
 
-def _done(visit: Visit, results: Sequence[batches.Result], outcome: str) -> Response:
+async def _warn(visit: Visit, added: Sequence[Hold]) -> None:
+    zone = visit.times.zone
+    visit.warnings += await hold_warnings.of_new_holds(visit.services, visit.actor, added, zone)
+
+
+async def _done(visit: Visit, results: Sequence[batches.Result], outcome: str) -> Response:
     """Say how many jobs got a hold. If none did, raise the first error for the form."""
     errors = [result.error for result in results if result.error is not None]
     if len(errors) == len(results):
         raise errors[0]
+    await _warn(visit, batches.new_holds(results))
     message = f"{count(len(results) - len(errors), 'job')} {outcome}"
     if errors:
         message += f". Not held: {errors[0].message}"

@@ -94,3 +94,27 @@ def test_a_plan_that_has_begun_without_a_node_is_released_and_not_cancelled(read
     assert ready("hold", "release", "1", "--missed", "skip") == 0
 
     assert "hold 1 released; missed runs: skip" in ready.err
+
+
+def test_the_project_tells_namesakes_apart(ready):
+    assert ready("project", "create", "shop") == ready("hold", "job", "report") == 0
+    assert ready("job", "create", "report", "-p", "shop", "--", "true") == 0
+    assert ready("hold", "job", "report", "-p", "shop") == ready("hold", "all") == 0
+    release = ("hold", "release", "--missed", "skip", "-p", "shop")
+
+    assert [row["id"] for row in document(ready, "hold", "list", "-p", "shop")["data"]] == [2, 3]
+    assert ready(*release, "report") == 0
+    assert ready(*release, "report") == ready(*release, "1") == 5
+    assert ready(*release) == 2
+
+    assert [row["project"] for row in document(ready, "hold", "list")["data"]] == ["default", None]
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
+def test_the_window_is_also_shown_in_another_zone_of_the_job(ready, zone):
+    assert ready("job", "edit", "report", "--tz", zone) == 0
+
+    assert ready("hold", "job", "report", "--from", "tomorrow 02:00", "--until", "1h") == 0
+
+    assert ("the job's time zone" in ready.err) == (zone != "UTC")
+    assert ("11:00:00 JST until" in ready.err) == (zone != "UTC")

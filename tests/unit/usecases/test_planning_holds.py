@@ -4,9 +4,11 @@ import pytest
 
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import US
+from everbell.domain.times import time_text
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
+from everbell.usecases.ledger import hold_warnings
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import run_on_small_cluster
 
@@ -36,3 +38,23 @@ def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():
         assert await small.store.list_holds() == [added]
 
     run_on_small_cluster(tell, nodes=0)
+
+
+@pytest.mark.parametrize("scope", ["all", "job"])
+@pytest.mark.parametrize("other_end_s", [8, 10, 15, 20, 25])
+def test_the_warnings_of_a_plan_say_what_really_happens(scope, other_end_s):
+    async def tell(small):
+        job = await small.job("bill", schedule=f"@at {time_text(BASE_US + 6 * US)}")
+        end = holds.End(BASE_US + other_end_s * US, "each")
+        await holds.add(small.services, LOCAL, scope, job.id if scope == "job" else None, end=end)
+
+        text = str(await hold_warnings.of_new_holds(small.services, LOCAL, [await plan(small)]))
+        await passes(30)
+
+        [run] = await small.rows(job)
+        assert ("`bill` (" in text) == (run.state == "skipped")
+        assert ("`skip` wins" in text) == (run.state == "skipped")
+        assert ("overlaps hold 1" in text) == (other_end_s > 10)
+
+    # The simulated change counter counts only the writes of other nodes, so one would see no plan.
+    run_on_small_cluster(tell, nodes=2)

@@ -38,7 +38,8 @@ NEEDS = {
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
-        batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
+        batches.perform crontabs.perform referrers.rename_notes holds.warnings_of
+        hold_warnings.of_new_holds batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
         undelete.undelete undelete.erase finished.delete patches.change
@@ -61,7 +62,7 @@ STEPS = """credentials.expiring doctor.check_keys status.expiring_keys
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
     kept_definitions.read request.with_projects stored_jobs.read_stored
-    holds.find_target_id holds.is_visible"""
+    holds.find_target_id holds.visible_among"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 

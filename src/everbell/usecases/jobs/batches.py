@@ -89,6 +89,11 @@ async def perform(
     return results
 
 
+def new_holds(results: Sequence[Result]) -> list[Hold]:
+    """Return the holds or plans that a batch has stored, each once."""
+    return list(dict.fromkeys(result.made for result in results if isinstance(result.made, Hold)))
+
+
 async def _each(
     actor: Actor, selected: Sequence[Job], do: Callable[[Job], Awaitable[object]]
 ) -> list[Result]:
@@ -96,8 +101,8 @@ async def _each(
     results = []
     for job in selected:
         try:
-            await do(job)
-            results.append(Result(job.id, job))
+            made = await do(job)
+            results.append(Result(job.id, job, made if isinstance(made, Hold) else None))
         except UserError as error:
             results.append(Result(job.id, job, error=error))
     return results
@@ -148,8 +153,8 @@ async def plan_holds(
 ) -> list[Result]:
     """Plan a hold of each job. Raises ForbiddenError, StoreError."""
 
-    async def plan_one(job: Job) -> None:
-        await planned_holds.add(
+    async def plan_one(job: Job) -> Hold:
+        return await planned_holds.add(
             services,
             actor,
             "job",

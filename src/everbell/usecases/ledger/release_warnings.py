@@ -21,18 +21,13 @@ CHECKED_MAX = 200
 NAMED_MAX = 10
 
 
-async def release_warnings(
-    services: Services, hold: Hold, choice: ReleaseChoice, project_id: int | None
-) -> list[str]:
-    """Return the warnings for a hold that still exists. Raises StoreError.
-
-    ``project_id`` is that of the hold's target; None = it holds everything.
-    """
+async def release_warnings(services: Services, hold: Hold, choice: ReleaseChoice) -> list[str]:
+    """Return the warnings for a hold that still exists. Raises StoreError."""
     if choice == "once":
         return []
     earlier = earlier_slots(hold, choice, is_manual=True)
     release = Release(hold.created_us, services.clock.now_us(), choice, earlier=earlier)
-    jobs = await _freed_jobs(services.store, hold, project_id)
+    jobs = await _freed_jobs(services.store, hold)
     suspects = await services.offload.run(_suspects, jobs, release)
     warnings = []
     for job in suspects[:NAMED_MAX]:
@@ -44,16 +39,22 @@ async def release_warnings(
     return warnings
 
 
-async def _freed_jobs(store: Store, hold: Hold, project_id: int | None) -> list[Job]:
-    """Return jobs that only this hold pauses."""
+async def first_jobs(store: Store, hold: Hold) -> list[Job]:
+    """Return up to ``CHECKED_MAX`` jobs in the scope of a hold."""
     if hold.scope == "job":
         jobs = await store.get_jobs([hold.target_id])
         if jobs and jobs[0].definition.on_each:
             jobs, _ = await store.list_jobs(JobFilter(copy_of=hold.target_id), Page(CHECKED_MAX))
     else:
-        project_ids = None if project_id is None else (project_id,)
+        project_ids = None if hold.scope == "all" else (hold.target_id,)
         where = JobFilter(project_ids=project_ids, enabled=True, order="next")
         jobs, _ = await store.list_jobs(where, Page(CHECKED_MAX))
+    return jobs
+
+
+async def _freed_jobs(store: Store, hold: Hold) -> list[Job]:
+    """Return jobs that only this hold pauses."""
+    jobs = await first_jobs(store, hold)
     others = [other for other in await store.list_holds() if other.id != hold.id]
     held = (job for job in jobs if hold.covers(job))
     return [job for job in held if not any(other.covers(job) for other in others)]

@@ -1,4 +1,4 @@
-"""Planning a hold in the dashboard and the API, and the warnings of a release."""
+"""Planning a hold in the dashboard and the API, and the warnings of holds and releases."""
 
 import pytest
 
@@ -58,3 +58,37 @@ async def warning(world, monkeypatch):
 async def test_the_dashboard_shows_the_warnings_of_a_release(admin, warning, path):
     await admin.open(path)
     assert warning in (await admin.post(missed="skip")).text
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        ("/holds", {"scope": "all"}),
+        ("/holds", {"scope": "project", "target": "default", "from": "1h"}),
+        ("/jobs/1/hold", {}),
+        ("/batch/changes", {"action": "hold", "jobs": [1, 2, 3]}),
+    ],
+)
+async def test_a_hold_with_an_end_names_only_the_rare_runs_that_it_stops(world, path, body):
+    await world.job(name="bill", schedule="7 3 * * *")
+    await world.job(name="often", schedule="7 3,15 * * *")
+    await world.job(name="watched", schedule="7 3 * * *", action={"kind": "external"})
+
+    text = (await world.local.post(path, {**body, "until": "48h"})).text
+
+    assert "`bill` (2 runs from" in text
+    assert "--then each" in text
+    assert "`often`" not in text
+    assert "`watched`" not in text
+
+
+@pytest.mark.parametrize("selected", ["1", "1,2"])
+@pytest.mark.parametrize("start", ["", "1h"])
+async def test_the_form_names_the_runs_that_it_skips(world, admin, selected, start):
+    await world.job(name="bill", schedule="7 3 * * *")
+    await world.job(name="often")
+    await admin.open(f"holds/new?job={selected}")
+
+    page = await admin.press("Hold", **PLAN | {"from": start, "ends": "until", "until": "72h"})
+
+    assert "bill (2 runs from" in page.text

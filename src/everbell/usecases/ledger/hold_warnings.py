@@ -1,0 +1,183 @@
+"""Names the runs that new holds with an end will skip, and the holds that they overlap."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import tzinfo
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+from everbell.domain.errors import LimitError, StoreError
+from everbell.domain.job import Job
+from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.ledger.decision import Release
+from everbell.domain.ledger.passed_slots import periods, released_slots
+from everbell.domain.ledger.planner import SLOTS_MAX
+from everbell.domain.records import Hold, hold_targets
+from everbell.domain.schedule.base import MAX_US, Schedule
+from everbell.domain.times import DAY_US, local_text
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.holds import target_jobs
+from everbell.usecases.ledger.release_warnings import CHECKED_MAX, NAMED_MAX, first_jobs
+
+NAMED_ON_PAGE = 4
+"""The dashboard's message must fit into a cookie."""
+OVERLAPS_MAX = 3
+DAILY_SLOTS = 8
+"""The slots of a daily job in a week that includes both of its ends."""
+
+
+class _Loss(NamedTuple):
+    """The slots of a job that won't run."""
+
+    name: str
+    zone: str
+    slots_us: list[int]
+    weekly_slots: int
+
+
+async def of_new_holds(
+    services: Services, actor: Actor, added: Sequence[Hold], page_zone: tzinfo | None = None
+) -> list[str]:
+    """Return the warnings for the holds or plans that one request has stored, with one end.
+
+    With ``page_zone``, they are for the dashboard, whose form has explained the choices.
+    Otherwise, times are in each job's zone.
+    """
+    actor.require("write")
+    if not added or added[0].until_us is None or not actor.has("read"):
+        return []
+    store = services.store
+    try:
+        all_holds = [*await store.list_planned_holds(), *await store.list_holds()]
+        all_holds.sort(key=_release_order)
+        targets = await target_jobs(services, all_holds)
+        overlaps = await services.offload.run(_overlap_warnings, added, all_holds, targets)
+        return [*await _loss_warnings(services, added, all_holds, page_zone), *overlaps]
+    except (LimitError, StoreError) as error:  # the holds are stored, so the request succeeds
+        return [f"can't check which runs the hold will skip: {error.message}"]
+
+
+def _end_us(hold: Hold) -> int:
+    return MAX_US if hold.until_us is None else hold.until_us
+
+
+def _release_order(hold: Hold) -> tuple[int, int]:
+    return _end_us(hold), hold.id
+
+
+async def _loss_warnings(
+    services: Services, added: Sequence[Hold], all_holds: Sequence[Hold], page_zone: tzinfo | None
+) -> list[str]:
+    hold = added[0]
+    if hold.then == "each":
+        return []
+    jobs: list[Job] = []
+    for new_hold in added:
+        if len(jobs) < CHECKED_MAX:
+            jobs += await first_jobs(services.store, new_hold)
+    losses = await services.offload.run(_losses, jobs, added, all_holds)
+    warnings = []
+    if losses:
+        named_max = NAMED_MAX if page_zone is None else NAMED_ON_PAGE
+        named = [_loss_text(loss, page_zone) for loss in losses[:named_max]]
+        if len(losses) > named_max:
+            named.append(f"and {len(losses) - named_max} more")
+        warnings.append(f"the hold will skip runs of daily or rarer jobs: {', '.join(named)}")
+    if losses and page_zone is None:
+        warnings.append("`--then once` runs each job's latest, and `--then each` all of them")
+    # Jobs come in the order of their next slots, so the last one shows whether more may be due.
+    if len(jobs) >= CHECKED_MAX and (jobs[-1].next_slot_us or MAX_US) < _end_us(hold):
+        hint = "`everbell job next` lists the runs of a period"
+        warnings.append(f"only {len(jobs)} jobs were checked for skipped runs; {hint}")
+    return warnings
+
+
+def _losses(jobs: Sequence[Job], added: Sequence[Hold], all_holds: Sequence[Hold]) -> list[_Loss]:
+    """Return what daily and rarer jobs lose, the rarest first."""
+    losses = []
+    for job in filter(_starts_on_schedule, jobs):
+        hold = next((hold for hold in added if hold.covers(job)), None)
+        schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+        if hold is None or schedule is None:
+            continue
+        if loss := _loss(job, schedule, _period(job, hold, all_holds)):
+            losses.append(loss)
+    return sorted(losses, key=lambda loss: (loss.weekly_slots, loss.slots_us[0]))
+
+
+def _starts_on_schedule(job: Job) -> bool:
+    if kind_of(job.definition.action).runs_elsewhere:
+        return False  # a hold can't stop another machine
+    return job.enabled and not job.parked and job.next_slot_us is not None
+
+
+def _period(job: Job, hold: Hold, all_holds: Sequence[Hold]) -> Release:
+    """Return a hold, merged with the job's overlapping holds as their releases will be."""
+    # A hold without an end may be released before this one begins.
+    timed = {other for other in all_holds if other.until_us is not None and other.covers(job)}
+    in_order = sorted({hold, *timed}, key=_release_order)
+    merged = periods(Release(other.created_us, _end_us(other), other.then) for other in in_order)
+    return next(period for period in merged if period.until_us >= _end_us(hold))
+
+
+def _loss(job: Job, schedule: Schedule, period: Release) -> _Loss | None:
+    first_us = schedule.next_us(max(period.from_us, job.next_slot_us or 0) - 1)
+    if first_us is None or first_us >= period.until_us:
+        return None
+    week = schedule.slots_us(first_us - 1, DAILY_SLOTS + 1, first_us + 7 * DAY_US)
+    if len(week) > DAILY_SLOTS:
+        return None
+    held = schedule.slots_us(first_us - 1, SLOTS_MAX, period.until_us - 1)
+    running = released_slots(period.choice, held, job.definition)
+    skipped = held[: len(held) - len(running)]
+    return _Loss(job.name, schedule.tz, skipped, len(week)) if skipped else None
+
+
+def _loss_text(loss: _Loss, page_zone: tzinfo | None) -> str:
+    first = local_text(loss.slots_us[0], page_zone or ZoneInfo(loss.zone))
+    runs = first if len(loss.slots_us) == 1 else f"{len(loss.slots_us):,} runs from {first} on"
+    return f"`{loss.name:.80}` ({runs})"
+
+
+def _overlap_warnings(
+    added: Sequence[Hold], all_holds: Sequence[Hold], targets: Mapping[int, Job]
+) -> list[str]:
+    """Name the holds with another choice that pause some of the same jobs at the same time."""
+    hold = added[0]
+    warnings = []
+    for other in all_holds:
+        has_same_choice = other.until_us is not None and other.then == hold.then
+        overlaps = other.created_us < _end_us(hold) and hold.created_us < _end_us(other)
+        if has_same_choice or not overlaps:
+            continue
+        if any(_includes(new, other, targets) or _includes(other, new, targets) for new in added):
+            warnings.append(_overlap_text(hold, other, targets))
+    if len(warnings) > OVERLAPS_MAX:
+        further = len(warnings) - OVERLAPS_MAX
+        warnings[OVERLAPS_MAX:] = [f"it overlaps {further:,} more; see `everbell hold list`"]
+    return warnings
+
+
+def _includes(outer: Hold, inner: Hold, targets: Mapping[int, Job]) -> bool:
+    """Return whether one hold pauses the target of another."""
+    if inner.scope == "job":
+        return inner.target_id in targets and outer.covers(targets[inner.target_id])
+    if inner.scope == "project":
+        return (outer.scope, outer.target_id) in hold_targets(inner.target_id)
+    return outer.scope == "all"
+
+
+def _overlap_text(hold: Hold, other: Hold, targets: Mapping[int, Job]) -> str:
+    text = f"this hold overlaps hold {other.id}"
+    if other.scope == "job" and other.target_id in targets:
+        text += f" of `{targets[other.target_id].name:.80}`"
+    if other.until_us is None:
+        return f"{text}, which has no end; the one that ends last decides the missed runs of both"
+    loser, winner = sorted((hold, other), key=_release_order)
+    last = "this hold" if winner is hold else f"hold {other.id}"
+    return (
+        f"{text}; {last} ends last, so `{winner.then}` wins over `{loser.then}`"
+        " for all missed runs of the jobs under both"
+    )
