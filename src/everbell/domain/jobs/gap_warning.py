@@ -60,8 +60,9 @@ class GapWarning(Record, frozen=True, kw_only=True):
         first_us = self.gap.slots_us[0]
         last_us = self.gap.slots_us[-1]
         if self.can_backfill:  # unlike a manual run, a backfill counts for `needs`
-            period = f"--from {self._exact_time(first_us)} --to {self._exact_time(last_us)}"
-            command = f"everbell backfill {self._target()} {period}"
+            first = self._exact_time(first_us)
+            last = self._exact_time(last_us)
+            command = f"everbell backfill {self._target()} --from {first} --to {last}"
         else:
             command = f"everbell job run {self._target()}"
         if first_us == last_us:
