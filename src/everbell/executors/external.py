@@ -9,15 +9,15 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Action, ExternalAction
-from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.remembered import Topic
-from everbell.domain.run import Outcome, RunKey
+from everbell.domain.run import Outcome, Run
 from everbell.domain.times import duration_text
 from everbell.domain.urls.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.executors.deadline import Deadline
+from everbell.executors.held_pings import release_of, wait_for_earlier_runs
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
-from everbell.ports.store import DefinitionStore
+from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
 
@@ -25,8 +25,6 @@ POLL_S = 2.0
 """How often pings that other processes received are read."""
 OVERLAP_US = 60 * US
 """How far back each poll reads: clocks differ, and slow writes appear late."""
-ON_TIME_US = US
-"""A run that starts this soon after its slot needs no query about holds."""
 LATE_START_S = 60.0
 """A run that starts late, after an outage, waits at least this long: senders may try again."""
 
@@ -48,7 +46,7 @@ class ExternalExecutor:
     Implements ``ports.executor.Executor``. ``store`` None = it can only check actions.
     """
 
-    def __init__(self, clock: Clock, store: DefinitionStore | None) -> None:
+    def __init__(self, clock: Clock, store: Store | None) -> None:
         self._clock = clock
         self._store = store
         self._inboxes: dict[Topic, _Inbox] = {}
@@ -65,14 +63,14 @@ class ExternalExecutor:
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Wait for the end of the job, for as long as the action allows."""
         assert isinstance(work.action, ExternalAction)
-        released_us = await self._released_us(work.run.key)
+        grace_s = work.action.grace_s
+        released_us = await self._wait_after_hold(work.run, Deadline(cancel, grace_s))
         scope = scope_of(work.run.key)
         inbox = _Inbox()
         self._inboxes[scope] = inbox
         if self._poller is None or self._poller.done():
             self._poller = asyncio.get_running_loop().create_task(self._poll())
         self.wake()
-        grace_s = work.action.grace_s
         late_us = self._clock.now_us()
         if not released_us:  # during a hold, no ping was refused
             late_us += int(min(grace_s, LATE_START_S) * US)
@@ -89,6 +87,10 @@ class ExternalExecutor:
                         sink.write("out", ping.text)
                     if ping.kind == "none" and until_us <= released_us:
                         return Outcome(state="skipped", reason="held")
+                    if ping.kind in ENDS and ping.at_us < released_us:
+                        # The run ends now. Its duration must not include the rest of the hold.
+                        took_us = int((_took_s(inbox.pings, ping) or 0) * US)
+                        started_us = self._clock.now_us() - took_us
                     if ping.kind in ENDS:
                         outcome = _outcome(work, ping, started_us)
                         return replace(outcome, took_s=_took_s(inbox.pings, ping))
@@ -108,17 +110,14 @@ class ExternalExecutor:
             del self._inboxes[scope]
         return Outcome(state="cancelled")
 
-    async def _released_us(self, key: RunKey) -> int:
-        """Return the end of the hold that has kept a run from starting; 0 = there was none."""
+    async def _wait_after_hold(self, run: Run, deadline: Deadline) -> int:
+        """Wait for a held run's turn, and return the end of its hold; 0 = it wasn't held."""
         assert self._store is not None
-        if self._clock.now_us() - key.slot_us < ON_TIME_US:
+        release = await release_of(self._store, run, self._clock.now_us())
+        if release is None:
             return 0
-        try:
-            releases = await self._store.list_releases(key.job_id)
-        except StoreError:
-            return 0  # at worst, a missing end raises an alarm
-        release = deciding_release(key.slot_us, releases)
-        return release.until_us if release else 0
+        await deadline.run(wait_for_earlier_runs(self._store, self._clock, run.key, release))
+        return release.until_us
 
     async def _close(self, scope: Topic, inbox: _Inbox) -> None:
         """Add the last pings of a run that has waited long enough, or else its end.

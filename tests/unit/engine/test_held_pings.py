@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import pairwise, takewhile
 from typing import get_args, get_type_hints
 
 import pytest
@@ -64,6 +65,26 @@ async def test_each_held_slot_gets_its_own_result_at_the_release(small, choice, 
             sent = "".join(f"{kind} {slot_us};" for kind in report)
             assert await small.output(row_by_slot[slot_us]) == sent
     assert len(await small.rows(cleanup)) == states.count("failed")
+    results = [row for row in rows if row.state != "skipped"]
+    assert all(first.finished_us <= second.finished_us for first, second in pairwise(results))
+    assert all(row.finished_us - row.started_us < 5 * US for row in results)
+    last_failures = takewhile(lambda row: row.state == "failed", reversed(results))
+    assert (await small.store.get_job(job.id)).failures == len(list(last_failures))
+
+
+@on_small_cluster()
+async def test_a_rerun_during_the_hold_ends_the_failure_before_it(small):
+    job = await make(small, schedule="30 0 8 * * *")
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    for kind in ("fail", "success"):
+        await passes(31)
+        await ping(small, job, kind)
+    await passes(0.5)
+
+    await holds.release(small.services, LOCAL, hold.id, "skip")
+
+    assert [row.state for row in await small.ended(job, 2)] == ["failed", "succeeded"]
+    assert (await small.store.get_job(job.id)).failures == 0
 
 
 @pytest.mark.parametrize("choice", CHOICES)

@@ -1,0 +1,55 @@
+"""Orders the runs of an external job that a hold has kept back.
+
+Their pings have already arrived, so they would all end at the release, in any order. But a job's
+count of failures, its parking and its alerts depend on the order of its results.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from everbell.domain.errors import NotFoundError, StoreError
+from everbell.domain.job import US
+from everbell.domain.ledger.decision import Release
+from everbell.domain.ledger.passed_slots import deciding_release
+from everbell.domain.run import UNFINISHED, Run, RunKey
+from everbell.ports.clock import Clock
+from everbell.ports.store import RunFilter, Store
+
+ON_TIME_US = US
+"""A planned run that starts this soon after its slot needs no query about holds."""
+RESULT_S = 0.1
+"""About how long it takes to store the result of one earlier run."""
+CHECKS_MAX = 20
+"""An earlier run may wait for its end for hours, which must not delay a reported failure."""
+
+
+async def release_of(store: Store, run: Run, now_us: int) -> Release | None:
+    """Return the release of the hold that has kept a run from starting; None = there was none."""
+    key = run.key
+    if run.trigger == "schedule" and now_us - key.slot_us < ON_TIME_US:
+        return None
+    try:
+        return deciding_release(key.slot_us, await store.list_releases(key.job_id))
+    except StoreError:
+        return None  # at worst, a missing end raises an alarm
+
+
+async def wait_for_earlier_runs(store: Store, clock: Clock, key: RunKey, release: Release) -> None:
+    """Wait until the job's earlier runs of the same hold have ended, on whichever node."""
+    earlier = RunFilter(
+        job_id=key.job_id,
+        states=UNFINISHED,
+        from_us=release.from_us,
+        to_us=key.slot_us - 1,
+        future=None,
+    )
+    with suppress(StoreError, NotFoundError):  # the result matters more than its order
+        for _ in range(CHECKS_MAX):
+            cursor_us = (await store.get_job(key.job_id)).next_slot_us
+            count = await store.count_unfinished_runs(earlier)
+            if cursor_us is not None and cursor_us < key.slot_us:
+                count += 1  # an unplanned run can start before the held slots are decided
+            if not count:
+                return
+            await clock.sleep(count * RESULT_S)
