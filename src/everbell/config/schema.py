@@ -105,8 +105,10 @@ class Database(Record, frozen=True):
     password: str = ""
     """PostgreSQL: password of the user."""
     connections: Positive = 8
-    """PostgreSQL: maximum connections per node; it opens two more for heartbeats and
-    notifications. The default is 2 in a node that shares its process with an application."""
+    """PostgreSQL: maximum connections per node under load. An idle node keeps two, and each node
+    opens two more for heartbeats and notifications. If the server has none left, a call waits up
+    to ten seconds for an open one. The default is 2 in a node that shares its process with an
+    application."""
     tls: DatabaseTls = DatabaseTls()
     synchronous: Literal["full", "normal"] = "full"
     """SQLite: `full` survives a power failure, `normal` only a crash of the process."""

@@ -208,6 +208,7 @@ async def test_a_commit_whose_answer_was_lost_is_of_unknown_outcome(
                 raise ConnectionResetError
             return answer
 
+    store._pool._busy.discard(con)
     store._pool.release(Cut())
     with pytest.raises(StoreUnknownOutcome):
         await store.add_project(project())

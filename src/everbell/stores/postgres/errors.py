@@ -126,6 +126,15 @@ class OldPrimary(OSError):
         )
 
 
+def is_server_full(error: BaseException) -> bool:
+    """Return whether a server or its pooler has refused a connection because it has too many."""
+    if isinstance(error, asyncpg.TooManyConnectionsError):
+        return True
+    # PgBouncer and Supavisor have no SQLSTATE for this.
+    text = str(error).lower()
+    return "no more connections allowed" in text or "max client" in text
+
+
 def is_unsent(error: BaseException | None) -> bool:
     """Return whether the driver refused the statement, so nothing was sent to the server."""
     refused = isinstance(error, asyncpg.InterfaceError | asyncpg.InternalClientError)

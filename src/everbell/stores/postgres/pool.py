@@ -8,15 +8,24 @@ pool then reports that to the main pool, and later the recovery.
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
 import asyncpg
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres.connection import Target, connect
-from everbell.stores.postgres.errors import translate_refusal
+from everbell.stores.postgres.errors import is_server_full, translate_refusal
+from everbell.stores.postgres.gate import Gate
 from everbell.stores.postgres.hosts import hosts_of
+from everbell.stores.postgres.pool_size import PoolSize
 
+log = logging.getLogger(__name__)
+
+FULL_WAIT_S = 10.0
+"""How long a call waits for an open connection while the server refuses further ones."""
+BACKEND_EXIT_S = 0.05
+"""The server counts a closed connection until its process has exited."""
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
 HEARTBEAT_PAUSE_MAX_S = 0.25
@@ -33,8 +42,12 @@ FAILURES = (
 """What the driver raises if a connection or a statement fails."""
 
 
+class _UseOpenConnection(Exception):
+    """The server is full, but the pool has other connections."""
+
+
 class Pool:
-    """Up to ``size`` connections to one server.
+    """Up to ``size`` connections to one server; ``pool_size`` decides how many.
 
     The next call replaces a lost connection. After a refused connection, the next attempt waits,
     twice as long each time; calls in between fail at once with the same error.
@@ -48,9 +61,11 @@ class Pool:
     ) -> None:
         self.target = target
         self._main = main
-        self._is_first = main is None
+        self._is_first = True
         self.size = size
-        self._free = asyncio.Semaphore(size)
+        self._size: PoolSize = PoolSize(size, lambda: self._gate.demand, self._resize)
+        self._gate = Gate(self._size.limit)
+        self._full_error: BaseException | None = None
         self._idle: list[Any] = []
         self._busy: set[Any] = set()
         self._connecting: set[asyncio.Future[Any]] = set()
@@ -61,14 +76,53 @@ class Pool:
 
     async def take(self) -> Any:
         """Return a connection for exclusive use. Raises StoreUnavailable."""
-        await self._free.acquire()
-        try:
-            con = await self._idle_or_new()
-        except BaseException:
-            self._free.release()
-            raise
-        self._busy.add(con)
-        return con
+        was_refused = False
+        while True:
+            self._size.on_call()
+            if not self._gate.try_enter():
+                await self._wait_for_room(is_urgent=was_refused)
+            try:
+                con = await self._idle_or_new()
+            except _UseOpenConnection:
+                self._gate.leave()
+                was_refused = True
+            except BaseException:
+                self._gate.leave()
+                raise
+            else:
+                self._busy.add(con)
+                return con
+
+    async def _wait_for_room(self, *, is_urgent: bool) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(FULL_WAIT_S):
+                    return await self._gate.enter(is_urgent=is_urgent)
+            except TimeoutError:
+                if self._full_error is not None and self._size.granted < self.size:
+                    raise translate_refusal(self._full_error, self.target.where) from None
+                is_urgent = True  # so that it keeps its place
+
+    def request_share(self) -> int:
+        """Return half of the connections that the server gives to this pool."""
+        return max(1, self._size.granted // 2)
+
+    def _open_count(self) -> int:
+        return len(self._idle) + len(self._busy) + len(self._connecting)
+
+    def _resize(self) -> None:
+        """Close the idle connections above the limit, and let waiting calls use those below it."""
+        # One that is still being opened doesn't count, because the server may refuse it.
+        while self._idle and len(self._idle) + len(self._busy) > self._size.limit():
+            self._idle.pop(0).terminate()
+        self._gate.admit()
+
+    def _on_full(self, error: BaseException, open_count: int) -> None:
+        if self._full_error is None:
+            refusal = translate_refusal(error, self.target.where)
+            log.warning("%s; calls wait for the open ones", refusal.message)
+        self._full_error = error
+        self._size.on_refused(open_count)
 
     async def _idle_or_new(self) -> Any:
         while self._idle:
@@ -84,7 +138,8 @@ class Pool:
             con.terminate()
         else:
             self._idle.append(con)
-        self._free.release()
+        self._gate.leave()
+        self._resize()
 
     def lost(self, con: Any) -> None:
         """Close a dead connection, and the idle ones, which are probably dead too."""
@@ -125,7 +180,29 @@ class Pool:
         return Pool(self.target, 1, self)
 
     async def extra(self) -> Any:
-        """Return a new connection outside of the pool. Raises errors of the driver."""
+        """Return a new connection outside of the pool. Raises errors of the driver.
+
+        If the server is full, the pool gives up its connections for this one, except for the last.
+        Without its heartbeat and presence, the node would be declared dead.
+        """
+        while True:
+            try:
+                return await self._log_in()
+            except FAILURES as error:
+                if not is_server_full(error) or self._open_count() <= 1:
+                    raise
+                self._on_full(error, self._open_count() - 1)
+            self._resize()
+            await self._wait_until_shrunk()
+
+    async def _wait_until_shrunk(self) -> None:
+        """Wait until the surplus connections are gone. A busy one is closed when its call ends."""
+        is_shrunk = False
+        while not is_shrunk:
+            is_shrunk = self._open_count() <= self._size.granted
+            await asyncio.sleep(BACKEND_EXIT_S)  # noqa: TID251 - a real server needs real time
+
+    async def _log_in(self) -> Any:
         con = await connect(self.target, is_first=self._is_first)
         self._is_first = False
         return con
@@ -141,6 +218,9 @@ class Pool:
         try:
             con = await self._open_connection()
         except FAILURES as error:
+            if is_server_full(error) and self._open_count():
+                self._on_full(error, self._open_count())
+                raise _UseOpenConnection from error
             self._pause_after(error)
             raise translate_refusal(error, where) from error
         self._pause_s = 0.0
@@ -149,7 +229,8 @@ class Pool:
 
     async def _open_connection(self) -> Any:
         """Return a new connection. Raises errors of the driver; TimeoutError if dropped."""
-        connect_task = asyncio.ensure_future(self.extra())
+        log_in = self._log_in if self._main is None else self._main.extra
+        connect_task = asyncio.ensure_future(log_in())
         self._connecting.add(connect_task)
         try:
             return await connect_task
@@ -173,6 +254,7 @@ class Pool:
     async def close(self) -> None:
         """Close idle connections; others are closed when they are returned."""
         self._is_closed = True
+        self._size.close()
         while self._idle:
             con = self._idle.pop()
             try:
