@@ -297,6 +297,11 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     return DatabaseMissing(error.message + origin_note, hint=hint)
 
 
+async def read_or_create_id(store: Store) -> str:
+    """Return the random id of a database; all processes get the same one."""
+    return await store.meta("database_id", SystemEntropy().token_bytes(16).hex())
+
+
 async def remember(store: Store, loaded: Loaded) -> bool:
     """Store the id of the database with the secrets, so that a lost one is never silently replaced.
 
@@ -305,7 +310,7 @@ async def remember(store: Store, loaded: Loaded) -> bool:
     url = loaded.settings.database.url
     if url == "memory:":
         return False
-    database_id = await store.meta("database_id", SystemEntropy().token_bytes(16).hex())
+    database_id = await read_or_create_id(store)
     previous_id = remember_database(loaded.directory, url, database_id)
     return previous_id not in {"", database_id}
 

@@ -252,10 +252,14 @@ def in_process(opened: AbstractAsyncContextManager[App], timeout: float | None =
     """Return a transport that calls the API in this process; traces of its bugs go to files."""
     from everbell.client.in_process import LocalTransport
 
+    return LocalTransport(_keeping_traces(opened), timeout, sudo_user())
+
+
+def sudo_user() -> str:
+    """Return the name in the audit log of the person who used sudo; "" without sudo."""
     # Anyone who can open the database can set this variable, so the name stays marked as local.
     person = os.environ.get("SUDO_USER", "")[:64]
-    user = f"local ({person})" if person and person.isprintable() else ""
-    return LocalTransport(_keeping_traces(opened), timeout, user)
+    return f"local ({person})" if person and person.isprintable() else ""
 
 
 @asynccontextmanager

@@ -28,12 +28,13 @@ FILE_NAME = SECRETS
 MIN_KEY_LENGTH = 16
 _HINT = (
     "for an existing node, go to its directory or name it with --config; to share another"
-    " node's database, copy its .everbell here; for a new database, create them with"
-    " `everbell init`, or separately with `everbell credential init --generate`"
+    " node's database, copy its .everbell here, or set EVERBELL_SECRET_KEY to its key; for a new"
+    " database, create the secrets with `everbell init`, or separately with"
+    " `everbell credential init --generate`"
 )
 _LOST_HINT = (
-    "copy it from another node, or restore it from a backup: the existing database can't be used"
-    " with new secrets"
+    "copy it from another node, restore it from a backup, or set EVERBELL_SECRET_KEY to its"
+    " secret_key: the existing database can't be used with new secrets"
 )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from uuid import UUID
 
+from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.clock import Clock, Entropy
 
 
@@ -33,6 +34,11 @@ def long_id(entropy: Entropy) -> str:
 def api_key(entropy: Entropy) -> str:
     """Return the public half of a credential."""
     return "eb_" + entropy.token_bytes(12).hex()
+
+
+def first_api_key(secret_key: bytes, database_id: str) -> str:
+    """Return the public half of a database's first credential, in the form of ``api_key``."""
+    return "eb_" + hash_secret(secret_key, f"first API key of {database_id}")[:24]
 
 
 def api_secret(entropy: Entropy) -> str:

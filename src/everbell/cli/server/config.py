@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
+from msgspec.structs import replace
 
 from everbell.cli.base import Command, LazyGroup, State, state
 from everbell.cli.messages import EXIT_NOT_FOUND, UsageError, note, say
@@ -196,6 +197,30 @@ def _write_missing_config(home: Path, wanted: Path) -> tuple[Path, bool]:
     return write_config(home, form, force=False, name=wanted.name)
 
 
+def _set_up_config(cli_state: State, home: Path) -> Path | None:
+    """Return the configuration file, and write it if it is missing. Raises ConfigError.
+
+    None: it can't be written, and the node doesn't need it, as in a read-only container.
+    """
+    path = Path(cli_state.config).expanduser() if cli_state.config else home
+    is_written = False
+    try:
+        if not path.is_file():
+            path, is_written = _write_missing_config(home, path)
+    except ConfigError as error:
+        if cli_state.config:  # defaults must not take the place of a file that was named
+            raise
+        loaded = load_settings(None, os.environ, cli_state.overrides, cwd=home)
+        has_database = loaded.origins["database.url"] != "default"
+        if has_database and load_secrets(home, os.environ) is not None:
+            say("using the settings in the environment")
+            return None
+        hint = f"{error.hint}, or set EVERBELL_DATABASE_URL and EVERBELL_SECRET_KEY"
+        raise ConfigError(error.message, hint=hint) from error
+    say(f"{'wrote' if is_written else 'kept'} {path}")
+    return path
+
+
 def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     """Create what is missing in a directory, and print it.
 
@@ -204,16 +229,14 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     """
     from everbell.bootstrap.storage import database_exists
 
-    path = Path(cli_state.config).expanduser() if cli_state.config else home
-    is_written = False
-    if not path.is_file():
-        path, is_written = _write_missing_config(home, path)
-    say(f"{'wrote' if is_written else 'kept'} {path}")
-    loaded = load_settings(path.absolute(), os.environ, cli_state.overrides)
+    path = _set_up_config(cli_state, home)
+    absolute_path = path.absolute() if path else None
+    loaded = load_settings(absolute_path, os.environ, cli_state.overrides, cwd=home)
+    url = loaded.settings.database.url
     secrets = load_secrets(loaded.directory, os.environ)
     exists = database_exists(loaded)
     if new and exists:
-        message = f"there is a database at {without_password(loaded.settings.database.url)}"
+        message = f"there is a database at {without_password(url)}"
         raise ConflictError(message, hint="move it away first, or leave out --new to keep it")
     if secrets is None and exists:
         raise lost_secrets(loaded.directory)
@@ -221,18 +244,28 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
         secrets = generate_secrets()
         secrets_file = create_secrets(loaded.directory, secrets)
         say(f"wrote {secrets_file} (mode 0600)")
+        if url.startswith(("postgresql:", "postgres:")):
+            note(
+                "the database can't be used without the secret_key in that file; if this disk is"
+                " temporary, as in a container, set EVERBELL_SECRET_KEY to that key"
+            )
     else:
-        secrets_file = path.with_name(".everbell")
+        secrets_file = (path.parent if path else home) / ".everbell"
         in_file = secrets_file.exists()
         say(f"kept {secrets_file}" if in_file else "using the secrets in the environment")
         if warning := permission_note(loaded.directory):
             note(warning)
-    if loaded.settings.database.url != "memory:":
+    if url != "memory:":
         create = exists or new or not secrets.databases
         set_up_admin(loaded, secrets, create=create)
+    if not exists and url.startswith("sqlite:") and os.environ.get("DATABASE_URL"):
+        note(
+            "created a SQLite file, which is lost if this disk is temporary; Everbell doesn't read"
+            " DATABASE_URL, so set EVERBELL_DATABASE_URL to use PostgreSQL"
+        )
     flags = {part: cli_state.overrides.get(f"database.{part}") for part in PARTS}
     parts = {part: value for part, value in flags.items() if value}
-    if parts and write_database(path, parts):
+    if parts and path and write_database(path, parts):
         say(f"stored the database's address and login in {path} (mode 0600), for commands here")
     return loaded
 
@@ -259,30 +292,39 @@ def generate_secrets() -> Secrets:
     )
 
 
-def open_api(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Api:
+def open_api(loaded: Loaded, secrets: Secrets) -> Api:
     """Upgrade the database of some settings, and return its API; the caller closes it."""
     from everbell.bootstrap.standalone import open_local_api
     from everbell.cli.api import Api, in_process
 
-    return Api(in_process(open_local_api(loaded, secrets, create=create, upgrade=note)))
+    return Api(in_process(open_local_api(loaded, secrets, upgrade=note)))
 
 
 def create_admin_key(api: Api, name: str) -> CliKey:
     """Create a credential with all scopes."""
-    body = {"name": name, "scopes": ["read", "run", "write", "exec", "admin"]}
+    from everbell.bootstrap.first_admin import ADMIN_SCOPES
+
+    body = {"name": name, "scopes": ADMIN_SCOPES}
     credential = api.call("credentials_create", body=body)["data"]
     return CliKey(api_key=credential["api_key"], api_secret=credential["api_secret"])
 
 
 def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | None:
     """Create an admin credential unless there is any credential; store it for commands here."""
-    api = open_api(loaded, secrets, create=create)
-    try:
-        if api.call("credentials_list", query={"limit": 1})["data"]:
-            return None
-        key = create_admin_key(api, "first admin")
-    finally:
-        api.close()
-    if (Path(loaded.directory) / ".everbell").exists():
+    import asyncio
+
+    from everbell.bootstrap.first_admin import create_first_admin
+    from everbell.bootstrap.standalone import open_services
+    from everbell.cli.api import sudo_user
+    from everbell.usecases.context import LOCAL
+
+    actor = replace(LOCAL, name=sudo_user() or LOCAL.name)
+
+    async def create_key() -> CliKey | None:
+        async with open_services(loaded, secrets, create=create, upgrade=note) as services:
+            return await create_first_admin(services, actor)
+
+    key = asyncio.run(create_key())
+    if key is not None and (Path(loaded.directory) / ".everbell").exists():
         save_cli_key(loaded.directory, key)
     return key
