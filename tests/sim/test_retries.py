@@ -51,6 +51,34 @@ async def test_shutdowns_use_neither_a_retry_nor_a_crash(small):
     assert run.crashes == 0
 
 
+@pytest.mark.parametrize(
+    ("state", "signal_s", "expected"),
+    [
+        ("failed", 3, "failed"),
+        ("failed", 7, "succeeded"),
+        ("failed", 11.5, "succeeded"),
+        ("failed", 14, "failed"),
+        ("timed_out", 9, "timed_out"),
+    ],
+)
+@on_small_cluster()
+async def test_only_a_failure_by_sigterm_around_the_stop_signal_is_repeated(
+    small, state, signal_s, expected
+):
+    job = await small.job("long")
+    small.script["long", "work"] = [(10, Outcome(state=state, terminated_ago_s=0)), (0, DONE)]
+    await small.start(job)
+    await passes(signal_s)
+
+    small.cluster.lives[0].engine.on_stop_signal()
+    await passes(10)  # the node answers its open requests
+    assert len(small.given) == 1
+    await restart(small)
+
+    [run] = await small.ended(job)
+    assert run.state == expected
+
+
 @on_small_cluster()
 async def test_a_run_that_fails_as_its_node_stops_it_keeps_its_retries(small):
     async def fails_when_stopped(work, cancel, sink):

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from support import program
 from support.cli import everbell
 from support.free_ports import free_port
@@ -63,6 +65,14 @@ def until(condition: Callable[[], Any], seconds: float, what: str) -> Any:
             message = f"timed out after {BUSY * seconds} s: {what}"
             raise AssertionError(message)
         time.sleep(min(0.05 + waited_s / 20, 0.5))
+
+
+def terminate_all(pid: int) -> None:
+    """Send SIGTERM to the descendants of a process and then to it, as a hosting platform may."""
+    root = psutil.Process(pid)
+    for process in (*root.children(recursive=True), root):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.terminate()
 
 
 class NodeProcess:

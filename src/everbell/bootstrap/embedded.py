@@ -84,6 +84,8 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         try:
             yield Embedded(node)
         finally:
+            # The program handles the signals, so the end of the block stands in for one.
+            engine.on_stop_signal()
             for watch in watches:
                 watch.cancel()
             await engine.stop()

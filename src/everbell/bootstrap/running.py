@@ -168,6 +168,7 @@ async def _serve_on(
         app = create_api(node)
         if program is not None:
             await program.prepare(services)
+        catch_signals(signals.stop, engine.on_stop_signal)
         await engine.start()
         if settings.python.allow or (program is not None and program.functions is not None):
             until_closed.enter_context(lease_kept(engine, loaded))

@@ -200,6 +200,8 @@ class Outcome(Record, frozen=True):
     lingers: bool = False
     cpu_ms: int | None = None
     memory_bytes: int | None = None
+    terminated_ago_s: float | None = None
+    """How long ago its program died of SIGTERM or exited with code 143; None = it did neither."""
 
 
 class Settlement(Record, frozen=True):

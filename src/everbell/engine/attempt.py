@@ -27,6 +27,7 @@ from everbell.core.attempts.outcomes import (
 )
 from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
+from everbell.core.attempts.stop_signals import StopSignals
 from everbell.core.defaults import job_defaults
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.core.waiting import must_queue_again
@@ -95,6 +96,7 @@ class AttemptRunner:
         self._labels = labels
         self._observer = dependencies.observer
         self._tracer = dependencies.tracer
+        self.stop_signals = StopSignals(clock)
 
     async def perform(self, attempt: Attempt, job: Job, project: Project) -> Outcome | None:
         """Run one attempt and return its outcome.
@@ -154,6 +156,8 @@ class AttemptRunner:
             cancel=attempt.cancel,
             may_continue=partial(self.may_continue, attempt),
             after_check=None if check is None else partial(self._after_check, attempt, job),
+            stop_signals=self.stop_signals,
+            on_interrupted=partial(attempt.stop, "node_stopped"),
         )
         return await perform(worker, work, check, job.definition.expect)
 

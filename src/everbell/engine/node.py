@@ -384,6 +384,10 @@ class NodeEngine:
             await service.stop()
         await self.run_loop.wait_until_idle()
 
+    def on_stop_signal(self) -> None:
+        """Note a signal that may also have reached the programs of jobs; ``stop`` must follow."""
+        self.parts.attempts.stop_signals.on_signal()
+
     async def stop(self, grace_s: float | None = None) -> None:
         """Claim nothing new, let runs end for ``grace_s``, return the rest, and leave."""
         store = self.dependencies.store
@@ -420,6 +424,7 @@ class NodeEngine:
         if self.intake is not None:
             await self.intake.stop()
         await self.run_loop.stop()
+        self.parts.attempts.stop_signals.starts_nothing.set()
         try:
             # ``return_all`` only knows the claims in memory. So first add those whose reply never
             # arrived, for example because the loops above were stopped during a claim.

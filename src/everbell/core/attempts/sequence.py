@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.core.attempts.error_reports import Raised
+from everbell.core.attempts.stop_signals import StopSignals
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.attempts.expect import judge
 from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, read_check
@@ -53,6 +54,9 @@ class Worker(Struct, frozen=True):
     cancel: asyncio.Event
     may_continue: Callable[[], Awaitable[bool]] | None = None
     after_check: Callable[[], Awaitable[bool]] | None = None
+    stop_signals: StopSignals | None = None
+    on_interrupted: Callable[[], None] = lambda: None
+    """Stops the attempt as a shutdown does; called if a stop signal has also ended its program."""
 
 
 async def perform(
@@ -67,6 +71,7 @@ async def perform(
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
         checked = await with_lease(worker, request, _WithoutResult(worker.sink))
+        checked = await _cancelled_if_interrupted(worker, checked)
         if await _is_stopped(worker):
             return _with_usage_of(checked, Outcome(state="cancelled"))
         ended = _end_by_check(worker, check, checked)
@@ -81,10 +86,21 @@ async def perform(
         outcome = await with_lease(worker, work, worker.sink)
     else:
         outcome = await _call_expecting(worker, work, expect)
+    outcome = await _cancelled_if_interrupted(worker, outcome)
     # If the action has no CPU time, the usage of the check would look like the whole run's.
     if checked is None or outcome.cpu_ms is None:
         return outcome
     return _with_usage_of(checked, outcome)
+
+
+async def _cancelled_if_interrupted(worker: Worker, outcome: Outcome) -> Outcome:
+    """Turn a failure into a cancellation if the SIGTERM of a shutdown has caused it."""
+    if outcome.state != "failed" or outcome.terminated_ago_s is None or worker.stop_signals is None:
+        return outcome
+    if not await worker.stop_signals.have_interrupted(outcome.terminated_ago_s):
+        return outcome
+    worker.on_interrupted()
+    return replace(outcome, state="cancelled")
 
 
 async def _is_stopped(worker: Worker) -> bool:

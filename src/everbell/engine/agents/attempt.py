@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -22,6 +23,7 @@ from everbell.core.attempts.outcomes import (
     refused,
 )
 from everbell.core.attempts.sequence import Worker, perform
+from everbell.core.attempts.stop_signals import StopSignals
 from everbell.core.secrets.redaction import RedactedSink, Redaction
 from everbell.domain.job import Action, Expect
 from everbell.domain.reasons import EXPECT
@@ -63,7 +65,10 @@ class AgentAttempt:
     If it is never started, it reports the ``result`` that it was created with.
     """
 
-    def __init__(self, workplace: Workplace, claim: Claim, result: Result) -> None:
+    def __init__(
+        self, workplace: Workplace, claim: Claim, result: Result, stop_signals: StopSignals
+    ) -> None:
+        self._stop_signals = stop_signals
         self._workplace = workplace
         self._clock = workplace.clock
         self._claim = Claim(run=claim.run, token=claim.token)
@@ -208,7 +213,15 @@ class AgentAttempt:
         except msgspec.ValidationError as error:
             return refused(f"this agent can't read the job ({error}); upgrade Everbell on it")
         LOG_SUBJECT.set(work.run)
-        worker = Worker(self._call, sink, redaction, self._clock, self._cancel)
+        worker = Worker(
+            self._call,
+            sink,
+            redaction,
+            self._clock,
+            self._cancel,
+            stop_signals=self._stop_signals,
+            on_interrupted=partial(self.stop, "node_stopped"),
+        )
         outcome = await perform(worker, work, check, expect)
         assert outcome is not None, "the server has stored the start already"
         return outcome

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.attempts.stop_signals import StopSignals
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.agents.attempt import AgentAttempt, Workplace
 from everbell.engine.agents.room import Sizing
@@ -77,6 +78,7 @@ class AgentEngine:
         self._has_received_run = False
         """Whether a run was started since the last wait for a hint began."""
         self._is_leaving = False
+        self._stop_signals = StopSignals(self._clock)
         self._failures = 0
         self._fresh_until_s = -math.inf
         """Until when (monotonic) the last reply is recent enough to start programs."""
@@ -197,7 +199,9 @@ class AgentEngine:
         """Return the attempt of a claim. A new one counts as returned until it is started."""
         if claim.key not in self._attempts:
             result = self._reported.get(claim.key, Result(state="returned"))
-            self._attempts[claim.key] = AgentAttempt(self._workplace, claim, result)
+            self._attempts[claim.key] = AgentAttempt(
+                self._workplace, claim, result, self._stop_signals
+            )
         return self._attempts[claim.key]
 
     def _running_count(self) -> int:
@@ -247,6 +251,8 @@ class AgentEngine:
         """Stop commands that outlast the grace period; return if the server stays unavailable."""
         await stop.wait()
         self._is_leaving = True
+        self._stop_signals.on_signal()
+        self._stop_signals.starts_nothing.set()
         self._wakeup.set()
         if tasks := self._tasks():
             log.info("shutting down; running jobs have %g s to finish", grace_s)

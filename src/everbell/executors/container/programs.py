@@ -22,6 +22,7 @@ from everbell.executors.container.stopping import (
     mark_of,
     stop,
 )
+from everbell.executors.launcher.messages import SIGTERM_CODES
 from everbell.executors.process.environment import run_variables, standard_input
 from everbell.ports.executor import AttemptRequest, OutputSink
 
@@ -331,4 +332,9 @@ def _outcome(code: int, *, is_out_of_memory: bool) -> Outcome:
         error += ": killed for lack of memory"
     elif code == _KILLED:  # Podman doesn't set the flag, and no engine sets it for a command
         error += ": killed, possibly because its container was stopped, or for lack of memory"
-    return Outcome(state="failed", code=code if 0 < code <= 255 else None, error=error)
+    return Outcome(
+        state="failed",
+        code=code if 0 < code <= 255 else None,
+        error=error,
+        terminated_ago_s=0.0 if code in SIGTERM_CODES else None,
+    )

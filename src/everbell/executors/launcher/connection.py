@@ -53,6 +53,8 @@ class Launch:
         self.report: Report | None = None
         self.used: Used = None, None
         self.is_lost = False
+        self.terminated_s: float | None = None
+        """When ``TERMINATED`` arrived, as a time of ``now_s``."""
 
 
 class _Connection:
@@ -145,6 +147,8 @@ class _Connection:
         for kind, mark, value in messages.take_messages(self._received):
             if kind in {messages.OUT, messages.ERR}:
                 self.launches[mark].sink.write(kind, value)
+            elif kind == messages.TERMINATED:
+                self.launches[mark].terminated_s = messages.now_s()
             else:
                 launch = self.launches.pop(mark)
                 if kind == messages.ENDED:

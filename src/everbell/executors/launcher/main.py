@@ -50,6 +50,7 @@ class Run:
         self.grace_s = order.grace_s
         self.keep_background = order.keep_background
         self.leftovers = order.leftovers
+        self.reports_sigterm = order.reports_sigterm
         self.pipes = {child.out: messages.OUT, child.err: messages.ERR}
         self.phase = "running"
         self.until_s = math.inf
@@ -190,6 +191,8 @@ class Launcher:
                     code = os.waitstatus_to_exitcode(status)
                     run.report = run.report._replace(code=code, failed_step=step, errno=number)
                     run.exited_s = now_s()
+                    if run.reports_sigterm and code in messages.SIGTERM_CODES:
+                        self._replies.append(encode(messages.TERMINATED, run.mark))
                     if run.phase == "running":
                         pauses = {"stop": 0.0, "stop_group": DETACH_S}
                         self._enter(run, "finishing", pauses.get(run.leftovers, run.grace_s))

@@ -30,6 +30,12 @@ LATE = "late"
 ENDED = "ended"
 """From the launcher. ``OUT`` and ``ERR`` have bytes, ``ENDED`` a ``Report``. ``LATE``: the order
 has expired, and nothing was started."""
+TERMINATED = "terminated"
+"""From the launcher: the program has ended with one of ``SIGTERM_CODES``. ``ENDED`` may follow much
+later, because it waits for the program's children."""
+
+SIGTERM_CODES = (-15, 143)
+"""Death by SIGTERM, and the exit code with which shells and many programs report it."""
 
 
 class Order(NamedTuple):
@@ -39,6 +45,7 @@ class Order(NamedTuple):
     the report are followed by those of ``Used``. ``searches``: ``program`` is a name to look
     up as a shell would, and the program's full path becomes the first of ``argv``. ``fallback``:
     the full path of the program to start if that search fails.
+    ``reports_sigterm``: the node understands ``TERMINATED``.
     """
 
     program: bytes
@@ -55,6 +62,7 @@ class Order(NamedTuple):
     measures: bool = False
     searches: bool = False
     fallback: bytes = b""
+    reports_sigterm: bool = False
 
 
 class Report(NamedTuple):

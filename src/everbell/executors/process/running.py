@@ -108,8 +108,7 @@ class ProcessRunner:
             outcome = _outcome(
                 report, timeout_s, cancelled=cancel.is_set(), timed_out=deadline.timed_out
             )
-            cpu_ms, memory_bytes = launch.used
-            return replace(outcome, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
+            return _with_measurements(outcome, launch)
 
     async def close(self) -> None:
         """End the launcher. May be called twice."""
@@ -133,6 +132,7 @@ class ProcessRunner:
             expires_s=now_s() + ORDER_VALID_S,
             leftovers="wait" if spawn.keep_background else work.leftovers,
             measures=True,
+            reports_sigterm=True,
         )
 
     async def _stop(self, launch: Launch, kill: asyncio.Event) -> None:
@@ -198,6 +198,13 @@ def _outcome(report: Report, timeout_s: float, *, cancelled: bool, timed_out: bo
     if flaw:
         return Outcome(state="failed", code=0, error=flaw, retryable=False)
     return Outcome(state="succeeded", code=0)
+
+
+def _with_measurements(outcome: Outcome, launch: Launch) -> Outcome:
+    if launch.terminated_s is not None:
+        outcome = replace(outcome, terminated_ago_s=now_s() - launch.terminated_s)
+    cpu_ms, memory_bytes = launch.used
+    return replace(outcome, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
 
 
 def _signal_name(number: int) -> str:

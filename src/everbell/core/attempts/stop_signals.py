@@ -1,0 +1,44 @@
+"""Decides whether the SIGTERM that ended a job's process was part of a shutdown.
+
+Some hosting platforms signal every process of a container, so a job dies before its node or agent
+can stop it. Only the time distinguishes that from a kill of the job alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from everbell.ports.clock import Clock
+
+BEFORE_S = 2.0
+"""How long before the stop signal a process may end: it may have been signalled first. The result
+of a job that was killed alone is delayed by this much."""
+AFTER_S = 5.0
+"""How long after the stop signal a process may end: it may clean up first."""
+POLL_S = 0.05
+"""Pause between checks for a stop signal."""
+
+
+class StopSignals:
+    """The times at which a node or an agent was asked to shut down."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._times_s: list[float] = []
+        self.starts_nothing = asyncio.Event()
+        """The node or agent sets this when its shutdown lets no more attempts start."""
+
+    def on_signal(self) -> None:
+        """Record a stop signal. A shutdown must follow."""
+        self._times_s.append(self._clock.monotonic())
+
+    async def have_interrupted(self, ended_ago_s: float) -> bool:
+        """Return whether a process ended around a stop signal; wait if one may still arrive."""
+        ended_s = self._clock.monotonic() - ended_ago_s
+        while not any(-BEFORE_S <= ended_s - at_s <= AFTER_S for at_s in self._times_s):
+            if self._clock.monotonic() >= ended_s + BEFORE_S:
+                return False
+            await self._clock.sleep(POLL_S)
+        # A node answers its open requests first. Until then, it would repeat the run itself.
+        await self.starts_nothing.wait()
+        return True
