@@ -227,7 +227,7 @@ async function refusal (answer) {
 function retryAfter (headers) {
   const text = headers.get('retry-after')
   if (!text) return undefined
-  if (/^\d{1,9}$/.test(text.trim())) return Number(text) * 1000
+  if (/^\d{1,9}(\.\d+)?$/.test(text.trim())) return Number(text) * 1000
   const pause = Date.parse(text) - Date.parse(headers.get('date') || '')
   return Number.isNaN(pause) ? undefined : Math.max(0, pause)
 }

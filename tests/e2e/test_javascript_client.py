@@ -587,3 +587,12 @@ console.log(JSON.stringify([runs.items.map(run => run.job), jobs.items.map(kept 
     node = new_node()
     node.start()
     assert json.loads(node_runs(program, **environment(node))) == [["report"], ["1"]]
+
+
+def test_retry_after_may_have_a_fraction() -> None:
+    program = """
+const fetch = async () => new Response('', { status: 429, headers: { 'retry-after': '2.5' } })
+const client = new api.Everbell({ url: 'http://127.0.0.1:9', retries: 0, fetch })
+await client.overview.status().catch(error => console.log(error.retryAfterMs))
+"""
+    assert node_runs(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret") == "2500\n"

@@ -83,6 +83,7 @@ def create_app(
     )
     app.router.redirect_slashes = False
     app.state.changes = Changes(services)
+    app.state.public_url = services.settings.server.public_url
     app.state.limits = limits
     app.state.refusals = refusals
     app.state.guesses = Guesses(services.clock)

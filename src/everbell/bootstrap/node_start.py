@@ -14,7 +14,7 @@ from everbell.bootstrap.monitor import call_monitor
 from everbell.bootstrap.own_problems import OwnAlerts
 from everbell.config.schema import Settings
 from everbell.core.machines import watch_labels
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, StoreError
 from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.clock import Clock
@@ -23,6 +23,7 @@ from everbell.ports.store import Store
 from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
+from everbell.usecases.health.doctor import check_publications
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import keep_copies
 from everbell.usecases.rights.credentials import with_exec
@@ -83,6 +84,7 @@ def start_watches(
     if services.primaries is not None:
         watches.append(loop.create_task(_watch_primaries(services.primaries, services.clock)))
     if is_first:
+        watches.append(loop.create_task(_warn_about_publications(services.store)))
         notify = engine.dependencies.executors["notify"]
         if isinstance(notify, NotifyExecutor):
             watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
@@ -97,6 +99,12 @@ def start_watches(
     for watch in watches:
         watch.add_done_callback(_log_crash)
     return watches
+
+
+async def _warn_about_publications(store: Store) -> None:
+    with contextlib.suppress(StoreError):  # the node's loops report an unavailable database
+        for finding in await check_publications(store):
+            log.warning("%s; %s", finding.found, finding.hint)
 
 
 async def _watch_primaries(primaries: Primaries, clock: Clock) -> None:

@@ -103,7 +103,8 @@ class Database(Record, frozen=True):
     username: str = ""
     """PostgreSQL: user."""
     password: str = ""
-    """PostgreSQL: password of the user."""
+    """PostgreSQL: password of the user. To rotate it without a restart, put it only into the file
+    that `PGPASSFILE` names, which each new connection reads again."""
     connections: Positive = 8
     """PostgreSQL: maximum connections per node under load. An idle node keeps two, and each node
     opens two more for heartbeats and notifications. If the server has none left, a call waits up
@@ -168,7 +169,8 @@ class NodeSettings(Record, frozen=True):
     heartbeat: Seconds = 2.0
     """Time between heartbeats."""
     lease: Seconds = 6.0
-    """Time without a heartbeat after which other nodes take over the runs of a node."""
+    """Time without a heartbeat after which other nodes take over the runs of a node. Raise it if
+    nodes may reconnect many seconds apart after a database outage, as with cached DNS records."""
     max_memory: NotNegative = 0
     """Memory limit in MiB; above 70 % of it the node takes no new runs. 0 = no limit."""
     max_cpu: NotNegative = 0
@@ -220,7 +222,8 @@ class Redis(Record, frozen=True):
     """Optional: shares runs between nodes faster, and holds the queues of `queue` actions."""
 
     addr: str = ""
-    """`HOST:PORT`, `redis://...`, `rediss://...` (TLS) or a socket's path; empty = no Redis."""
+    """`HOST:PORT`, `redis://...`, `rediss://...` (TLS) or a socket's path; empty = no Redis.
+    TLS always verifies the server, so `?ssl_cert_reqs=none` is refused: set `redis.tls.ca`."""
     username: str = ""
     """User; empty = the default user."""
     password: str = ""
@@ -489,7 +492,8 @@ class Log(Record, frozen=True):
     """`auto` is text on a terminal, otherwise JSON."""
     file: str = ""
     """File to log to, besides stderr; empty = none. `~` is the home directory. Files rotate at
-    10 MB; 5 old ones are kept."""
+    10 MB; 5 old ones are kept. With or without a file, if the reader of stderr stalls and the pipe
+    fills up, the node starts no runs and answers no requests until the reader continues."""
 
 
 class Oidc(Record, frozen=True):

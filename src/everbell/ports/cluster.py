@@ -133,6 +133,13 @@ class ClusterStore(Protocol):
         """
         ...
 
+    async def partition_publications(self) -> list[str]:
+        """Return the publications of PostgreSQL that send rows under the names of daily partitions.
+
+        The names are sorted, and quoted for SQL. Other databases have none.
+        """
+        ...
+
     async def replication(self) -> Replication | None:
         """Return the machines that keep copies of the database; None = it doesn't report any."""
         ...

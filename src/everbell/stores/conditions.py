@@ -93,13 +93,16 @@ WAITING_FROM = f"(CASE WHEN {IS_LATER} THEN slot_us ELSE 0 END)"
 
 def last_state(dialect: Dialect) -> str:
     """Return the state of a job's latest run. A run for a later time counts once it was tried."""
-    return (
-        f"coalesce((SELECT state FROM {dialect.ledger} r WHERE r.job_id = jobs.id"
+    in_history = (
+        f"(SELECT state FROM {dialect.ledger} r WHERE r.job_id = jobs.id"
         f" AND (NOT {IS_LATER} OR started_us IS NOT NULL OR state = 'failed')"
-        " ORDER BY r.slot_us DESC, r.trigger_id DESC LIMIT 1),"
-        " (SELECT state FROM run_summaries s WHERE s.job_id = jobs.id"
-        " ORDER BY s.slot_us DESC, s.trigger_id DESC LIMIT 1))"
+        " ORDER BY r.slot_us DESC, r.trigger_id DESC LIMIT 1)"
     )
+    in_summaries = (
+        "(SELECT state FROM run_summaries s WHERE s.job_id = jobs.id"
+        " ORDER BY s.slot_us DESC, s.trigger_id DESC LIMIT 1)"
+    )
+    return f"coalesce({in_history}, {in_summaries})" if dialect.has_summaries else in_history
 
 
 # --- a queued run, joined with its job ---

@@ -19,6 +19,8 @@ class Dialect(NamedTuple):
     """The end of the lease of a row of ``nodes``."""
     by_code_point: str
     """Append it to a text in ORDER BY, to sort as Python does."""
+    has_summaries: bool = True
+    """False if a statement reads the tables of an earlier release, without ``run_summaries``."""
 
     def given(self, columns: str, parameter: str = "$1") -> str:
         """Return the table ``g``, which reads a parameter that is a JSON list of lists.

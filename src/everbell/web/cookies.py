@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 from urllib.parse import quote, unquote
 
 from starlette.requests import Request
@@ -51,10 +52,29 @@ def write(
         quote(value, safe="/", errors="replace"),
         max_age=int(lasts_s) if value else 0,
         path=path,
-        secure=request.url.scheme == "https",
+        secure=_is_https(request),
         httponly=True,
         samesite="lax",
     )
+
+
+def _is_https(request: Request) -> bool:
+    """Return whether the browser uses HTTPS, possibly to a proxy that isn't listed as trusted."""
+    if request.url.scheme == "https":
+        return True
+    public_url: str = request.app.state.public_url
+    if not public_url.startswith("https://") or _is_forwarded_from_http(request):
+        return False
+    # Another address of this server may use plain HTTP, where a browser drops a `Secure` cookie.
+    public_host = public_url.removeprefix("https://").partition("/")[0].lower()
+    host = request.headers.get("host", "").lower()
+    return host.removesuffix(":443") == public_host.removesuffix(":443")
+
+
+def _is_forwarded_from_http(request: Request) -> bool:
+    schemes = ",".join(request.headers.getlist("x-forwarded-proto")).lower()
+    forwarded = ",".join(request.headers.getlist("forwarded")).lower()
+    return bool(re.search(r"\bhttp\b", schemes) or re.search(r'\bproto="?http\b', forwarded))
 
 
 def csrf_token(secret_key: bytes, cookie: str) -> str:

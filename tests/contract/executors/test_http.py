@@ -103,6 +103,8 @@ async def test_statuses(http, server, status, state, retryable):
     [
         ("7", 7.0),
         ("0", 0.0),
+        ("2.5", 2.5),
+        ("1.2.3", None),
         ("999999999999999999999", 86400.0),
         ("Fri, 21 Nov 2025 08:01:05 GMT", 60.0),
         ("Fri, 21 Nov 2025 08:00:00 GMT", 0.0),

@@ -18,7 +18,7 @@ from everbell.cli.main import cli
 from everbell.config.loader import load_settings
 from everbell.domain.errors import DatabaseOutdated
 from support.cli import everbell
-from support.releases import RELEASES, ReleasedNode, environment
+from support.releases import PREVIOUS, RELEASES, ReleasedNode, environment
 
 pytestmark = [pytest.mark.e2e]
 
@@ -171,6 +171,16 @@ def test_looking_changes_nothing(database, url, tmp_path):
     done = everbell(old.directory, os.environ, "init")
     assert (done.returncode, SAYS in done.stderr) == (0, True)
     assert schema(old.directory) > before
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_finished_jobs_are_listed_from_the_tables_of_the_last_release(database, url, tmp_path):
+    old = ReleasedNode(PREVIOUS, tmp_path / "node", url)
+    old.commands("job create a --every 1h -- true")
+
+    done = everbell(old.directory, os.environ, "job", "list", "--finished", "-o", "name")
+
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr
 
 
 def test_a_command_that_changes_something_upgrades_and_says_so(tmp_path):

@@ -197,5 +197,6 @@ class ClusterContract:
         if first.store_us is not None and second.store_us is not None:
             assert first.store_us < second.store_us
         assert isinstance(store.sees_deaths, bool)
+        assert await store.partition_publications() == []
         copies = await store.replication()
         assert copies is None or (copies.leader in copies.members and not copies.unreachable)

@@ -31,6 +31,10 @@ class MemoryCluster:
         """See ClusterStore."""
         return []
 
+    async def partition_publications(self) -> list[str]:
+        """See ClusterStore."""
+        return []
+
     async def replication(self) -> None:
         """See ClusterStore."""
 

@@ -51,6 +51,7 @@ from everbell.usecases.health.doctor import (
     check_alerts,
     check_keys,
     check_nodes,
+    check_publications,
     check_work,
     is_alive,
 )
@@ -192,7 +193,9 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
         hint = "`everbell init` creates it; if there is a database, restore its .everbell instead"
         yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
         return
-    if note := permission_note(loaded.directory):
+    if not secrets_path(loaded.directory).exists():
+        yield Finding(OK, "secrets", "the key is in EVERBELL_SECRET_KEY")
+    elif note := permission_note(loaded.directory):
         yield Finding(WARN, "secrets", *note.rsplit(": ", 1))
     else:
         yield Finding(OK, "secrets", f"{loaded.directory}/.everbell, readable only by its owner")
@@ -486,4 +489,5 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
         misread = await misread_commands(store, state().host())
         work = await check_work(store, now_us, settings.sign_in.access)
         keys = await check_keys(store, LOCAL, now_us)
-        return misread + work + keys + await check_alerts(store, settings)
+        publications = await check_publications(store)
+        return misread + work + keys + publications + await check_alerts(store, settings)

@@ -224,7 +224,8 @@ class Exchange:
         if text is None:
             return None
         text = text.strip()
-        if text.isascii() and text.isdigit():
+        # The standard has only whole seconds, but some servers send `2.0`.
+        if text.isascii() and text.replace(".", "", 1).isdigit():
             return min(float(text), MAX_RETRY_AFTER_S)
         try:
             retry_time = email.utils.parsedate_to_datetime(text)

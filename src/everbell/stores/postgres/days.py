@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 import asyncpg
@@ -19,6 +20,7 @@ from everbell.domain.errors import StoreError, StoreUnavailable
 from everbell.domain.times import DAY_US
 from everbell.stores import rows
 from everbell.stores.postgres import arrays, lookups
+from everbell.stores.postgres.publications import has_published_history
 from everbell.stores.postgres.session import NeedsFullPath, Session
 
 AHEAD = 7
@@ -96,9 +98,12 @@ class Days:
 
     async def _make(self, days: Iterable[int]) -> None:
         for day in days:
-            if day not in self._known and await self._change_partitions(
-                "SELECT make_day_2($1)", day
-            ):
+            if day in self._known:
+                continue
+            # `make_day_2` moves a day's rows into the new table before it attaches that table. They
+            # would be published under its name, even with `publish_via_partition_root`.
+            stays_shared = await self._session.read(partial(has_published_history, day=day))
+            if stays_shared or await self._change_partitions("SELECT make_day_2($1)", day):
                 self._known.add(day)
 
     async def _change_partitions(self, query: str, value: int) -> Any:

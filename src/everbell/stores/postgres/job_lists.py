@@ -28,7 +28,10 @@ _NEEDS_ATTENTION = "(parked <> '' OR quarantined <> '' OR failures > 0)"
 
 async def list_jobs(sql: PostgresSql, where: JobFilter, page: Page) -> tuple[list[Job], int]:
     """See DefinitionStore.list_jobs."""
-    parameters = Parameters(POSTGRES)
+    dialect = POSTGRES
+    if where.finished or where.last_state is not None:  # only these filters read summaries
+        dialect = POSTGRES._replace(has_summaries=await sql.has_table("run_summaries"))
+    parameters = Parameters(dialect)
     of_definitions = _definition_terms(where, parameters)
     of_jobs = job_terms(where, parameters)
     if where.tag == AT_BOOT:

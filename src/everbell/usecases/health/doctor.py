@@ -69,6 +69,7 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     node_findings = check_nodes(nodes, services.clock.now_us(), services.own_problems())
     findings = [*node_findings, *await _stopped(store), *work_findings]
     findings += await check_alerts(store, services.settings)
+    findings += await check_publications(store)
     findings += await check_keys(store, actor, now_us)
     if all(finding.what != "jobs" for finding in findings):
         findings.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
@@ -89,6 +90,23 @@ async def check_keys(store: Store, actor: Actor, now_us: int) -> list[Finding]:
         day = day_of(key.expires_us or 0)
         text = f"the API key `{key.name or key.api_key}` expires on {day} (UTC)"
         findings.append(Finding(WARN, "credentials", text, REPLACE_HINT))
+    return findings
+
+
+async def check_publications(store: Store) -> list[Finding]:
+    """Find the logical replication that the daily partitions on PostgreSQL will stop."""
+    findings = []
+    for name in await store.partition_publications():
+        text = (
+            f"subscribers of the publication {name} will stop,"
+            " because they lack the tables that Everbell creates every day"
+        )
+        hint = (
+            f"run `ALTER PUBLICATION {name} SET (publish_via_partition_root = true)`, then on each"
+            " subscriber `ALTER SUBSCRIPTION NAME REFRESH PUBLICATION WITH (copy_data = false)`;"
+            " pause writes to all partitioned tables until both are done"
+        )
+        findings.append(Finding(WARN, "replication", text, hint))
     return findings
 
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from everbell.cli.health import doctor_checks
 from everbell.cli.health.doctor import BAD, OK, WARN
 from everbell.config.schema import Callbacks, Engine, Server, Settings
+from everbell.config.secrets import load_secrets
 from everbell.executors.launcher import connection
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
@@ -61,6 +62,15 @@ def test_every_unknown_configuration_key_is_reported(ready):
     Path("everbell.toml").write_text("[server]\nprot = 1\n[engine]\npoll = 'x'\n")
     found = findings(ready, code=1)
     assert [level for level, _, _ in found] == ["bad", "bad"]
+
+
+def test_a_key_that_is_only_in_the_environment_is_not_reported_as_a_file(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", load_secrets(".").secret_key)
+    Path(".everbell").unlink()
+
+    about_secrets = [text for _, what, text in findings(ready) if what == "secrets"]
+
+    assert about_secrets == ["the key is in EVERBELL_SECRET_KEY"]
 
 
 @pytest.mark.parametrize("problem", ["missing", "readable", "torn", "other"])
