@@ -105,10 +105,12 @@ def load_settings(
     *,
     cwd: Path | None = None,
     origin: str = "flag",
+    reads_pghost: bool = True,
 ) -> Loaded:
     """Load the settings; ``overrides`` are the flags, or come from another ``origin``.
 
     Without ``path``, the file is EVERBELL_CONFIG or the first default name in ``cwd``, if any.
+    ``reads_pghost``: whether PGHOST together with REDISHOST names the servers.
     Raises ConfigError, whose ``problems`` list every invalid key.
     """
     home = (cwd or Path.cwd()).absolute()
@@ -118,14 +120,15 @@ def load_settings(
     file = home / chosen if chosen is not None else find_file(home)
     load = partial(_load, env, overrides or {}, origin, home, is_chosen=chosen is not None)
     old_file = home / earlier.CONFIG_FILE
-    old_sources = earlier.variables(env)
+    old_env = env if reads_pghost else earlier.without_flags(env)
+    old_sources = earlier.variables(old_env)
     any_file = file
     if file is None and old_file.is_file():
         any_file = old_file
         old_sources = [old_file.name, *old_sources]
     if not old_sources:
         return load(file)
-    load_with_old = partial(load, any_file, old_values=earlier.from_environment(env))
+    load_with_old = partial(load, any_file, old_values=earlier.from_environment(old_env))
     return _with_old_sources(partial(load, file), load_with_old, ", ".join(old_sources))
 
 

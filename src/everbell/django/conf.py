@@ -92,13 +92,10 @@ def load(*, may_connect: bool = True) -> Loaded:
     With PostgreSQL's option ``service``, the first call connects to find the database. A caller
     that only checks the settings passes ``may_connect=False``, and must not use ``database.url``.
     """
-    entries = {name: value for name, value in read_dict("EVERBELL").items() if name != "project"}
-    home = Path(getattr(settings, "BASE_DIR", ".")).absolute()
     # The first load shows what the user has set, in EVERBELL, the environment or a file. The
     # second adds the defaults for Django, which must not replace any of those settings.
-    configured = load_settings(None, os.environ, entries, cwd=home, origin="EVERBELL")
-    is_local_database = configured.settings.database.url.startswith(("sqlite:", "memory:"))
-    if not is_local_database and named().project == "default":
+    configured = _load_with({})
+    if _names_server(configured) and named().project == "default":
         message = "EVERBELL names a database that other projects may use"
         raise ConfigError(message, hint='add "project": "NAME", a name for this Django project')
 
@@ -108,8 +105,7 @@ def load(*, may_connect: bool = True) -> Loaded:
     if derives_database:
         defaults["database.url"] = database_url()
     labels = [*configured.settings.node.labels, named().label]
-    overrides = {**entries, **defaults, "node.labels": labels}
-    loaded = load_settings(None, os.environ, overrides, cwd=home, origin="EVERBELL")
+    loaded = _load_with({**defaults, "node.labels": labels})
     if test_url:
         return _for_tests(loaded, test_url)
     if may_connect and derives_database and _is_named_by_service():
@@ -118,6 +114,30 @@ def load(*, may_connect: bool = True) -> Loaded:
         names = named()
         return with_database_in_use(loaded, names.project, names.place_key)
     return loaded
+
+
+def has_own_database() -> bool:
+    """Return whether the jobs are in the project's database or a file, not in a shared cluster."""
+    return not _names_server(_load_with({}))
+
+
+def _load_with(overrides: dict[str, Any]) -> Loaded:
+    """Return what EVERBELL, the environment and a file set, with ``overrides`` on top."""
+    entries = {name: value for name, value in read_dict("EVERBELL").items() if name != "project"}
+    return load_settings(
+        None,
+        os.environ,
+        entries | overrides,
+        cwd=Path(getattr(settings, "BASE_DIR", ".")).absolute(),
+        origin="EVERBELL",
+        # Hosting platforms set PGHOST and REDISHOST for the application. But earlier releases
+        # stored the jobs of a named project on those servers, and the jobs must not move.
+        reads_pghost=named().project != "default",
+    )
+
+
+def _names_server(configured: Loaded) -> bool:
+    return not configured.settings.database.url.startswith(("sqlite:", "memory:"))
 
 
 def _django_defaults(configured: Loaded) -> dict[str, Any]:

@@ -297,7 +297,12 @@ class ProjectJobs(Everbell):
         loaded = self.load()
         secrets = await conf.read_secrets(loaded, create=create)
         upgrade = log.warning if create else None
-        async with open_services(loaded, secrets, self.program(), upgrade=upgrade) as services:
+        # An empty database must not hide a lost one, or the mistyped address of a cluster.
+        had_database = bool(secrets.database_id(loaded.settings.database.url))
+        may_create = create and not had_database and conf.has_own_database()
+        async with open_services(
+            loaded, secrets, self.program(), create=may_create, upgrade=upgrade
+        ) as services:
             yield services
 
 

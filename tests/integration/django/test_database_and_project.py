@@ -8,9 +8,12 @@ import pytest
 from django.core.management import call_command
 from django.test import override_settings
 
+from everbell.config.secrets import Secrets, create_secrets
+from everbell.domain.errors import DatabaseMissing
 from support.shop import shop_in
 
 JOB = {"command": "clearsessions", "schedule": "@daily"}
+KEY = "a-secret-key-from-the-environment"
 
 
 @pytest.fixture(autouse=True)
@@ -164,3 +167,37 @@ def test_the_result_of_a_waiting_task_is_read_from_the_primary():
     with override_settings(DATABASE_ROUTERS=[router]):
         result.refresh()
     assert result.status == "READY"
+
+
+@pytest.mark.parametrize("entries", [{}, {"project": "shop"}, {"database.url": "sqlite:///a.db"}])
+def test_the_first_migrate_works_with_a_key_in_the_environment(entries, monkeypatch, capsys):
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", KEY)
+    use_database(monkeypatch, "sqlite", NAME="new.sqlite3")
+
+    with override_settings(EVERBELL=entries):
+        deploy("first-job")
+        call_command("everbell", "job", "list")
+
+    assert "first-job" in capsys.readouterr().out
+
+
+def test_with_a_key_migrate_creates_tables_only_in_its_own_database(postgres_server, monkeypatch):
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", KEY)
+    server = {"HOST": "127.0.0.1", "PORT": postgres_server.port, "USER": "postgres"}
+    use_database(monkeypatch, "postgresql", NAME=postgres_server.new_database(), **server)
+    cluster_url = postgres_server.url(postgres_server.new_database())
+    shared = {"database.url": cluster_url, "project": "shop"}
+
+    deploy("digest")
+
+    assert deploy() == ("digest",)
+    with override_settings(EVERBELL=shared), pytest.raises(DatabaseMissing):
+        deploy("digest")
+
+
+def test_migrate_does_not_replace_the_lost_database_of_a_secrets_file(home):
+    url = f"sqlite:///{home}/lost.db"
+    create_secrets(home, Secrets(secret_key=KEY, databases={url: "an id"}))
+
+    with override_settings(EVERBELL={"database.url": url}), pytest.raises(DatabaseMissing):
+        deploy("digest")

@@ -140,3 +140,30 @@ def test_the_jobs_of_tasks_belong_to_the_named_project():
 
     with override_settings(EVERBELL={"project": "shop"}):
         assert add.get_backend().job(add.module_path).project == "shop"
+
+
+@pytest.fixture
+def platform_variables(monkeypatch):
+    for name, value in {"PGHOST": "db", "REDISHOST": "cache", "PORT": "8000"}.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.mark.parametrize("entries", [{}, {"database.url": "sqlite:///new.db"}])
+def test_pghost_with_redishost_changes_no_setting(entries, request):
+    from everbell.django import conf
+
+    with override_settings(EVERBELL=entries):
+        expected = conf.load()
+        request.getfixturevalue("platform_variables")
+
+        assert conf.load() == expected
+
+
+def test_a_named_project_stays_in_the_database_of_pghost(platform_variables):
+    from everbell.django import conf
+
+    with override_settings(EVERBELL={"project": "shop"}):
+        settings = conf.load().settings
+
+    assert "db:5432" in settings.database.url
+    assert settings.redis.addr == "cache:6379"

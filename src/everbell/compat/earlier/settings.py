@@ -26,6 +26,11 @@ def scheduler0_name(key: str) -> str:
     return _SCHEDULER0.get(key.casefold(), key)
 
 
+def without_flags(env: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment without PGHOST, REDISHOST, PORT and the variables read with them."""
+    return {name: value for name, value in env.items() if name not in distributed_scheduler.FLAGS}
+
+
 def variables(env: Mapping[str, str]) -> list[str]:
     """Return the names of the variables that ``from_environment`` reads."""
     flags = distributed_scheduler.FLAGS if all(env.get(name) for name in _TOGETHER) else ()
