@@ -31,7 +31,6 @@ from typing import Any
 
 import msgspec
 
-from everbell.client.decoders import decoder_of
 
 
 class FieldError(msgspec.Struct, frozen=True, kw_only=True):
@@ -190,7 +189,7 @@ _BY_STATUS: dict[int, type[ApiError]] = {
 def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> ApiError:
     """Return the error of a response. One that isn't from this API keeps its status."""
     try:
-        problem = decoder_of(Problem).decode(raw)
+        problem = msgspec.json.decode(raw, type=Problem)
     except msgspec.DecodeError:
         problem = Problem()
     if not problem.code:

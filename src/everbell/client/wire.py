@@ -8,7 +8,7 @@ import secrets
 from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import msgspec
@@ -16,7 +16,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from everbell.client.base import Action, OtherAction, Page, Record
-from everbell.client.decoders import decoder_of
 from everbell.client.errors import (
     AnswerUnreadable,
     ApiError,
@@ -247,8 +246,7 @@ class _Notes(msgspec.Struct):
 
 @functools.cache
 def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
-    decoder_of(KNOWN_ACTIONS)  # `_decode_action` converts to these types
-    return decoder_of(_Envelope[kind], _decode_action)
+    return msgspec.json.Decoder(_Envelope[kind], dec_hook=_decode_action)
 
 
 def _decode_action(kind: type, value: Any) -> Any:
@@ -290,8 +288,7 @@ def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
     if sent.headers["accept"] != "application/json":  # the output of a run may look like JSON
         return ()
     try:
-        response: _Notes = decoder_of(_Notes).decode(reply.body)
-        return response.notes
+        return msgspec.json.decode(reply.body, type=_Notes).notes
     except msgspec.DecodeError:  # `data` reports that it is unreadable
         return ()
 
@@ -330,7 +327,7 @@ def refusal(reply: Reply) -> ApiError:
 def retry_after(headers: Mapping[str, str]) -> float | None:
     """Return the seconds of a Retry-After header, given as seconds or as a date."""
     text = headers.get("retry-after", "").strip()
-    if text.isascii() and text.isdigit():
+    if text.isascii() and text.replace(".", "", 1).isdigit():
         return float(text[:9])
     try:
         retry_at = parsedate_to_datetime(text)
@@ -404,8 +401,7 @@ class Events:
 def decode_event(event: Event, kind: type[T]) -> T:
     """Return an event's record. Raises AnswerUnreadable."""
     try:
-        decoder: msgspec.json.Decoder[T] = decoder_of(cast("type", kind))
-        return decoder.decode(event.data)
+        return msgspec.json.decode(event.data, type=kind)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise AnswerUnreadable(f"an event can't be read: {error}") from error
 

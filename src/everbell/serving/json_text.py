@@ -51,8 +51,6 @@ def decode_json(body: bytes, subject: str = "the body") -> Any:
     except RecursionError:
         hint = "use fewer levels of nesting"
         raise JsonError(f"{subject} is nested too deeply", hint=hint) from None
-    except ValueError:
-        raise JsonError(f"{subject} is not UTF-8", hint="encode it as UTF-8") from None
     if duplicate is not None:
         # Otherwise the last value would be used without a warning.
         message = f"duplicate key {duplicate[:MAX_SHOWN]} in an object"
@@ -135,7 +133,7 @@ def _without_escapes(key: bytes) -> bytes:
         return key
     try:
         return msgspec.json.encode(msgspec.json.decode(key))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return key  # decoding the body reports it
 
 
@@ -162,6 +160,8 @@ def _is_extreme(number: float) -> bool:
 
 
 def _bad_json(body: bytes, subject: str, message: str) -> JsonError:
+    if "UTF-8" in message:  # msgspec has no separate type for this error
+        return JsonError(f"{subject} is not UTF-8", hint="encode it as UTF-8")
     byte_number = _BYTE.search(message)
     where = ""
     hint = "check quotes and commas"

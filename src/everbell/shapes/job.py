@@ -16,7 +16,6 @@ from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
 from everbell.shapes.merge_patch import changes_kind, merged_job
-from everbell.shapes.prepared_types import prepare_type
 from everbell.shapes.reading import Key, as_given, convert, structs_in, unknown_field
 from everbell.shapes.records import HoldOut, RunOut, StallOut
 from everbell.shapes.times import TIME_HINT, zone_of
@@ -202,7 +201,6 @@ def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> 
     if problems:
         raise ValidationError("a time can't be read", problems=tuple(problems))
     timed = msgspec.structs.replace(job, **times)
-    prepare_type(Definition)
     definition = msgspec.convert(timed, Definition, from_attributes=True)
     if not definition.run_on:
         run_on = default_run_on(definition)

@@ -10,7 +10,6 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 
 from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
-from everbell.shapes.prepared_types import prepare_type
 
 T = TypeVar("T", bound=msgspec.Struct)
 Key = int | str
@@ -60,7 +59,6 @@ def convert(
     if not isinstance(value, dict):
         problem = FieldProblem(pointer, f"is {_json_name(value)}", hint="a JSON object is needed")
         raise ValidationError("the body is not an object", problems=(problem,))
-    prepare_type(kind)
     try:
         return msgspec.convert(value, kind)
     except (msgspec.ValidationError, RecursionError):
