@@ -32,7 +32,6 @@ from typing import Any
 import msgspec
 
 
-
 class FieldError(msgspec.Struct, frozen=True, kw_only=True):
     """An invalid field: ``pointer`` is a JSON pointer with the names that were sent."""
 
