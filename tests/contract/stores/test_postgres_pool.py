@@ -46,7 +46,8 @@ async def test_it_grows_under_load_and_shrinks_afterwards(postgres_server, monke
 
 
 @pytest.mark.parametrize("limit", [1, 3])
-async def test_calls_wait_for_an_open_connection(postgres_server, caplog, limit):
+async def test_calls_wait_for_an_open_connection(postgres_server, caplog, monkeypatch, limit):
+    monkeypatch.setattr(pool_size, "ASK_AGAIN_S", 100.0)
     async with pool_of(LimitedRole(postgres_server, limit)) as pool:
         pool.release(await pool.take())
 
@@ -75,6 +76,32 @@ async def test_heartbeat_and_presence_get_connections_of_a_busy_pool(postgres_se
             assert await con.fetchval("SELECT 1") == 1
             await con.close()
         await work
+
+
+async def test_it_grows_again_when_the_server_has_room(postgres_server):
+    role = LimitedRole(postgres_server, 1)
+    async with pool_of(role) as pool:
+        pool.release(await pool.take())
+        await keep_busy(pool, 3)
+        postgres_server.sql(f"ALTER ROLE {role.name} CONNECTION LIMIT 20")
+
+        taken = await asyncio.gather(*(pool.take() for _ in range(3)))
+
+        assert len(await role.backends()) == 3
+        for con in taken:
+            pool.release(con)
+
+
+async def test_a_refused_heartbeat_ends_no_long_call(postgres_server):
+    async with pool_of(LimitedRole(postgres_server, 2)) as pool:
+        taken = [await pool.take(), await pool.take()]
+
+        with pytest.raises(StoreUnavailable, match="no connections left"):
+            await Session(pool.single()).execute_with_deadline(10, "SELECT")
+
+        for con in taken:
+            assert not con.is_closed()
+            pool.release(con)
 
 
 async def test_cancelled_calls_lose_no_connection(postgres_server):

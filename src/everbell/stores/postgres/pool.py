@@ -26,6 +26,8 @@ FULL_WAIT_S = 10.0
 """How long a call waits for an open connection while the server refuses further ones."""
 BACKEND_EXIT_S = 0.05
 """The server counts a closed connection until its process has exited."""
+SURPLUS_CHECKS = 20
+"""A second in all. A heartbeat that waited beyond its deadline would close all connections."""
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
 HEARTBEAT_PAUSE_MAX_S = 0.25
@@ -189,18 +191,22 @@ class Pool:
             try:
                 return await self._log_in()
             except FAILURES as error:
+                self._idle = [con for con in self._idle if not con.is_closed()]
                 if not is_server_full(error) or self._open_count() <= 1:
                     raise
                 self._on_full(error, self._open_count() - 1)
-            self._resize()
-            await self._wait_until_shrunk()
+                if not await self._close_surplus():
+                    raise
 
-    async def _wait_until_shrunk(self) -> None:
-        """Wait until the surplus connections are gone. A busy one is closed when its call ends."""
-        is_shrunk = False
-        while not is_shrunk:
+    async def _close_surplus(self) -> bool:
+        """Close the connections above the limit; return False if their calls don't end soon."""
+        self._resize()
+        for _ in range(SURPLUS_CHECKS):
             is_shrunk = self._open_count() <= self._size.granted
             await asyncio.sleep(BACKEND_EXIT_S)  # noqa: TID251 - a real server needs real time
+            if is_shrunk:
+                return True
+        return False
 
     async def _log_in(self) -> Any:
         con = await connect(self.target, is_first=self._is_first)

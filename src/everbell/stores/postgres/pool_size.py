@@ -21,7 +21,7 @@ KEEP_S = 5.0
 """How long the pool stays large after a single burst, such as the start of a node."""
 KEEP_RECURRING_S = 70.0
 """The same if the load recurs within this time, so that a burst each minute doesn't reconnect."""
-ASK_AGAIN_S = 10.0
+ASK_AGAIN_S = 2.0
 """After a refusal, the pool may ask the server for one more connection this often."""
 
 
