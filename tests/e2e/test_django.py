@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from support.limited_role import LimitedRole
 from support.nodes import until
 from support.offline.loopback_only import python_path
 from support.postgres_server import PostgresServer
@@ -182,3 +183,20 @@ def test_no_run_is_lost_or_doubled_when_one_of_two_runners_is_killed(
     assert said.endswith("check failed, so the job runs: ValueError: no such table\nhello\n")
     log = (tmp_path / "log").read_text()
     assert "SCHEDULED_JOBS['no-module']: ModuleNotFoundError" in log
+
+
+def test_an_idle_runner_keeps_the_same_four_connections(postgres_server, tmp_path):
+    role = LimitedRole(postgres_server, 20)
+    shop = Shop(tmp_path, f"{postgres_server.port}/{role.name}")
+    (tmp_path / "load_settings.py").write_text(f"""{SETTINGS}
+DATABASES["default"]["USER"] = "{role.name}"
+SCHEDULED_JOBS = {{"tick": {{"function": "load.note", "schedule": "every 2 seconds"}}}}
+""")
+    assert shop.start("migrate").wait(120) == 0, (tmp_path / "log").read_text()
+    runner = shop.start("scheduled_jobs_runner")
+    try:
+        until(shop.ran, 60, "the first run")
+        until(lambda: role.is_steady(at_most=4), 150, "four connections that outlast two runs")
+    finally:
+        runner.terminate()
+        runner.wait(40)

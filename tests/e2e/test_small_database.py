@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -32,12 +31,7 @@ def test_three_nodes_with_a_frequent_job_keep_the_same_twelve_connections(
             stack.enter_context(closing(node)).start()
         first.make("/jobs", {"name": "tick", "schedule": "@every 2s", "action": COMMAND})
 
-        def is_steady():
-            before = asyncio.run(role.backends())
-            time.sleep(5)
-            return len(before) <= 12 and asyncio.run(role.backends()) == before
-
-        until(is_steady, 150, "four connections for each node, which outlast two runs")
+        until(lambda: role.is_steady(at_most=12), 150, "connections that outlast two runs")
         assert "succeeded" in first.cli("run", "list")
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+
 import asyncpg
 
 from support.postgres_server import PostgresServer
@@ -18,6 +21,12 @@ class LimitedRole:
             f" ALTER DATABASE {self.name} OWNER TO {self.name}"
         )
         self.url = server.url(self.name, self.name)
+
+    def is_steady(self, *, at_most: int) -> bool:
+        """Return whether the role has this few connections, and the same ones 5 seconds later."""
+        before = asyncio.run(self.backends())
+        time.sleep(5)
+        return len(before) <= at_most and asyncio.run(self.backends()) == before
 
     async def backends(self) -> set[int]:
         """Return the server's process ids of the role's connections."""

@@ -23,7 +23,7 @@ from everbell.domain.job import US, Job, Record
 from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
 from everbell.integrations.sync import StoredJobs
-from everbell.ports.store import RunFilter
+from everbell.ports.store import PooledStore, RunFilter
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
@@ -70,6 +70,9 @@ class Forwarder:
 
     def run(self) -> None:
         """Forward until ``stop`` is called."""
+        store = self._app.services.store
+        if isinstance(store, PooledStore):
+            store.spare_connection()  # this thread keeps one of Django's open
         problem = ""
         next_poll_s = 0.0
         clock = self._app.services.clock

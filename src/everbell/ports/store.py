@@ -89,6 +89,7 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "ShardAssignment",
     "ClusterStore",
     "Store",
+    "PooledStore",
     "SharedStore",
 ]
 
@@ -636,4 +637,13 @@ class SharedStore(Protocol):
 
     def for_requests(self) -> Store:
         """Return the store for requests."""
+        ...
+
+
+@runtime_checkable
+class PooledStore(Protocol):
+    """A store that keeps a few connections to a server open while it is idle."""
+
+    def spare_connection(self) -> None:
+        """Keep one less, because this process polls the database on another connection too."""
         ...

@@ -18,7 +18,7 @@ from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.errors import is_server_full, translate_refusal
 from everbell.stores.postgres.gate import Gate
 from everbell.stores.postgres.hosts import hosts_of
-from everbell.stores.postgres.pool_size import PoolSize
+from everbell.stores.postgres.pool_size import IDLE_SIZE, PoolSize
 
 log = logging.getLogger(__name__)
 
@@ -104,6 +104,10 @@ class Pool:
                 if self._full_error is not None and self._size.granted < self.size:
                     raise translate_refusal(self._full_error, self.target.where) from None
                 is_urgent = True  # so that it keeps its place
+
+    def spare_connection(self) -> None:
+        """Keep one connection less while idle, from the end of the next call on."""
+        self._size.idle_size = IDLE_SIZE - 1
 
     def request_share(self) -> int:
         """Return half of the connections that the server gives to this pool."""

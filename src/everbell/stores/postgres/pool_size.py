@@ -39,6 +39,7 @@ class PoolSize:
         self._demand = demand
         self._on_change = on_change
         self.granted = maximum
+        self.idle_size = IDLE_SIZE
         self._is_large = False
         self._crowded_at: deque[float] = deque([-math.inf], maxlen=LOAD_SAMPLES)
         self._loaded_at = -math.inf
@@ -47,11 +48,11 @@ class PoolSize:
 
     def limit(self) -> int:
         """Return how many connections the pool may have now."""
-        return self.granted if self._is_large else min(self.granted, IDLE_SIZE)
+        return self.granted if self._is_large else min(self.granted, self.idle_size)
 
     def on_call(self) -> None:
         """Note that one more call is about to want a connection."""
-        if self._demand() >= IDLE_SIZE and self._sample not in self._timers:
+        if self._demand() >= self.idle_size and self._sample not in self._timers:
             self._call_later(SAMPLE_S, self._sample)
 
     def on_refused(self, open_count: int) -> None:
@@ -65,7 +66,7 @@ class PoolSize:
             timer.cancel()
 
     def _sample(self) -> None:
-        if self._demand() <= IDLE_SIZE:
+        if self._demand() <= self.idle_size:
             del self._timers[self._sample]
             return
         self._call_later(SAMPLE_S, self._sample)
