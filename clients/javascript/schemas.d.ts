@@ -211,7 +211,7 @@ export interface JobIn<Duration = number | string> {
   expect?: ExpectIn | null
 }
 
-/** An HTTP request. `success` lists the successful statuses, such as `2xx` or `404`. `batch`: runs that start together and have the same request share one, with an array as body. `format`: what the body, or each element of the array, contains: `scheduler0` = the fields that Scheduler0 sends. `body` is sent instead of Everbell's own body. */
+/** An HTTP request. `success` lists the successful statuses, such as `2xx` or `404`. `batch`: runs that start together and have the same request share one, with an array as body. `format`: what the body, or each element of the array, contains: `scheduler0` = the fields that Scheduler0 sends. `body` is sent instead of Everbell's own body. `template`: references such as `${run.slot}` are filled in the URL, headers and body. */
 export interface HttpAction {
   kind: "http"
   url: string
@@ -221,6 +221,14 @@ export interface HttpAction {
   batch?: boolean
   format?: "everbell" | "scheduler0"
   body?: string | null
+  template?: boolean
+  tls?: Tls | null
+}
+
+/** Private TLS for one callback. Both fields are PEM text, or a reference to a secret with it. `ca` replaces the system's authorities. `client` has the certificate to present, its chain and its key, and must be a secret. */
+export interface Tls {
+  ca?: string | null
+  client?: string | null
 }
 
 /** A program with its arguments, started without a shell. `env` is added to a small allow-listed environment; `user` needs a privileged node. `umask` is octal text such as `022`; null = the node's. `keep_background`: programs that it starts in the background continue after it exits. */

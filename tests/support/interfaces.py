@@ -56,6 +56,12 @@ class Interfaces(contextlib.ExitStack):
     def press(self, button, **typed):
         return self.run(self.person.press(button, **typed))
 
+    def set_secrets(self, project, names):
+        for name in names:
+            assert (
+                self.api("PUT", f"/secrets/{name}?project={project}", {"value": "x"}).status < 300
+            )
+
     def jobs(self, project):
         """Return the stored jobs of a project by name."""
         where = JobFilter(project_ids=(self.ids[project],))

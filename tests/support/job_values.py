@@ -36,6 +36,9 @@ retry_max = 2
 """With these settings, a server accepts the values."""
 OTHER_JOBS = ("report", "mail on failure")
 """The names of the jobs that values refer to."""
+SECRETS = ("CA", "CLIENT")
+"""The names of the secrets that values refer to."""
+TLS = {"ca": "${secret.CA}", "client": "${secret.CLIENT}"}
 
 _JSON = [0, False, 1, True, 1.0, "", "é <b>", [0], [False], {"a": 0}, {"a": False}, {"a": None}]
 _ARGUMENTS = [["a b", "$c"], ["a\nb"], ["a\r\nb", ""], ["it's", '"'], [" "]]
@@ -103,6 +106,7 @@ VALUES: dict[str, list[Any]] = {
     **_inside("http", {"url": [f"{URL}?a=1&b=2"], "method": ["PUT"], "batch": [True]}),
     **_inside("http", {"headers": [{"X-A": "b: c"}, {"X-B": ""}], "format": ["scheduler0"]}),
     **_inside("http", {"success": [["2xx", "404"]], "body": ["a\r\nb\r\n", " {}\n", "a\r\0b"]}),
+    **_inside("http", {"template": [True, False], "tls": [TLS, {"ca": TLS["ca"]}]}),
     **_inside("command", {"argv": _COMMANDS, **_STARTED_HERE}),
     **_inside("script", {"text": ["#!/bin/sh\r\ndate\r\n", "\ndate"], "args": _ARGUMENTS}),
     **_inside("script", {"interpreter": ["bash"], **_STARTED_HERE}),
@@ -157,8 +161,9 @@ STORED_DEFAULTS = {
     job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
     job.HttpAction: {
         "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
-        "format": "everbell", "body": None,
+        "format": "everbell", "body": None, "template": False, "tls": None,
     },
+    job.Tls: {"ca": None, "client": None},
     job.CommandAction: _PROCESS_DEFAULTS,
     job.ScriptAction: {"interpreter": "", "args": (), **_PROCESS_DEFAULTS},
     job.ContainerAction: {

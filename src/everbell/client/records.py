@@ -171,6 +171,7 @@ class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="k
     ``batch``: runs that start together and have the same request share one, with an array as
     body. ``format``: what the body, or each element of the array, contains: ``scheduler0`` =
     the fields that Scheduler0 sends. ``body`` is sent instead of Everbell's own body.
+    ``template``: references such as ``${run.slot}`` are filled in the URL, headers and body.
     """
 
     url: str
@@ -180,6 +181,8 @@ class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="k
     batch: bool = False
     format: str = "everbell"
     body: str | None = None
+    template: bool = False
+    tls: Tls | None = None
 
 
 class CommandAction(

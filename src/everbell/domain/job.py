@@ -69,12 +69,24 @@ class RecordWithJson(Record, frozen=True):
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"]
 
 
+class Tls(Record, frozen=True):
+    """Private TLS for one callback. Both fields are PEM text, or a reference to a secret with it.
+
+    ``ca`` replaces the system's authorities. ``client`` has the certificate to present, its chain
+    and its key, and must be a secret.
+    """
+
+    ca: str | None = None
+    client: str | None = None
+
+
 class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
     """An HTTP request. ``success`` lists the successful statuses, such as ``2xx`` or ``404``.
 
     ``batch``: runs that start together and have the same request share one, with an array as body.
     ``format``: what the body, or each element of the array, contains: ``scheduler0`` = the fields
     that Scheduler0 sends. ``body`` is sent instead of Everbell's own body.
+    ``template``: references such as ``${run.slot}`` are filled in the URL, headers and body.
     """
 
     url: str
@@ -84,6 +96,8 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
     batch: bool = False
     format: Literal["everbell", "scheduler0"] = "everbell"
     body: str | None = None
+    template: bool = False
+    tls: Tls | None = None
 
     def has_header(self, name: str) -> bool:
         """Return whether the job sets the header with this lower-case name."""

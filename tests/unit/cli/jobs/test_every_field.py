@@ -57,6 +57,9 @@ def import_jobs(cli, bodies):
     jobs += [smallest_job("http", name) for name in OTHER_JOBS]
     Path("everbell.toml").write_text(job_values.SETTINGS)
     Path("jobs.json").write_text(json.dumps(jobs))
+    Path("secret.pem").write_text("only a run reads this")
+    for name in job_values.SECRETS:
+        assert cli("secret", "set", name, "--file", "secret.pem") == 0, cli.err
     assert cli("job", "import", "jobs.json") == 0, cli.err
     return names
 

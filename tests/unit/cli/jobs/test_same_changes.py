@@ -66,6 +66,7 @@ def ways(ready, monkeypatch):
     Path("everbell.toml").write_text(job_values.SETTINGS)
     with Interfaces(ready, ENTRANCES) as interfaces:
         for project in ENTRANCES:
+            interfaces.set_secrets(project, job_values.SECRETS)
             for name in OTHER_JOBS:
                 create(interfaces, project, smallest_job("http", name))
         yield interfaces
@@ -465,6 +466,7 @@ def test_an_export_means_the_same_on_another_server(
     monkeypatch.chdir(other)
     Path("everbell.toml").write_text(job_values.SETTINGS + '[server]\ntimezone = "Asia/Tokyo"\n')
     with Interfaces(ways.cli, ("file", "second")) as elsewhere:
+        elsewhere.set_secrets("file", job_values.SECRETS)
         if entrance == "api":
             answer = elsewhere.api("POST", "/apply", json.loads(exported))
             assert answer.status == 200, answer.text
