@@ -194,6 +194,7 @@ class AttemptRunner:
             unfilled_addresses=prepared.unfilled_addresses,
             parent=prepared.parent,
             work_id=prepared.work_id,
+            counted_slot_us=prepared.counted_slot_us,
             holds=partial(self._may_still_start, attempt),
             kill=attempt.kill,
             runs_once=job.definition.delivery == "at_most_once",

@@ -202,7 +202,7 @@ def body_of(work: AttemptRequest, action: QueueAction, salt: bytes) -> bytes:
             "name": work.job_name,
             "project": work.project_name,
         },
-        "slot": iso(run.key.slot_us),
+        "slot": iso(work.slot_us),
         "scheduled_at": iso(run.due_us or run.key.slot_us),
         "attempt": run.attempt,
         "token": run.token,

@@ -159,6 +159,7 @@ class Order(Claim, frozen=True, kw_only=True):
     crashes: int = 0
     owner: str = ""
     work_id: str = ""
+    counted_slot_us: int | None = None
 
 
 class Stop(Claim, frozen=True, kw_only=True):

@@ -41,6 +41,8 @@ class AttemptRequest(Record, frozen=True):
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
     ``unfilled_addresses``: the addresses of a message whose secrets can't be used, with the reason.
+    ``counted_slot_us``: the slot of its work, or of the first work in its chain; None = its own.
+    It differs from the slot in its key if that work was moved with ``run-instead``.
     """
 
     run: Run
@@ -66,6 +68,12 @@ class AttemptRequest(Record, frozen=True):
     work_id: str = ""
     old_webhook_secret: bytes = b""
     unfilled_addresses: Mapping[str, str] = msgspec.field(default_factory=dict)
+    counted_slot_us: int | None = None
+
+    @property
+    def slot_us(self) -> int:
+        """The slot that the target receives."""
+        return self.run.key.slot_us if self.counted_slot_us is None else self.counted_slot_us
 
 
 class AfterCut(bytes):

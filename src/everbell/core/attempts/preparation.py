@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.core.attempts.outcomes import refused
-from everbell.core.pipelines.chains import receive
+from everbell.core.pipelines.chains import first_work, receive
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.rights import Chains
 from everbell.core.runs import work_key
@@ -24,9 +24,10 @@ from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.alerts.alerts import MESSAGES
 from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
-from everbell.domain.errors import RefusedError
+from everbell.domain.errors import RefusedError, ScheduleError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.run_values import templates, with_run_values
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
@@ -46,6 +47,7 @@ class Prepared(Struct, frozen=True):
 
     ``work_id`` is the id of the first run of the same work, such as the failed run that this one
     retries. It is empty for a planned run, which is always the first.
+    ``counted_slot_us``: as in ``AttemptRequest``.
     """
 
     action: Action
@@ -60,6 +62,7 @@ class Prepared(Struct, frozen=True):
     unmet: Outcome | None = None
     refusal: Outcome | None = None
     unfilled_addresses: Mapping[str, str] = MappingProxyType({})
+    counted_slot_us: int | None = None
 
 
 def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
@@ -107,6 +110,16 @@ class Preparation:
         if sends_messages and work is not None and work.trigger_id in MESSAGES:
             # An alert's message doesn't have the job's text, so a secret in that must not stop it.
             definition = replace(definition, data=None)
+        counted = work
+        if run.parent and not sends_messages:
+            counted = await first_work(self._store, run)
+        # The run's values come first, so that none is filled in within a secret or a parameter.
+        if templates(definition):
+            try:
+                slot_us = (counted or run.key).slot_us
+                definition = with_run_values(job, slot_us, (work or run.key).id)
+            except ScheduleError as error:
+                return Prepared(definition.action, timeout_s, refusal=refused(error.message))
         # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
         filled = Filled(definition)
@@ -134,6 +147,7 @@ class Preparation:
             leftovers=definition.leftovers or "wait",
             work_id="" if work is None else work.id,
             unfilled_addresses=filled.unfilled_addresses,
+            counted_slot_us=None if counted is None else counted.slot_us,
         )
 
     async def _lost_label(self, job: Job, labels: Collection[str]) -> str:

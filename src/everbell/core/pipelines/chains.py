@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from everbell.core.attempts.output import end_of_text
 from everbell.core.lookup import find_job, jobs_by_name
 from everbell.core.rights import Chains
+from everbell.core.runs import work_key
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, Then
 from everbell.domain.pipelines.chain import LINKS_MAX, follower_key
@@ -24,6 +25,7 @@ from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
 from everbell.domain.runs.keys import links as count_earlier_runs
+from everbell.domain.runs.keys import work_in_key
 from everbell.ports.executor import RESENT_NOTE
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewRun, Store
@@ -110,6 +112,20 @@ async def receive(store: Store, run: Run) -> Received:
     run_input = decode_input(await store.read_input(run.key))
     parent = await read_parent(store, run.parent) if run.parent else None
     return Received(run_input, parent)
+
+
+async def first_work(store: Store, run: Run) -> RunKey:
+    """Return the work of the first run in a follower's chain. Raises StoreUnavailable."""
+    while run.parent:
+        key = RunKey.parse(run.parent)
+        work = work_in_key(key)
+        if work is not None and not count_earlier_runs(key):
+            return work
+        try:
+            run = await store.get_run(key)
+        except NotFoundError:
+            return key  # it has expired, or its job was deleted
+    return await work_key(store, run)
 
 
 async def read_parent(store: Store, run_id: str) -> Parent:

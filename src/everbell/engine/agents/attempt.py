@@ -255,6 +255,7 @@ class AgentAttempt:
             ends_with_account=order.ends_with_account,
             owner=order.owner,
             work_id=order.work_id,
+            counted_slot_us=order.counted_slot_us,
             holds=self._may_start,
             kill=self._kill,
         )

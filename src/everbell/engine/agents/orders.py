@@ -168,6 +168,7 @@ class OrderWriter:
             data=work.data,
             secrets=work.secrets,
             work_id=work.work_id,
+            counted_slot_us=work.counted_slot_us,
         )
 
 

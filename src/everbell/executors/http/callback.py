@@ -39,7 +39,7 @@ def body_of(work: AttemptRequest) -> bytes:
         "run": {
             "id": run_id,
             "work_id": work.work_id or run_id,
-            "slot": iso(run.key.slot_us),
+            "slot": iso(work.slot_us),
             "attempt": run.attempt,
             "token": run.token,
             "trigger": run.trigger,
@@ -93,7 +93,7 @@ def headers_of(
         ),
         "idempotency-key": name,
         "everbell-work-id": work.work_id or name,
-        "everbell-slot": iso(run.key.slot_us),
+        "everbell-slot": iso(work.slot_us),
         "everbell-attempt": str(run.attempt),
         "everbell-token": str(run.token),
     }

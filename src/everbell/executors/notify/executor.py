@@ -217,7 +217,7 @@ class NotifyExecutor:
         """Send the message of another run during the attempt of ``sending``."""
         assert self._store is not None
         message_key = await work_key(self._store, run)
-        work = replace(sending.work, run=run, work_id=message_key.id)
+        work = replace(sending.work, run=run, work_id=message_key.id, counted_slot_us=None)
         reader = AlertReader(self._store, work)
         message = await reader.message(self._clock.now_us())
         if message is None:

@@ -42,7 +42,7 @@ def run_variables(work: AttemptRequest) -> dict[str, str]:
         "EVERBELL_JOB": work.job_name,
         "EVERBELL_JOB_UUID": work.job_uuid,
         "EVERBELL_PROJECT": work.project_name,
-        "EVERBELL_SLOT": iso(run.key.slot_us),
+        "EVERBELL_SLOT": iso(work.slot_us),
         "EVERBELL_ATTEMPT": str(run.attempt),
         "EVERBELL_TOKEN": str(run.token),
     }

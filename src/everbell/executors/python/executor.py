@@ -275,7 +275,7 @@ def _context(work: AttemptRequest) -> Context:
         run_id=run.id,
         job=work.job_name,
         project=work.project_name,
-        slot=instant(run.key.slot_us),
+        slot=instant(work.slot_us),
         attempt=run.attempt,
         token=run.token,
         trigger=run.trigger,

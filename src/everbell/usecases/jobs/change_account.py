@@ -11,6 +11,7 @@ from everbell.domain.jobs.gap_warning import GapWarning
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.schedule_notes import schedule_notes
+from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import PLANNED, State
@@ -71,6 +72,8 @@ async def account_for(
     """Return what happens if ``old`` becomes ``new``. It stores nothing; raises as ``carried``."""
     job, undecided, slot_notes = await carried(services, old, new, now_us, ranges=ranges)
     notes = [*change_notes(old.definition, job.definition), *slot_notes]
+    if not job.copy_of:
+        notes += template_notes(old.definition, job.definition)
     gap_warning = None
     if reschedules(old.definition, job.definition):
         if old.definition.on_each and job.definition.on_each:

@@ -22,6 +22,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.jobs.schedule_notes import schedule_notes
 from everbell.domain.jobs.script_hints import hides_failures
+from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.pipelines.needs_warnings import warnings_of
@@ -100,6 +101,7 @@ def compute_advice(definitions: Iterable[Definition]) -> list[str]:
         name = f"job `{definition.name:.80}`"
         action = definition.action
         advice += schedule_notes(None, definition)
+        advice += template_notes(None, definition)
         if definition.expect is None and hides_failures(action):
             advice.append(
                 f"{name} has a pipe, which succeeds even if its first program fails; run it with"

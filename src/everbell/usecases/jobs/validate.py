@@ -20,6 +20,7 @@ from everbell.domain.jobs.job_rules import (
     own_problems,
 )
 from everbell.domain.jobs.kinds import action_problems
+from everbell.domain.jobs.run_values import template_problems
 from everbell.domain.run_input import NO_INPUT, RunInput, input_problems, with_input
 from everbell.domain.secrets.references import reference_problems
 from everbell.usecases.context import Services
@@ -35,6 +36,7 @@ def job_problems(
     """
     unchanged = () if stored is None else (stored.action, stored.check)
     problems = [*own_problems(definition), *_data(services, definition)]
+    problems += template_problems(definition)
     if all(problem.pointer != "/action/quiet" for problem in problems):
         problems += new_quiet_problems(definition.action, None if stored is None else stored.action)
     handed = (definition.action, definition.check, definition.data)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from shlex import quote
 from typing import NamedTuple
 
 import msgspec
@@ -13,8 +14,10 @@ from everbell.core.runs import Work, read_work, read_works, work_key
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
+from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.why import state_text
 from everbell.domain.pipelines.needs import NEEDS, must_wait
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
 from everbell.domain.run_input import (
@@ -67,6 +70,7 @@ async def trigger(
     if problems:
         raise ValidationError("the run can't be started", problems=problems)
     _warn_of_unread_input(services, job, given)
+    await _warn_of_overlapping_period(services, job)
     key = key or _new_key(services, job)
     due_us = key.slot_us
     if is_alert(job) and given == NO_INPUT:
@@ -81,6 +85,16 @@ async def trigger(
         input=encode_input(given),
     )
     return await _queue(services, job, new, audited_store(services, actor, "run.start"))
+
+
+async def _warn_of_overlapping_period(services: Services, job: Job) -> None:
+    """Warn about a manual run of a job whose runs each cover the time since their previous slot."""
+    if has_periods(job.definition):
+        project = await services.store.get_project(job.project_id)
+        services.warn(
+            "this run's period overlaps that of the next scheduled run; to fill a gap, use"
+            f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project.name)}`"
+        )
 
 
 def _warn_of_unread_input(services: Services, job: Job, run_input: RunInput) -> None:

@@ -1,0 +1,130 @@
+"""``${run.slot}`` and the other values that a callback with ``template`` can refer to. Pure.
+
+They depend only on the slot of the work and on the schedule, never on the clock or the history. So
+a retry or a backfill names the same period as the planned run.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from urllib.parse import quote
+from zoneinfo import ZoneInfo
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import FieldProblem
+from everbell.domain.job import US, Action, Definition, HttpAction, Job, compile_schedule
+from everbell.domain.schedule.base import Schedule, aware
+from everbell.domain.schedule.zones import get_zone
+from everbell.domain.times import iso
+
+PREVIOUS_NAMES = ("previous_slot", "previous_slot:date", "previous_slot:unix")
+NAMES = ("slot", "slot:date", "slot:unix", *PREVIOUS_NAMES, "work_id")
+
+_REFERENCE = re.compile(r"\$\{run\.(?:!|([a-z_:]{1,20})\})")
+"""A reference with its name, or an escape: ``${run.!slot}`` stands for the text ``${run.slot}``."""
+_LIKE_REFERENCE = re.compile(r"\$\{run\.(?!!)([\w:.+%-]{0,40})(\}?)")
+
+
+def templates(definition: Definition) -> list[HttpAction]:
+    """Return the action and the check of a job, if their references are filled in."""
+    actions = (definition.action, definition.check)
+    return [action for action in actions if isinstance(action, HttpAction) and action.template]
+
+
+def names_in(action: HttpAction) -> set[str]:
+    """Return the known values that a callback refers to, even without ``template``."""
+    found = {name for text in _texts(action).values() for name in _REFERENCE.findall(text)}
+    return found.intersection(NAMES)
+
+
+def has_periods(definition: Definition) -> bool:
+    """Return whether a job's runs receive their previous slot."""
+    return any(names_in(action).intersection(PREVIOUS_NAMES) for action in templates(definition))
+
+
+def _texts(action: HttpAction) -> dict[str, str]:
+    """Return the parts that can have references, by their path in the action."""
+    headers = {f"headers/{name}": value for name, value in action.headers.items()}
+    return {"url": action.url, "body": action.body or "", **headers}
+
+
+def template_problems(definition: Definition) -> Iterator[FieldProblem]:
+    """Yield why the references of a job can't be filled in."""
+    for action in templates(definition):
+        pointer = "/action" if action is definition.action else "/check"
+        if action.batch:
+            hint = "remove one of them: the runs of a batch share one request"
+            yield FieldProblem(f"{pointer}/template", "can't be used with `batch`", hint=hint)
+        for path, text in _texts(action).items():
+            if unknown := _first_unknown(text):
+                hint = f"the names are {', '.join(NAMES)}; for plain text, put ! after the dot"
+                message = f"`{unknown}` is not a value of the run"
+                yield FieldProblem(f"{pointer}/{path:.90}", message, hint=hint)
+    if has_periods(definition) and (not definition.active_schedule or definition.is_one_time):
+        message = "must be recurring, because the job refers to ${run.previous_slot}"
+        yield FieldProblem("/schedule", message, hint="add a schedule, or remove the reference")
+
+
+def _first_unknown(text: str) -> str:
+    for match in _LIKE_REFERENCE.finditer(text):
+        name, closing_brace = match.groups()
+        if name not in NAMES or not closing_brace:
+            return match[0]
+    return ""
+
+
+def with_run_values(job: Job, slot_us: int, work_id: str) -> Definition:
+    """Return a job's definition with the values of one run. Raises ScheduleError."""
+    definition = job.definition
+    schedule = compile_schedule(definition, job.uuid, job.created_us)
+    zone_name = schedule.tz if schedule else definition.timezone
+    get_zone(zone_name, zone_name, 0)  # raises ScheduleError if this machine lacks the zone
+    zone = ZoneInfo(zone_name)
+    times_us = {"slot": slot_us}
+    if schedule is not None:
+        times_us["previous_slot"] = _previous_slot_us(schedule, slot_us)
+    values = {"work_id": work_id}
+    for name, at_us in times_us.items():
+        values[name] = iso(at_us)
+        values[f"{name}:date"] = aware(at_us, zone).date().isoformat()
+        values[f"{name}:unix"] = str(at_us // US)
+    check = None if definition.check is None else _filled(definition.check, values)
+    return replace(definition, action=_filled(definition.action, values), check=check)
+
+
+def _previous_slot_us(schedule: Schedule, slot_us: int) -> int:
+    """Return the slot before another. Before the first one, the schedule is extended backwards."""
+    previous_us = schedule.previous_us(slot_us)
+    if previous_us is not None:
+        return previous_us
+    unbounded, jitter_us = schedule.core()
+    slot_us -= jitter_us
+    previous_us = unbounded.previous_us(slot_us)
+    if previous_us is not None:
+        return previous_us + jitter_us
+    # Intervals and counted weeks have no slots before their origin, so repeat their first period.
+    first_us = unbounded.next_us(slot_us - 1) or slot_us
+    second_us = unbounded.next_us(first_us) or first_us
+    return slot_us - (second_us - first_us) + jitter_us
+
+
+def _filled(action: Action, values: Mapping[str, str]) -> Action:
+    if not isinstance(action, HttpAction) or not action.template:
+        return action
+    encoded = {name: quote(value, safe="") for name, value in values.items()}
+    return replace(
+        action,
+        url=_filled_text(action.url, encoded),
+        headers={name: _filled_text(text, values) for name, text in action.headers.items()},
+        body=None if action.body is None else _filled_text(action.body, values),
+    )
+
+
+def _filled_text(text: str, values: Mapping[str, str]) -> str:
+    def replacement(match: re.Match[str]) -> str:
+        is_escape = match[1] is None
+        return "${run." if is_escape else values.get(match[1], match[0])
+
+    return _REFERENCE.sub(replacement, text)

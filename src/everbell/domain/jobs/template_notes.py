@@ -1,0 +1,35 @@
+"""The notes about a saved job that refers to values of its runs. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from everbell.domain.job import Definition, HttpAction
+from everbell.domain.jobs.edits import reschedules
+from everbell.domain.jobs.run_values import has_periods, names_in, templates
+
+
+def template_notes(old: Definition | None, new: Definition) -> list[str]:
+    """Return the notes that didn't already apply to ``old``; None = the job is new."""
+    known = set() if old is None else set(_remarks(old))
+    remarks = [remark for remark in _remarks(new) if remark not in known]
+    if old is not None and has_periods(old) and has_periods(new) and reschedules(old, new):
+        remarks.append(
+            "takes ${run.previous_slot} from its new schedule, so the next period may overlap the"
+            " last one or leave a gap"
+        )
+    return [f"job `{new.name:.80}` {remark}" for remark in remarks]
+
+
+def _remarks(job: Definition) -> Iterator[str]:
+    for action in (job.action, job.check):
+        if isinstance(action, HttpAction) and not action.template and (names := names_in(action)):
+            yield f"sends ${{run.{min(names)}}} as plain text; to fill it in, set `--template`"
+    if job.jitter_s and any(names_in(action) - {"work_id"} for action in templates(job)):
+        yield "has jitter, which ${run.slot} and ${run.previous_slot} include"
+    may_drop_slots = job.misfire.policy != "all" or job.overlap in {"skip", "replace"}
+    if may_drop_slots and has_periods(job):
+        yield (
+            "leaves out the period of a missed or skipped run; to cover every period, set"
+            " `--misfire all --overlap queue`"
+        )
