@@ -1,13 +1,20 @@
 """A failure explains itself: the last line of its error output, and what changed."""
 
 import pytest
+from msgspec.structs import replace
 
+from everbell.core.health.failures import read_cause
 from everbell.domain.records import name_scope
+from everbell.ports.executor import RESENT_NOTE
 from everbell.ports.store import OutputChunk
+from everbell.usecases.context import LOCAL
+from everbell.usecases.ledger import explain_run
 from support.contracts.making import decision, end
 
 MINUTE = 60_000_000
 FAILED = {"state": "failed", "code": 1, "error": "exit code 1", "failures": "count"}
+RETURNED_500 = FAILED | {"code": 500, "error": "shop returned 500"}
+STATUS_LINE = ("out", b"HTTP 500 Internal Server Error\n")
 
 
 async def ran(world, *output, node="web1:9091", **result):
@@ -68,6 +75,54 @@ async def test_why_shows_the_last_line_of_a_check(world, reason, output, line):
     await world.job()
     await ran(world, *output, state="skipped", reason=reason)
     assert (await why(world.local))["verdict"].endswith(line)
+
+
+@pytest.mark.parametrize("notes", [[], [("err", RESENT_NOTE)]], ids=["sent", "resent"])
+@pytest.mark.parametrize(
+    ("body", "shown"),
+    [
+        (b'{\r\n  "error": "<b> is locked"\r\n}', ': { "error": "<b> is locked" }'),
+        (b"\x1b]0;title\x07\x1b[31mno\t\xe2\x80\xaetable\xc2\x9b\n", ": no table"),
+        pytest.param(b"a" + "é".encode() * 40_000, f": a{'é' * 198}…", id="long"),
+        (b"\xef\xbb\xbf\n<!doctype html><title>Error</title>", ""),
+        (b"\x89PNG\r\n", ""),
+        (b"\0\0\0\x05error", ""),
+        (b"500\n", ""),
+        (b"", ""),
+    ],
+)
+async def test_why_shows_the_start_of_a_response_in_json_or_plain_text(world, notes, body, shown):
+    await world.job()
+
+    await ran(world, *notes, STATUS_LINE, ("out", body), **RETURNED_500)
+
+    assert (await why(world.local))["verdict"] == f"failed: shop returned 500{shown}"
+
+
+async def test_the_response_of_a_success_is_not_shown(world):
+    await world.job()
+
+    await ran(world, ("out", b"HTTP 200 OK\n3 orders"), code=200)
+
+    assert "orders" not in str(await why(world.local))
+
+
+async def test_the_cause_for_alerts_has_no_response(world):
+    await world.job()
+
+    run = await ran(world, STATUS_LINE, ("out", b"error: no orders"), **RETURNED_500)
+
+    assert await read_cause(world.store, await world.store.get_run(run.key)) == ""
+
+
+async def test_a_response_is_hidden_from_other_projects(world):
+    await world.job()
+    await ran(world, STATUS_LINE, ("out", b"no orders"), **RETURNED_500)
+    job = await world.store.get_job(1)
+
+    answer = await explain_run.why(world.services, job, actor=replace(LOCAL, project_id=99))
+
+    assert "orders" not in str(answer)
 
 
 async def test_a_failure_is_compared_with_the_last_success(world):

@@ -1,7 +1,8 @@
 """Explains a failed run, for alerts and for commands such as ``why``.
 
-``last_line`` finds the line of the run's output that shows the cause. ``compare`` finds the last
-success before the run, to show what has changed since: the job's version, or the machine.
+``last_line`` finds the line of the run's output that shows the cause, and ``response_start``
+reads a callback's response. ``compare`` finds the last success before the run, to show what has
+changed since: the job's version, or the machine.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ LINE_LENGTH = 200
 """A longer cause is cut to this many characters."""
 SEARCHED_BYTES = 65_536
 """How much of the end of the output is searched for the cause."""
+RESPONSE_BYTES = 4096
+"""How much of the start of a callback's output is read: enough for a line of indented JSON."""
 READ_TOGETHER = 10
 """How many outputs one query reads. They are searched without a pause, which delays other work."""
 SUCCESSES = 5
@@ -76,7 +79,38 @@ async def read_cause(store: Store, run: Run | None) -> str:
         cause = cause_line(_lines(chunks, "out", "err"))
     else:
         cause = await _cause_of_failure(store, run, chunks)
-    line = " ".join(cause.split())
+    return _short_line(cause)
+
+
+async def response_start(store: Store, run: Run) -> str:
+    """Return the start of a failed callback's JSON or plain-text response, as one printable line.
+
+    "" = it has no such body, or the run's error already contains it. Secrets were hidden before
+    the output was stored. Raises StoreError.
+    """
+    if run.state != "failed" or run.code is None:
+        return ""
+    chunks = await store.read_output(run.key, run.attempt, 0, RESPONSE_BYTES)
+    # A read stops in front of a chunk that exceeds its limit, and that chunk can be the body.
+    read_bytes = sum(len(chunk.data) for chunk in chunks)
+    if read_bytes < RESPONSE_BYTES:
+        chunks += await store.read_output(run.key, run.attempt, read_bytes, RESPONSE_BYTES)
+    # The error stream has the node's notes, which can come before the response.
+    response = b"".join(chunk.data for chunk in chunks if chunk.stream == "out")
+    status_line, _, body = response[:RESPONSE_BYTES].partition(b"\n")
+    if not status_line.startswith(b"HTTP "):  # the job had another kind of action then
+        return ""
+    line = _short_line(readable(body.decode("utf-8-sig", "replace")))
+    # The content type isn't stored, so the body decides.
+    is_markup = line.startswith("<")
+    is_binary = b"\0" in body or "\N{REPLACEMENT CHARACTER}" in line
+    if is_markup or is_binary or is_in_error(run, line):
+        return ""
+    return line
+
+
+def _short_line(text: str) -> str:
+    line = " ".join(text.split())
     return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"
 
 

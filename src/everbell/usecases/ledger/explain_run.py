@@ -8,7 +8,7 @@ from shlex import quote
 from msgspec.structs import replace
 
 from everbell.core.health import failures
-from everbell.core.health.failures import Comparison, compare, last_line, with_line
+from everbell.core.health.failures import Comparison, compare, last_line, response_start, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
@@ -20,6 +20,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
     US,
     Definition,
+    HttpAction,
     Job,
     JobVersion,
     Record,
@@ -90,9 +91,10 @@ class Why(Record, frozen=True):
     ``blocked``: what prevents the job from running now. ``hint``: the command that helps most.
     ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
     other runs of the job that were active then. The verdict ends with ``last_line``: that of a
-    failed run's error output, or of the check that skipped the run. If the run failed,
-    ``comparison`` has the last success. ``wait``: what the run waits for, or what made it late;
-    otherwise, the limit that another run of the job waits for.
+    failed run's error output, or of the check that skipped the run. For a failed callback, it is
+    the start of the response. If the run failed, ``comparison`` has the last success. ``wait``:
+    what the run waits for, or what made it late; otherwise, the limit that another run of the job
+    waits for.
     """
 
     at_us: int
@@ -200,7 +202,7 @@ class _Explainer:
             facts += await self._services.offload.run(
                 self._version_facts, version, at_us, is_slot=slot_us is not None
             )
-        line = await last_line(self._store, run)
+        line = await self._line_of_output(run)
         return Why(
             at_us=at_us,
             verdict=Summary(verdict.state, with_line(verdict.detail, line)),
@@ -218,6 +220,17 @@ class _Explainer:
                 self._store, run, shows_machines=self._actor.project_id is None
             ),
         )
+
+    async def _line_of_output(self, run: Run | None) -> str:
+        """Return the part of a run's output that explains its result; "" = none."""
+        if run is None:
+            return ""
+        line = await last_line(self._store, run)
+        is_callback = isinstance(self._job.definition.action, HttpAction)
+        may_read = self._actor.has("read") and self._actor.sees(run.project_id)
+        if not line and is_callback and may_read:
+            return await response_start(self._store, run)
+        return line
 
     def _unstarted_verdict(self, run: Run, cause: str, wait: Wait | None) -> Summary | None:
         """Return the verdict about a run with its present cause; None = its row says enough."""
