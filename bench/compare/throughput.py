@@ -18,15 +18,18 @@ from typing import NamedTuple
 
 from bench import ROOT
 from bench.compare.versions import Version, copy_base, copy_ours
+from support.certificates import make_certificates
 
 TITLES = {
     "burst": "10,000 async jobs due at once",
     "calls": "1,000 callbacks each second",
+    "https": "1,000 callbacks each second, over HTTPS",
     "overload": "2,000 callbacks due each second",
 }
 PEERS = {
     "burst": ("APScheduler, threads", "APScheduler, asyncio"),
     "calls": ("bare aiohttp",),
+    "https": ("bare aiohttp",),
     "overload": (),
 }
 TIMEOUT_S = 150
@@ -41,14 +44,18 @@ class Candidate(NamedTuple):
     peer: str = ""
 
 
-def measure(workload: str, candidate: Candidate) -> Figures:
+def measure(workload: str, candidate: Candidate, certificates: Path) -> Figures:
     """Run one measurement of ``throughput_round.py``."""
     version = candidate.version
     paths = os.pathsep.join((str(version.place / "src"), str(ROOT / "tests")))
+    environment = os.environ | {"PYTHONPATH": paths}
+    if workload == "https":
+        # aiohttp loads the trusted authorities on import, so the process must start with this.
+        environment["SSL_CERT_FILE"] = str(certificates / "ca.pem")
     done = subprocess.run(
         [version.python, "-m", "bench.compare.throughput_round", workload, candidate.peer],
         cwd=ROOT,
-        env=os.environ | {"PYTHONPATH": paths},
+        env=environment,
         stdout=subprocess.PIPE,
         timeout=TIMEOUT_S,
         check=True,
@@ -75,6 +82,8 @@ def main() -> None:
     parser.add_argument("--peers", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
+        certificates = Path(directory)
+        make_certificates(certificates)
         ours = copy_ours(Path(directory, "ours"))
         versions = [Candidate("this", ours)]
         for number, commit in enumerate(options.commits):
@@ -85,7 +94,7 @@ def main() -> None:
             rounds_by_name: dict[str, list[Figures]] = {each.name: [] for each in candidates}
             for _ in range(options.rounds):
                 for candidate in candidates:
-                    figures = measure(workload, candidate)
+                    figures = measure(workload, candidate, certificates)
                     print("...", candidate.name, figures, file=sys.stderr)
                     rounds_by_name[candidate.name].append(figures)
                 candidates.reverse()  # so that a drift of the machine's speed affects all alike

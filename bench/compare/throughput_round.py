@@ -7,11 +7,13 @@ import contextlib
 import gc
 import json
 import logging
+import os
 import sys
 import tempfile
 import time
 from datetime import UTC, datetime
 from multiprocessing.connection import Connection
+from pathlib import Path
 
 import uvloop
 from msgspec.structs import replace
@@ -156,11 +158,13 @@ def measure(workload: str, peer: str) -> Figures:
         # A program writes its secrets into the working directory, wherever its database is.
         with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
             return uvloop.run(burst(directory))
-    with steady_callbacks.target() as (url, pipe):
+    # `throughput.py` has written the target's certificate beside that of its authority.
+    certificates = Path(os.environ["SSL_CERT_FILE"]).parent if workload == "https" else None
+    with steady_callbacks.target(certificates) as (url, pipe):
         if peer:
             bare = uvloop.run(steady_callbacks.bare(url, pipe, SECONDS))
             return {"p99 ms": bare["p99_ms"], "CPU": bare["cpu_us_per_run"]}
-        return calls_of_node(url, pipe, 2000 if workload == "overload" else 1000)
+        return calls_of_node(url, pipe, 2000 if workload == "overload" else steady_callbacks.JOBS)
 
 
 if __name__ == "__main__":

@@ -11,12 +11,14 @@ import asyncio
 import contextlib
 import multiprocessing
 import sqlite3
+import ssl
 import sys
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import cache
 from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import Any, ClassVar
 
 import aiohttp
@@ -59,10 +61,15 @@ class Target(asyncio.Protocol):
         self.transport.write(ANSWER)
 
 
-def _serve(pipe: Connection) -> None:
+def _serve(pipe: Connection, certificates: Path | None) -> None:
+    tls = None
+    if certificates is not None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(certificates / "server.pem", certificates / "server.key")
+
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        server = await loop.create_server(Target, "127.0.0.1", 0, backlog=2048)
+        server = await loop.create_server(Target, "127.0.0.1", 0, backlog=2048, ssl=tls)
         pipe.send(server.sockets[0].getsockname()[1])
         while slots := await loop.run_in_executor(None, pipe.recv):
             pipe.send(sorted(late for slot in slots for late in Target.late_s.pop(slot, ())))
@@ -71,13 +78,20 @@ def _serve(pipe: Connection) -> None:
 
 
 @contextlib.contextmanager
-def target() -> Iterator[tuple[str, Connection]]:
-    """Yield the URL of a target in another process, and a pipe that answers slots with lateness."""
+def target(certificates: Path | None = None) -> Iterator[tuple[str, Connection]]:
+    """Yield the URL of a target in another process, and a pipe that answers slots with lateness.
+
+    With ``certificates``, a directory that ``make_certificates`` has filled, it serves HTTPS.
+    """
+    # The certificate is for a name, not for an address.
+    origin = "http://127.0.0.1" if certificates is None else "https://localhost"
     pipe, other = multiprocessing.Pipe()
-    process = multiprocessing.get_context("spawn").Process(target=_serve, args=(other,))
+    process = multiprocessing.get_context("spawn").Process(
+        target=_serve, args=(other, certificates)
+    )
     process.start()
     try:
-        yield f"http://127.0.0.1:{pipe.recv()}/hook", pipe
+        yield f"{origin}:{pipe.recv()}/hook", pipe
     finally:
         process.kill()
 
