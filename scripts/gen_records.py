@@ -50,10 +50,14 @@ PARTS = {
     "ExpectIn",
     "OnFailure",
     "Dst",
+    "Tls",
     "FilledSlot",
     "Health",
 }
 SENT = {"JobIn", "JobPatch"}
+SENT_IF_GIVEN = {"template", "tls"}
+"""Later fields of actions. Older servers refuse even their defaults, and a change from a program
+that doesn't know them must not reset them."""
 ATTRIBUTES = {"from": "start", "to": "end"}
 """``from`` can't be the name of an attribute."""
 MORE = {
@@ -156,6 +160,10 @@ def field(name: str, schema: dict[str, Any], *, required: bool) -> str:
 
 def part_field(name: str, schema: dict[str, Any], *, required: bool) -> str:
     """Return a field of an action or policy, which programs write too."""
+    if name in SENT_IF_GIVEN:
+        kind = type_of(schema)
+        null = " | None" if kind.endswith("None") else ""
+        return f"{name}: {kind.removesuffix(null)} | UnsetType{null} = UNSET"
     return f"{name}: {type_of(schema)}" if required else field(name, schema, required=False)
 
 

@@ -181,8 +181,20 @@ class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="k
     batch: bool = False
     format: str = "everbell"
     body: str | None = None
-    template: bool = False
-    tls: Tls | None = None
+    template: bool | UnsetType = UNSET
+    tls: Tls | UnsetType | None = UNSET
+
+
+class Tls(Record, frozen=True, kw_only=True):
+    """Private TLS for one callback. Both fields are PEM text, or a reference to a secret with
+    it.
+
+    ``ca`` replaces the system's authorities. ``client`` has the certificate to present, its
+    chain and its key, and must be a secret.
+    """
+
+    ca: str | None = None
+    client: str | None = None
 
 
 class CommandAction(
