@@ -32,6 +32,7 @@ OF_DEPENDENCIES = (
     # aiohttp's `_factory`, and its repetition of requests
     "contract/executors/test_http.py::test_headers_can_have_64_kib",
     "contract/executors/test_exchange.py",
+    "contract/executors/test_private_tls.py",
     "contract/executors/test_resending.py",
     "contract/executors/test_silent_names.py",
     "integration/client/test_repetition.py::test_aiohttp_does_not_repeat_a_deletion",

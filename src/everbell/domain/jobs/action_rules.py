@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 MAX_SCRIPT = 1_048_576
 MAX_BODY = 1_048_576
+MAX_CA = 65_536  # the same as for a secret
 MAX_ARGS = 1_000
 MAX_NAME = 500
 MAX_LENGTH = 1_000_000_000
@@ -39,6 +40,7 @@ MAX_GRACE_S = 31 * DAY_S
 MAX_ARG_BYTES = 131_072  # Linux: MAX_ARG_STRLEN, the longest single argument or variable
 
 METHODS_WITH_BODY = frozenset({"POST", "PUT", "PATCH"})
+SECRET_REFERENCE = re.compile(r"\$\{secret\.([A-Za-z0-9._-]{1,64})\}")
 
 _OWN_HEADERS = frozenset(
     {"idempotency-key", "webhook-id", "webhook-timestamp", "webhook-signature"}
@@ -131,6 +133,7 @@ def http_problems(action: HttpAction) -> Iterator[FieldProblem]:
         yield FieldProblem("/action/batch", f"can't be used with {action.method}", hint=hint)
     if action.body is not None:
         yield from _body(action, action.body)
+    yield from _tls(action)
     if len(action.headers) > 100:
         yield FieldProblem("/action/headers", f"has {len(action.headers)}", hint="at most 100")
     for name, value in list(action.headers.items())[:100]:
@@ -161,6 +164,29 @@ def _body(action: HttpAction, body: str) -> Iterator[FieldProblem]:
     if len(body) > MAX_BODY:
         hint = f"at most {MAX_BODY} characters"
         yield FieldProblem("/action/body", f"is {len(body)} characters long", hint=hint)
+
+
+def _tls(action: HttpAction) -> Iterator[FieldProblem]:
+    tls = action.tls
+    if tls is None:
+        return
+    # No message repeats a value, which may be a key.
+    if action.url.lower().startswith("http://"):
+        yield FieldProblem("/action/tls", "can't be used with http://", hint="use an https:// URL")
+    if tls.client is not None and not SECRET_REFERENCE.fullmatch(tls.client):
+        hint = "store the certificate and its key in one secret, and write ${secret.NAME}"
+        yield FieldProblem("/action/tls/client", "is not a reference to one secret", hint=hint)
+    if tls.ca is None:
+        return
+    if len(tls.ca) > MAX_CA:
+        hint = f"at most {MAX_CA} characters; give only the receiver's authority"
+        yield FieldProblem("/action/tls/ca", f"is {len(tls.ca)} characters long", hint=hint)
+    elif "PRIVATE KEY-----" in tls.ca:
+        hint = "give only certificates: anyone who can read the job sees this field"
+        yield FieldProblem("/action/tls/ca", "has a private key", hint=hint)
+    elif "-----BEGIN CERTIFICATE-----" not in tls.ca and not SECRET_REFERENCE.search(tls.ca):
+        hint = "give the content of a PEM file, or ${secret.NAME}"
+        yield FieldProblem("/action/tls/ca", "has no certificate", hint=hint)
 
 
 def success_test(success: tuple[str, ...]) -> Callable[[int], bool]:

@@ -86,7 +86,7 @@ def steps_of(job: Job, uses_thread: Callable[[Action], bool]) -> Steps:
 def _batch_of(job: Job, action: HttpAction) -> Hashable:
     """Return what runs have in common if the executor can send them in one request."""
     request = (action.url, action.method, tuple(sorted(action.headers.items())), action.format)
-    rules = (action.success, job.definition.delivery)
+    rules = (action.success, action.tls, job.definition.delivery)
     return job.project_id, request, rules, names_in(job.definition)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -16,22 +16,36 @@ from everbell.domain.job import (
     Definition,
     HttpAction,
     ScriptAction,
+    Tls,
 )
+from everbell.domain.jobs.action_rules import SECRET_REFERENCE
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Secret
 
 MAX_REFERENCES = 30
 """Maximum references in one job. This also limits the memory that a run needs."""
 
-_NAME = rb"[A-Za-z0-9._-]{1,64}"
-_REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
-REFERENCE_IN_TEXT = re.compile(_REFERENCE.pattern.decode())
+_REFERENCE = re.compile(SECRET_REFERENCE.pattern.encode())
+REFERENCE_IN_TEXT = SECRET_REFERENCE
 _LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
 _OPENING = re.compile(rb"(\$\{\s*secrets?\s*\.)(?!!)", re.IGNORECASE)
 _ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)
 """``${secret.!NAME}`` stands for the text ``${secret.NAME}``."""
 IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
+
+
+class FilledTls(Tls, frozen=True, kw_only=True):
+    """A ``tls`` with the values of its secrets. ``written`` still has their names, for errors."""
+
+    written: Tls
+
+
+def tls_field_name(tls: Tls, field: Literal["ca", "client"]) -> str:
+    """Return how an error names a field, such as ``tls.ca (secret 'COMPANY_CA')``."""
+    written = tls.written if isinstance(tls, FilledTls) else tls
+    secrets = ", ".join(f"secret {name!r}" for name in sorted(_names(getattr(written, field))))
+    return f"tls.{field} ({secrets})" if secrets else f"tls.{field}"
 
 
 def recipients(definition: Definition) -> Iterator[tuple[str, Action, frozenset[str]]]:
@@ -92,7 +106,7 @@ def fill(definition: Definition, values: Mapping[str, str]) -> Definition:
     def in_json(text: bytes) -> bytes:
         return _filled(text, texts.__getitem__)
 
-    return _rewritten(definition, in_json, lambda url: _fill_url(url, values))
+    return _rewritten(definition, in_json, values)
 
 
 def _filled(text: bytes, value_of: Callable[[bytes], bytes]) -> bytes:
@@ -107,9 +121,12 @@ def _filled(text: bytes, value_of: Callable[[bytes], bytes]) -> bytes:
 def _rewritten(
     definition: Definition,
     in_json: Callable[[bytes], bytes],
-    in_url: Callable[[str], str] | None = None,
+    values: Mapping[str, str] | None = None,
 ) -> Definition:
-    """Return the definition with a change of each field in which references are replaced."""
+    """Return the definition with a change of each field in which references are replaced.
+
+    ``values``: the secrets that ``in_json`` fills in; None = it fills in none.
+    """
 
     def filled(part: Any) -> Any:
         return msgspec.json.decode(in_json(msgspec.json.encode(part)))
@@ -118,11 +135,19 @@ def _rewritten(
         changed: dict[str, Any] = {}
         for name in kind_of(action).secret_fields:
             value = getattr(action, name)
+            if value is None:
+                continue
             new_value = filled(value)
-            # JSON has turned a tuple into a list.
-            changed[name] = tuple(new_value) if isinstance(value, tuple) else new_value
-        if isinstance(action, HttpAction) and in_url is not None:
-            changed["url"] = in_url(action.url)
+            # JSON has turned a tuple into a list, and a record into a dict.
+            if isinstance(value, tuple):
+                new_value = tuple(new_value)
+            elif isinstance(value, Tls) and values is None:
+                new_value = Tls(**new_value)
+            elif isinstance(value, Tls):
+                new_value = FilledTls(**new_value, written=value)
+            changed[name] = new_value
+        if isinstance(action, HttpAction) and values is not None:
+            changed["url"] = _fill_url(action.url, values)
         return msgspec.structs.replace(action, **changed)
 
     return msgspec.structs.replace(
@@ -168,7 +193,10 @@ def _actions(definition: Definition) -> Iterator[tuple[str, Action]]:
 
 
 def _parts(action: Action) -> Iterator[Any]:
-    return (getattr(action, name) for name in kind_of(action).secret_fields)
+    for name in kind_of(action).secret_fields:
+        part = getattr(action, name)
+        if part is not None:
+            yield part
 
 
 def _names(part: Any) -> frozenset[str]:

@@ -23,6 +23,7 @@ from everbell.executors.deadline import Deadline
 from everbell.executors.http import callback
 from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
+from everbell.executors.http.tls import ProjectTls
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
 
@@ -66,6 +67,7 @@ class Chunk:
         self, shared: Shared, sign: Callable[[Chunk], Signed], first: AttemptRequest
     ) -> None:
         self.shared = shared
+        tls = shared.action.tls
         self.request = Request(
             method=shared.action.method,
             target=shared.target,
@@ -77,6 +79,7 @@ class Chunk:
             ticket=first.ticket,
             runs_once=first.runs_once,
             timeout_s=first.timeout_s,
+            tls=None if tls is None else ProjectTls(first.project_uuid, tls),
         )
         self.members: dict[BatchedRun, None] = {}
         self.size = 2  # the brackets of the array; each element after the first adds a comma
@@ -256,6 +259,7 @@ def _key(work: AttemptRequest, shared: Shared) -> Key:
         headers,
         action.success,
         action.format,
+        action.tls,
         work.project_uuid,
         work.runs_once,
         work.webhook_secret,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
@@ -241,3 +242,14 @@ class Connector(aiohttp.TCPConnector):
             await self._clock.sleep(LEASE_RECHECK_S)
         if connection.closed:  # by the server, which isn't the fault of the run
             raise LeaseInDoubt
+
+
+class ProxyConnector(Connector):
+    """Connects through a proxy. A job's ``tls`` applies only inside the tunnel."""
+
+    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
+        # Only the request to the proxy itself has no proxy. aiohttp gives it the job's context,
+        # so an https:// proxy would be verified with the job's authority, and get its certificate.
+        if req.proxy is None and isinstance(req.ssl, ssl.SSLContext):
+            req = aiohttp.ClientRequest(req.method, req.url, loop=self._loop)
+        return super()._get_ssl_context(req)

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import errno
 import socket
+import ssl
 from functools import lru_cache
 from http import HTTPStatus
 
 import aiohttp
 from yarl import URL
 
+from everbell.domain.job import Tls
+
 HEAD_MAX = 64 * 1024
 """Bytes of the headers of a response."""
+_UNKNOWN_AUTHORITY = frozenset({2, 18, 19, 20, 21})
+"""OpenSSL's codes for a certificate that is self-signed, or whose issuer isn't trusted."""
 
 
 class EndlessAnswer(aiohttp.ClientError):
@@ -84,6 +89,8 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
         inner = error.certificate_error
         reason = getattr(inner, "verify_message", "") or "it does not match the name"
         return f"the certificate of {place} is refused: {reason}"
+    if alert := _tls_alert(error):
+        return f"{place} refused the TLS connection: {alert}"
     if isinstance(error, aiohttp.ClientSSLError):
         return f"no TLS connection to {place}"
     if isinstance(error, aiohttp.ServerDisconnectedError):
@@ -96,3 +103,38 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     if number in _REASONS:
         return _REASONS[number].format(place)
     return f"no connection to {place}"
+
+
+def is_unknown_authority(error: Exception) -> bool:
+    """Return whether no trusted authority has signed the server's certificate."""
+    return getattr(error.__cause__, "verify_code", None) in _UNKNOWN_AUTHORITY
+
+
+def may_be_tls_refusal(error: Exception) -> bool:
+    """Return whether either side of an HTTPS request may have refused the other's certificate."""
+    if isinstance(error, aiohttp.ClientConnectorCertificateError) or _tls_alert(error):
+        return True
+    # Many servers just hang up. With TLS 1.3, they do so after the client's handshake has ended.
+    is_reset = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
+    return is_reset or isinstance(error, aiohttp.ServerDisconnectedError)
+
+
+def tls_advice(error: Exception, tls: Tls | None) -> str:
+    """Return what to append to the message about a failed HTTPS request; it may be empty."""
+    if is_unknown_authority(error):
+        if tls is not None and tls.ca is not None:
+            return "; its authority is not in the job's --tls-ca"
+        return "; to trust a private authority, use --tls-ca, or SSL_CERT_FILE on the node"
+    if isinstance(error, aiohttp.ClientConnectorCertificateError) or not may_be_tls_refusal(error):
+        return ""
+    if tls is not None and tls.client is not None:
+        return "; check that it accepts the certificate in --tls-client"
+    return "; if it requires a client certificate, use --tls-client"
+
+
+def _tls_alert(error: Exception) -> str:
+    """Return the alert that the server sent, such as ``certificate required``; empty = none."""
+    if not isinstance(error.__cause__, ssl.SSLError):
+        return ""
+    reason = getattr(error.__cause__, "reason", None) or ""
+    return reason.partition("_ALERT_")[2].replace("_", " ").lower()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import email.utils
 import inspect
 import socket
+import ssl
 from collections.abc import Callable
 from datetime import UTC
 from typing import Any
@@ -24,19 +25,23 @@ from everbell.domain.run import Outcome
 from everbell.domain.runs.destinations import Ticket
 from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.http.addresses import AddressPolicy
-from everbell.executors.http.connections import SENDING, Connector, Sending
+from everbell.executors.http.connections import SENDING, Connector, ProxyConnector, Sending
 from everbell.executors.http.error_messages import (
     HEAD_MAX,
     ResponseReset,
     error_text,
+    is_unknown_authority,
+    may_be_tls_refusal,
     proxy_error_text,
     reset_text,
     status_text,
+    tls_advice,
     where,
 )
 from everbell.executors.http.proxy import proxy_for
 from everbell.executors.http.resending import TimedBody, can_resend
 from everbell.executors.http.resolver import GuardedResolver, SystemResolver, TrackingResolver
+from everbell.executors.http.tls import ProjectTls, TlsContexts
 from everbell.ports.clock import Clock
 from everbell.ports.executor import RESENT_NOTE, AfterCut, LeaseInDoubt, OutputSink
 
@@ -71,6 +76,7 @@ class Request(Struct):
     the response are stored.
     ``settled`` becomes its outcome once so much has arrived that the response's end is irrelevant.
     ``sending`` is its progress, once it has begun.
+    ``tls_context`` is made from ``tls`` then; True = aiohttp's default, which verifies the server.
     """
 
     method: str
@@ -83,6 +89,8 @@ class Request(Struct):
     ticket: Ticket | None
     runs_once: bool
     timeout_s: float
+    tls: ProjectTls | None = None
+    tls_context: ssl.SSLContext | bool = True
     settled: Outcome | None = None
     sending: Sending | None = None
 
@@ -114,6 +122,7 @@ class Exchange:
         self._resolver = resolver
         self._user_agent = user_agent
         self._sessions: dict[tuple[bool, bool], aiohttp.ClientSession] = {}
+        self._tls_contexts = TlsContexts()
         self._names: AbstractResolver | None = None
 
     async def close(self) -> None:
@@ -129,6 +138,11 @@ class Exchange:
 
     async def send(self, request: Request, sink: OutputSink) -> Outcome:
         """Send the request and store the response. Raises RefusedError and LeaseInDoubt."""
+        if request.tls is not None:
+            try:
+                request.tls_context = await self._tls_contexts.get(request.tls)
+            except OSError as error:
+                return Outcome(state="failed", error=f"can't load tls.client: {error.strerror}")
         if not request.holds():
             raise LeaseInDoubt
         ticket = request.ticket
@@ -139,23 +153,19 @@ class Exchange:
         context_token = SENDING.set(sending)
         proxy = proxy_for(self._callbacks, request.target) if self._callbacks.proxy else None
         try:
-            if proxy is not None:
-                await self._check_name(request.target)
             response = await self._send_or_resend(request, sending, proxy, sink)
         except (RefusedError, LeaseInDoubt):
             raise  # neither is a failure of the target
         except Exception as error:  # noqa: BLE001 - the executor boundary
-            self._count_failure(request)
-            return _unanswered(error, request.target, proxy)
+            return self._on_unanswered(error, request, proxy)
         except BaseException:
             # A cancellation counts against the target only if its reason is the timeout.
             if request.timed_out():
-                self._count_failure(request)
+                self._count_result(request, has_failed=True)
             raise
         finally:
             SENDING.reset(context_token)
-        if ticket is not None:
-            ticket.on_result(self._clock.monotonic(), has_failed=response.status >= 500)
+        self._count_result(request, has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
         if outcome.state != "succeeded":
             request.settled = outcome  # the status decides about a retry; the body only explains it
@@ -174,6 +184,8 @@ class Exchange:
     async def _send_or_resend(
         self, request: Request, sending: Sending, proxy: URL | None, sink: OutputSink
     ) -> aiohttp.ClientResponse:
+        if proxy is not None:
+            await self._check_name(request.target)
         try:
             return await self._send_once(request, sending, proxy, is_fresh=request.runs_once)
         except aiohttp.ClientConnectionError:
@@ -196,11 +208,28 @@ class Exchange:
             headers=signed.headers,
             allow_redirects=False,
             proxy=proxy,
+            ssl=request.tls_context,
         )
 
-    def _count_failure(self, request: Request) -> None:
+    def _on_unanswered(self, error: Exception, request: Request, proxy: URL | None) -> Outcome:
+        """Count a request without a response for the breaker, and return its outcome."""
+        proxy_error = "" if proxy is None else proxy_error_text(error, request.target, proxy)
+        if proxy_error:
+            self._count_result(request, has_failed=True)
+            return Outcome(state="failed", error=proxy_error)
+        # One job's wrong or missing `tls` must not pause the destination for other jobs.
+        may_have_wrong_tls = request.tls is not None and may_be_tls_refusal(error)
+        if not may_have_wrong_tls and not is_unknown_authority(error):
+            self._count_result(request, has_failed=True)
+        outcome = _failure(error, request.target)
+        if request.target.scheme != "https":
+            return outcome
+        advice = tls_advice(error, None if request.tls is None else request.tls.tls)
+        return Outcome(state="failed", error=outcome.error + advice)
+
+    def _count_result(self, request: Request, *, has_failed: bool) -> None:
         if request.ticket is not None:
-            request.ticket.on_result(self._clock.monotonic(), has_failed=True)
+            request.ticket.on_result(self._clock.monotonic(), has_failed=has_failed)
 
     def _outcome(self, request: Request, response: aiohttp.ClientResponse) -> Outcome:
         status = response.status
@@ -262,7 +291,8 @@ class Exchange:
         """
         if (to_proxy, is_fresh) not in self._sessions:
             names = self._resolver_of_names()
-            connector = Connector(
+            connector_class = ProxyConnector if to_proxy else Connector
+            connector = connector_class(
                 self._clock,
                 limit=0,  # waiting for a connection would use up the timeout
                 resolver=names if to_proxy else GuardedResolver(self._policy, names),
@@ -281,14 +311,6 @@ class Exchange:
             )
             self._sessions[to_proxy, is_fresh] = untraced(session)
         return self._sessions[to_proxy, is_fresh]
-
-
-def _unanswered(error: Exception, target: URL, proxy: URL | None) -> Outcome:
-    """Return the outcome of a request without a response, which may be the proxy's fault."""
-    proxy_error = "" if proxy is None else proxy_error_text(error, target, proxy)
-    if proxy_error:
-        return Outcome(state="failed", error=proxy_error)
-    return _failure(error, target)
 
 
 def _incomplete(error: Exception, target: URL, response: aiohttp.ClientResponse) -> Outcome:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from aiohttp.abc import AbstractResolver
+from msgspec.structs import replace
 from yarl import URL
 
 from everbell.config.schema import Callbacks
@@ -24,6 +25,7 @@ from everbell.executors.http import callback
 from everbell.executors.http.addresses import AddressPolicy, check_literal
 from everbell.executors.http.batch import Batcher, Shared
 from everbell.executors.http.exchange import Exchange, Request, Signed
+from everbell.executors.http.tls import ProjectTls
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
 
@@ -90,6 +92,7 @@ class HttpExecutor:
             ticket=work.ticket,
             runs_once=work.runs_once,
             timeout_s=work.timeout_s,
+            tls=None if action.tls is None else ProjectTls(work.project_uuid, action.tls),
         )
         outcome = await deadline.run(self._exchange.send(request, sink))
         if outcome is not None:
@@ -105,7 +108,8 @@ class HttpExecutor:
         if not isinstance(action, HttpAction):
             raise Bug(f"an HTTP executor was given {type(action).__name__}")
         if action.body is not None:  # not cached, because it may be large
-            check_action(action)
+            # The rules for `tls` demand a reference, which has been filled in by now.
+            check_action(action if action.tls is None else replace(action, tls=None))
         headers = tuple(action.headers.items())
         target, is_success = self._validate_cached(
             action.url, action.method, headers, action.success, action.batch

@@ -1,0 +1,103 @@
+"""Private TLS: turns the ``tls`` of a job into the context of its connections."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+from collections import OrderedDict
+
+from everbell.domain.errors import RefusedError
+from everbell.domain.job import Record, Tls
+from everbell.domain.secrets.references import tls_field_name
+
+CONTEXTS_MAX = 128
+"""A context with the system's authorities takes about 1 MB."""
+_MFD_CLOEXEC = 1
+
+
+class ProjectTls(Record, frozen=True):
+    """The ``tls`` of a job, with its secrets filled in. Only equal ones share a context."""
+
+    project_uuid: str
+    tls: Tls
+
+
+class TlsContexts:
+    """Keeps the most recently used contexts.
+
+    aiohttp reuses a connection only for the same context object, which the connection keeps alive.
+    So a new context never gets the connections of one that was evicted.
+    """
+
+    def __init__(self) -> None:
+        self._contexts: OrderedDict[ProjectTls, ssl.SSLContext] = OrderedDict()
+        self._building = asyncio.Lock()
+
+    async def get(self, key: ProjectTls) -> ssl.SSLContext:
+        """Return the context. Raises RefusedError for unusable PEM, and OSError."""
+        if key not in self._contexts:
+            # One at a time, so that a burst builds its context once, and takes only one thread.
+            async with self._building:
+                if key not in self._contexts:
+                    self._contexts[key] = await asyncio.to_thread(_build_context, key.tls)
+        self._contexts.move_to_end(key)
+        if len(self._contexts) > CONTEXTS_MAX:
+            self._contexts.popitem(last=False)
+        return self._contexts[key]
+
+
+def _build_context(tls: Tls) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # verifies the certificate and the name
+    context.set_alpn_protocols(["http/1.1"])
+    if tls.client is not None:
+        _load_client(context, _clean_pem(tls.client), tls_field_name(tls, "client"))
+    if tls.ca is None:
+        context.load_default_certs()
+        return context
+    # As in curl, the trusted certificate doesn't have to be a root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        context.load_verify_locations(cadata=_clean_pem(tls.ca))
+    except (ssl.SSLError, ValueError):
+        raise RefusedError(f"{tls_field_name(tls, 'ca')} is not a valid PEM certificate") from None
+    return context
+
+
+def _clean_pem(text: str) -> str:
+    """Return PEM without what OpenSSL can't read, such as byte order marks and indentation."""
+    text = text.encode("ascii", "ignore").decode()
+    # `cat` joins two lines if a file has no final line break.
+    text = text.replace("-----BEGIN", "\n-----BEGIN")
+    return "".join(f"{line.strip()}\n" for line in text.splitlines() if line.strip())
+
+
+def _load_client(context: ssl.SSLContext, pem: str, name: str) -> None:
+    if "BEGIN ENCRYPTED" in pem or "4,ENCRYPTED" in pem:
+        raise RefusedError(f"{name} has an encrypted key; decrypt it with `openssl pkey`")
+    # Python loads keys only from a path.
+    with os.fdopen(_create_memory_file(), "wb") as file:
+        file.write(pem.encode())
+        file.flush()
+        try:
+            # Without a password, OpenSSL could ask for one on the terminal.
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
+        except ssl.SSLError as error:
+            problem = "must have a certificate and its private key, both as PEM"
+            if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+                problem = "has a key that doesn't belong to its first certificate"
+            elif error.reason in ("EE_KEY_TOO_SMALL", "CA_KEY_TOO_SMALL", "CA_MD_TOO_WEAK"):
+                problem = "has a key or signature that is too weak; get a new certificate"
+            raise RefusedError(f"{name} {problem}") from None
+
+
+def _create_memory_file() -> int:
+    """Return the descriptor of a file that is on no disk. Raises OSError."""
+    # Portable builds of Python lack `os.memfd_create`. Imported here: few nodes need it.
+    import ctypes
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"tls", _MFD_CLOEXEC)
+    if descriptor < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return descriptor
