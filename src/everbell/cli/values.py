@@ -34,7 +34,9 @@ def field_type(record: type, name: str) -> click.ParamType[Any]:
     declared = get_type_hints(record, include_extras=True)[name]
     if get_origin(declared) is Literal:
         return click.Choice([word.replace("_", "-") for word in get_args(declared)])
-    _, rule = get_args(declared)
+    number_type, rule = get_args(declared)
+    if number_type is float:
+        return _Number(rule.meta.ge, rule.meta.le)
     return click.IntRange(rule.meta.ge, rule.meta.le)
 
 
@@ -69,6 +71,19 @@ class Choices(click.Choice):  # type: ignore[type-arg]  # not generic in click 8
         """Check each choice, and return the text."""
         convert_choice = super().convert
         return ",".join(convert_choice(word.strip(), param, ctx) for word in str(value).split(","))
+
+
+class _Number(click.FloatRange):
+    """A number within bounds."""
+
+    name = "number"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the number. Click accepts ``nan``, which would be sent as null."""
+        number = super().convert(value, param, ctx)
+        if math.isnan(number):
+            self.fail(f"{value!r} is not a valid number.", param, ctx)
+        return number
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1

@@ -8,7 +8,7 @@ import msgspec
 
 from everbell import compat
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
-from everbell.domain.job import INTERNAL, MAX_RETRIES, Action, Definition, Job
+from everbell.domain.job import INTERNAL, MAX_RETRIES, Action, Definition, HttpAction, Job, Tls
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.jobs.kinds import KINDS, default_run_on
 from everbell.domain.run import State
@@ -202,6 +202,7 @@ def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> 
         raise ValidationError("a time can't be read", problems=tuple(problems))
     timed = msgspec.structs.replace(job, **times)
     definition = msgspec.convert(timed, Definition, from_attributes=True)
+    definition = _without_empty_tls(definition)
     if not definition.run_on:
         run_on = default_run_on(definition)
         if run_on:
@@ -213,6 +214,16 @@ def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> 
         pointer=pointer,
         given=caller_names,
     )
+
+
+def _without_empty_tls(definition: Definition) -> Definition:
+    """Remove a ``tls`` that has neither part. Stored, it would keep the job from older nodes."""
+    for name in ("action", "check"):
+        action = getattr(definition, name)
+        if isinstance(action, HttpAction) and action.tls == Tls():
+            action = msgspec.structs.replace(action, tls=None)
+            definition = msgspec.structs.replace(definition, **{name: action})
+    return definition
 
 
 def _other_problems(

@@ -233,6 +233,9 @@ FIELDS = {
     "tags": _words("tags"),
     "success": _words("action/success", "http"),
     "batch": _switch("action/batch", "yes", "http"),
+    "template": _switch("action/template", "yes", "http"),
+    "tls_ca": Field("action/tls/ca", kinds=("http",), max_chars=_ANY_LENGTH),
+    "tls_client": Field("action/tls/client", kinds=("http",)),
     "format": Field("action/format", kinds=("http",)),
     "interpreter": Field("action/interpreter", kinds=("script",)),
     "script_args": Field(

@@ -6,8 +6,9 @@ import msgspec
 
 from everbell.compat.systemd.conditions import tested_by
 from everbell.domain.attempts.expect import in_words
+from everbell.domain.attempts.retry_words import waits_in_words
 from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
-from everbell.domain.job import Action, Definition, Then, needed_names
+from everbell.domain.job import Action, Definition, Then, Tls, needed_names
 from everbell.domain.times import time_text
 from everbell.web.job_fields import command_text
 from everbell.web.words import count, span
@@ -92,7 +93,7 @@ def policies(definition: Definition, defaults: Defaults) -> dict[str, str]:
     timeout_s = timeout_of(definition, defaults)
     retry = "Don't retry"
     if rule.max:
-        retry = f"Retry {count(rule.max, 'time')}, first after {span(rule.delay_s)}"
+        retry = f"Retry {count(rule.max, 'time')}, {waits_in_words(rule, span)}"
     if park_after := definition.on_failure.park_after:
         retry += f"; stop the job after {count(park_after, 'failure')} in a row"
     return {
@@ -120,6 +121,9 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
     waits = f"waits up to {span(definition.needs.wait_s)}" if definition.needs else ""
     conditions = tested_by(msgspec.structs.asdict(definition.check)) if definition.check else []
     allows_several = definition.max_running > 1 and definition.overlap != "allow"
+    tls = fields.get("tls") or Tls()
+    authorities = tls.ca or ""
+    is_pem = "-----BEGIN" in authorities
     rows = [
         ("Directory", fields.get("cwd") or "", ""),
         ("User", fields.get("user") or "", ""),
@@ -131,6 +135,9 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
             LEFTOVERS[definition.leftovers] if definition.leftovers else "",
         ),
         ("Body", (fields.get("body") or "")[:SHOWN], ""),
+        ("Values of the run", "", "Filled in" if fields.get("template") else ""),
+        ("Trusted authorities", "" if is_pem else authorities, "PEM text" if is_pem else ""),
+        ("Client certificate", tls.client or "", ""),
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
         ("Schedule", definition.schedule or "", ""),
         ("Override", definition.override or "", ""),

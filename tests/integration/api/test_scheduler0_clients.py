@@ -267,3 +267,26 @@ async def test_the_audit_log_names_who_made_a_change(memory_world, client, creat
     await client.put(f"/executors/{executor['id']}", {"name": "other", **people})
     [entry] = (await memory_world.local.get("/audit?limit=1")).data
     assert entry["who"] == "app (bob)"
+
+
+async def test_a_job_has_the_tls_of_its_executor_until_it_leaves(memory_world, client):
+    own = memory_world.local
+    hook = HOOK | {"webhookUrl": "https://a.example/"}
+    private = await created(await client.post("/api/v1/executors", hook))
+    public = await created(await client.post("/api/v1/executors", hook | {"name": "public"}))
+    tls = {"client": "${secret.PEM}"}
+    await own.put("/secrets/PEM", {"value": "x"})
+    await own.patch(f"/jobs/{private['id']}", {"action": {"tls": tls}})
+    await own.patch(f"/jobs/{public['id']}", {"action": {"tls": {"ca": "${secret.PEM}"}}})
+    job = {"spec": "@every 1m", "executorId": private["id"]}
+    job_id = await created(await client.post("/api/v1/jobs", [job]))
+
+    await client.put(f"/api/v1/executors/{private['id']}", {"webhookUrl": "https://a.example/2"})
+    await client.put(f"/api/v1/jobs/{job_id}", job)
+    kept = (await own.get(f"/jobs/{job_id}")).data["action"]
+    await client.put(f"/api/v1/jobs/{job_id}", {"executorId": public["id"]})
+    moved = (await own.get(f"/jobs/{job_id}")).data["action"]
+
+    assert kept["url"] == "https://a.example/2"
+    assert kept["tls"] == tls
+    assert moved["tls"] == {"ca": "${secret.PEM}"}

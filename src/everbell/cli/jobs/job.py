@@ -245,6 +245,8 @@ def get(key: str, project: str | None) -> None:
             data["needs"] = f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
         if data.get("expect"):
             data["expect"] = _expected(data["expect"])
+        if data.get("retry"):
+            data["retry"] = _retries(data["retry"])
         if data["parked"]:
             data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
         if data["quarantined"]:
@@ -260,6 +262,22 @@ def _expected(rules: dict[str, Any]) -> str:
 
     names = Expect.__struct_fields__
     return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
+
+
+def _retries(rule: dict[str, Any]) -> str:
+    # Imported here: short commands don't need the rules of jobs.
+    from everbell.domain.attempts.retry_words import waits_in_words
+    from everbell.domain.job import Retry
+
+    retry = Retry(**{name: rule[name.removesuffix("_s")] for name in Retry.__struct_fields__})
+    if not retry.max or not retry.on:
+        return "never"
+    words = f"up to {count(retry.max, 'time')}, {waits_in_words(retry)}"
+    if "failed" not in retry.on:
+        return f"{words}; only after a timeout"
+    if "timed_out" not in retry.on:
+        return f"{words}; not after a timeout"
+    return words
 
 
 def _action(action: dict[str, Any]) -> str:
@@ -279,6 +297,9 @@ def _action(action: dict[str, Any]) -> str:
         shown = f"{join(argv)} in {place}" if argv else f"start {place}"
     elif kind == "http":
         shown = f"{rest.pop('method', 'POST')} {rest.pop('url')}"
+        for name, value in rest.pop("tls", {}).items():
+            if value:
+                rest[f"tls.{name}"] = value if value.startswith("${") else "(PEM text)"
     elif kind == "script":
         shown = f"script of {count(len(rest.pop('text').splitlines()), 'line')}"
     elif kind == "external":

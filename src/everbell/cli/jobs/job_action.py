@@ -23,6 +23,22 @@ ACTION_OPTIONS = (
     ),
     click.option("--body", metavar="TEXT|@FILE", help="Send this instead of Everbell's body."),
     click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
+    click.option(
+        "--template/--no-template",
+        default=None,
+        help="Fill in values such as ${run.slot} in the URL, headers and body, or send the text"
+        " as it is.",
+    ),
+    click.option(
+        "--tls-ca",
+        metavar="SECRET",
+        help="Trust only the authorities in '${secret.NAME}' (PEM); `none` trusts the system's.",
+    ),
+    click.option(
+        "--tls-client",
+        metavar="SECRET",
+        help="Use the client certificate and key in '${secret.NAME}' (PEM), or `none`.",
+    ),
     click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
     click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
     click.option(
@@ -88,18 +104,41 @@ def action_body(options: dict[str, Any], argv: tuple[str, ...], *, partial: bool
         **{name: options.get(name) for name in ("batch", "interpreter", "cwd", "user")},
         "umask": options.get("umask"),
         "env": read_pairs("--env", options.get("env"), "="),
+        "tls": _tls(options),
     }
     settings = {name: value for name, value in settings.items() if value}
     if (body := options.get("body")) is not None:
         settings["body"] = read_text(body[1:], PART_OF_JOB) if body.startswith("@") else body
-    for name in ("grace", "keep_background"):  # 0 and False are values too
+    for name in ("grace", "keep_background", "template"):  # 0 and False are values too
         if options.get(name) is not None:
             settings[name] = options[name]
     if not kinds and settings and not partial:
         option = next(iter(settings)).replace("headers", "header").replace("_", "-")
+        if option == "tls":
+            option = f"tls-{next(iter(settings['tls']))}"
         hint = "add --http URL, --script FILE or -- COMMAND"
         raise UsageError(f"--{option} needs something to run", hint=hint)
     return _bare_action(options, places, argv) | settings
+
+
+def _tls(options: dict[str, Any]) -> dict[str, str | None]:
+    """Return the given parts of ``tls``; None removes a part. Raises UsageError."""
+    parts: dict[str, str | None] = {}
+    for name in ("ca", "client"):
+        value = options.get(f"tls_{name}")
+        if value is None:
+            continue
+        is_public_pem = "-----BEGIN CERTIFICATE" in value and "PRIVATE KEY" not in value
+        is_authority = name == "ca" and is_public_pem
+        if not (value == "none" or value.startswith("${") or is_authority):
+            # The value may be a private key, so it is neither sent nor repeated.
+            hint = (
+                "store the PEM file with `everbell secret set NAME --file FILE`,"
+                f" then use --tls-{name} '${{secret.NAME}}'"
+            )
+            raise UsageError(f"--tls-{name} takes a secret, not a file or a key", hint=hint)
+        parts[name] = None if value == "none" else value
+    return parts
 
 
 def _bare_action(

@@ -172,6 +172,18 @@ _POLICIES = (
         help="Automatic retries after a failure.",
     ),
     click.option("--retry-delay", type=DURATION, help="Wait before the first retry."),
+    click.option(
+        "--retry-multiplier",
+        metavar="N",
+        type=field_type(Retry, "multiplier"),
+        help="Exponential backoff: each wait is N times the previous one"
+        f" {default_help(Retry, 'multiplier')}.",
+    ),
+    click.option(
+        "--retry-cap",
+        type=DURATION,
+        help=f"Longest wait before a retry {default_help(Retry, 'cap_s')}.",
+    ),
     click.option("--data", metavar="JSON", help="Data for the target; @FILE reads it from FILE."),
     click.option(
         "--overlap",
@@ -243,10 +255,10 @@ _HEADINGS = {
     "Holidays and clock changes": "--exclude --on-day-off --dst-gap --dst-overlap",
     "Adjusting the schedule": "--start-at --end-at --jitter --anchor-at --week-start --override",
     "Commands and scripts": "--env --user --interpreter --umask --keep-background --leftovers",
-    "HTTP requests": "--method --header --body --batch",
+    "HTTP requests": "--method --header --body --template --tls-ca --tls-client --batch",
     "Where it runs": "--run-on --container --service --queue --external --grace",
-    "Success and failure": "--retry-delay --park-after --ok-code --expect-text --fail-on-text"
-    " --min-duration",
+    "Success and failure": "--retry-delay --retry-multiplier --retry-cap --park-after --ok-code"
+    " --expect-text --fail-on-text --min-duration",
     "Overlapping and missed runs": "--overlap --max-running --limit --misfire --misfire-window"
     " --delivery",
     "Conditions and other jobs": "--check --check-url --then --needs --needs-wait --start-url",
@@ -364,7 +376,8 @@ def edit(
     **options: Any,
 ) -> None:
     """Change the given settings of a job. An option for a list, such as --tag, replaces it."""
-    is_off = any(options[name] is False for name in ("start_url", "once", "keep_background"))
+    switches = ("start_url", "once", "keep_background", "template")
+    is_off = any(options[name] is False for name in switches)
     is_given = any(value is not False and value not in (None, ()) for value in options.values())
     if not (command or new_name or is_off or is_given):
         raise UsageError("nothing to change", hint="see `everbell job edit --help`")
@@ -474,6 +487,8 @@ _FIELDS = {
     "timeout": "timeout",
     "retries": "retry.max",
     "retry_delay": "retry.delay",
+    "retry_multiplier": "retry.multiplier",
+    "retry_cap": "retry.cap",
     "overlap": "overlap",
     "max_running": "max_running",
     "misfire": "misfire.policy",

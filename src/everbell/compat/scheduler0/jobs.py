@@ -198,7 +198,9 @@ async def _update_jobs(request: ClientRequest, executor: Record) -> int:
             return count
         offset += len(jobs)
         for job in jobs:
-            if any(job[name] != executor[name] for name in ("action", "timeout")):
+            # A job keeps its own `tls` or `template` if the executor has none.
+            wanted_action = job["action"] | executor["action"]
+            if job["action"] != wanted_action or job["timeout"] != executor["timeout"]:
                 count += 1
                 with contextlib.suppress(NotFoundError):
                     await request.own("PATCH /jobs/{id}", job["id"], body=_using(executor, job))
@@ -335,17 +337,29 @@ def _other_tags(job: Record) -> list[str]:
     return [tag for tag in job["tags"] if not _USES.fullmatch(tag) and tag not in _STATUS_BY_TAG]
 
 
+def _without_inherited(action: Record) -> Record:
+    """Return an action as a patch that removes the ``tls`` and ``template`` of a former executor.
+
+    Otherwise, the job would present that executor's certificate at its new address.
+    """
+    tls = {"ca": None, "client": None} | action.get("tls", {})
+    return {"template": None} | action | {"tls": tls}
+
+
 def _calling(url: Any, old: Record) -> Record:
     """Return the patch that gives a job its own address. ``old``: the job before."""
     if old["action"]["kind"] == "http" and _executor_id(old) is None:
         return {"action": {"url": url}}
-    return {"action": _replacing(old["action"], webhook(url)), "tags": _other_tags(old)}
+    action = _without_inherited(webhook(url))
+    return {"action": _replacing(old["action"], action), "tags": _other_tags(old)}
 
 
 def _using(executor: Record, old: Record | None = None) -> Record:
     """Return the fields of a job that uses an executor. ``old``: the job before."""
     tags = _other_tags(old) if old else []
     action = executor["action"]
+    if old and _executor_id(old) not in (None, executor["id"]):
+        action = _without_inherited(action)
     return {
         "action": _replacing(old["action"], action) if old else action,
         "tags": [*tags, f"{EXECUTOR}={executor['id']}"],

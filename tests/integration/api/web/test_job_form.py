@@ -123,6 +123,7 @@ async def test_the_form_has_every_field_of_a_job(admin):
     for name, kind in (*parts.items(), *actions):
         inner = (it.encode_name.removesuffix("_s") for it in msgspec.structs.fields(kind))
         paths = paths - {name} | {f"{name}/{it}" for it in inner}
+    paths = paths - {"action/tls"} | {"action/tls/ca", "action/tls/client"}
     assert paths - elsewhere == {it.path for it in FIELDS.values()}
     page = await admin.open("jobs/new")
     assert [name for name in FIELDS if f'name="{name}"' not in page.html] == []

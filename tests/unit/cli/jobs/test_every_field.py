@@ -17,6 +17,10 @@ NOT_SHOWN = {
 """Why the table of `job get` omits some fields. `job get --json` has them all."""
 PREREQUISITES = {
     "needs.wait": Change("needs.jobs", ["report"]),
+    **dict.fromkeys(
+        ("retry.delay", "retry.multiplier", "retry.jitter", "retry.on"), Change("retry.max", 3)
+    ),
+    "retry.cap": Change("retry", {"max": 3, "delay": 300}),
     "override": Change("schedule", "@weekly"),
     "week_start": Change("schedule", "@weekly"),
     "anchor_at": Change("schedule", "@every 7h"),

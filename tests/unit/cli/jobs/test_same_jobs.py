@@ -21,6 +21,7 @@ from support.job_values import optional_settings
 pytestmark = pytest.mark.slow
 TRUE = {"kind": "command", "argv": ["true"]}
 URL = "https://example.com/hook"
+KEY = "${secret.db-key}"
 
 
 class Case(NamedTuple):
@@ -87,6 +88,19 @@ GOOD = {
         body="{}",
     ),
     "batch": action(f"--http {URL} --batch", None, kind="http", url=URL, batch=True),
+    "template and tls": action(
+        f"--http {URL} --template --tls-ca {KEY} --tls-client {KEY}",
+        {"url": URL, "template": "yes", "tls_ca": KEY, "tls_client": KEY},
+        kind="http",
+        url=URL,
+        template=True,
+        tls={"ca": KEY, "client": KEY},
+    ),
+    "backoff": command(
+        "--retries 5 --retry-multiplier 1.5 --retry-cap 2m",
+        {"retries": "5", "multiplier": "1.5", "cap": "2m"},
+        retry={"max": 5, "multiplier": 1.5, "cap": 120},
+    ),
     "external": action("--external --grace 5m", {"grace": "5m"}, kind="external", grace=300),
     "queue": action("--queue mail", {"driver": "mail"}, kind="queue", driver="mail"),
     "schedule": command(
@@ -239,7 +253,7 @@ LACKING = {
         BOTH,
         (
             "http.success http.format script.args queue.data queue.max_length misfire.max_catch_up"
-            " retry.multiplier retry.cap retry.jitter retry.on"
+            " retry.jitter retry.on"
         ),
     ),
     "programs register functions, with their arguments": (BOTH, "python"),
@@ -271,9 +285,10 @@ def fields_of(kind, prefix=""):
     """Yield the dotted names of a job's fields; those of an action begin with its kind."""
     for field in msgspec.structs.fields(kind):
         name, inner = prefix + field.encode_name, structs(field.type)
-        if name == "check" or not inner:
+        is_one_value = name in {"check", "http.tls"}
+        if is_one_value or not inner:
             yield name
-        for one in inner if name != "check" else ():
+        for one in () if is_one_value else inner:
             yield from fields_of(one, f"{one.__struct_config__.tag or name}.")
 
 

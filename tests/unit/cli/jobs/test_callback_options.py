@@ -1,0 +1,107 @@
+"""The options for templates, private TLS and backoff."""
+
+import pytest
+
+from everbell.domain.cluster.formats import VERSIONS
+from everbell.domain.job import HttpAction, Tls
+from support.interfaces import Interfaces
+from support.job_values import SECRETS, TLS, URL
+
+ALL_OPTIONS = ("--template", "--tls-ca", TLS["ca"], "--tls-client", TLS["client"])
+
+
+@pytest.fixture
+def ways(ready):
+    with Interfaces(ready, ("shop",)) as interfaces:
+        interfaces.set_secrets("shop", SECRETS)
+        assert ready("job", "create", "j", "--project", "shop", "--http", URL) == 0
+        yield interfaces
+
+
+def edit(ways, *options):
+    return ways.cli("job", "edit", "j", "--project", "shop", *options)
+
+
+def stored_action(ways):
+    return ways.jobs("shop")["j"].definition.action
+
+
+@pytest.mark.parametrize(
+    ("options", "template", "tls"),
+    [
+        (f"--http {URL} --tag a", True, Tls(**TLS)),
+        ("--no-template", False, Tls(**TLS)),
+        ("--tls-client none", True, Tls(ca=TLS["ca"])),
+        ("--tls-client none --tls-ca none", True, None),
+    ],
+)
+def test_an_edit_removes_only_what_it_names(ways, options, template, tls):
+    edit(ways, *ALL_OPTIONS)
+
+    assert edit(ways, *options.split()) == 0
+
+    assert stored_action(ways) == HttpAction(url=URL, template=template, tls=tls)
+
+
+def test_a_form_removes_only_what_is_emptied(ways):
+    edit(ways, *ALL_OPTIONS)
+
+    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
+    page = ways.press("Save", tls_ca="")
+
+    assert stored_action(ways) == HttpAction(url=URL, template=True, tls=Tls(client=TLS["client"]))
+    assert TLS["client"] in page.text
+
+
+@pytest.mark.parametrize("value", ["client.pem", "-----BEGIN PRIVATE KEY-----"])
+def test_a_file_or_a_key_is_refused_and_not_repeated(ways, value):
+    assert edit(ways, f"--tls-client={value}") == 2
+
+    assert "everbell secret set" in ways.cli.err
+    assert value not in ways.cli.err
+
+
+@pytest.mark.parametrize("field", ["tls_ca", "tls_client"])
+def test_a_form_stores_no_key(ways, field):
+    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
+
+    page = ways.press("Save", **{field: "-----BEGIN PRIVATE KEY-----"})
+
+    assert list(page.invalid) == [field]
+    assert stored_action(ways).tls is None
+
+
+@pytest.mark.parametrize(
+    ("option", "field"),
+    [("--template", "action.template"), (f"--tls-ca={TLS['ca']}", "action.tls")],
+)
+def test_the_fields_are_refused_while_a_node_cannot_read_them(ways, option, field):
+    ways.start_node(format=VERSIONS.index("1.6."))
+
+    assert edit(ways, option) != 0
+
+    assert field in ways.cli.err
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ("0", "never"),
+        ("1", "up to 1 time, after 1s"),
+        ("3 --retry-delay 5m", "up to 3 times, after 5m each"),
+        ("4 --retry-multiplier 2 --retry-cap 4s", "after 1s, 2s, then 4s each"),
+        ("100 --retry-multiplier 2", "after 1s, 2s, 4s, 8s, 16s, 32s, ..., then 1h each"),
+        ("1 --retry-delay 2h", "after 1h (the cap shortens the delay of 2h)"),
+    ],
+)
+def test_job_get_lists_the_waits(ways, options, words):
+    edit(ways, "--retries", *options.split())
+
+    ways.cli("job", "get", "j", "--project", "shop")
+
+    assert f" {words}\n" in ways.cli.out
+
+
+@pytest.mark.parametrize("value", ["0.5", "nan"])
+def test_an_invalid_multiplier_is_refused(ways, value):
+    assert edit(ways, "--retry-multiplier", value) == 2
