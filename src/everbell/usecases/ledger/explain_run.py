@@ -20,13 +20,13 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
     US,
     Definition,
-    HttpAction,
     Job,
     JobVersion,
     Record,
     compile_schedule,
     needed_names,
 )
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import (
     DETAILS_EXPIRED,
     NO_NODE,
@@ -226,7 +226,7 @@ class _Explainer:
         if run is None:
             return ""
         line = await last_line(self._store, run)
-        is_callback = isinstance(self._job.definition.action, HttpAction)
+        is_callback = kind_of(self._job.definition.action).has_status
         may_read = self._actor.has("read") and self._actor.sees(run.project_id)
         if not line and is_callback and may_read:
             return await response_start(self._store, run)
