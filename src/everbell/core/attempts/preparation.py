@@ -27,7 +27,7 @@ from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError, ScheduleError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.jobs.run_values import templates, with_run_values
+from everbell.domain.jobs.run_values import is_template, with_run_values
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
@@ -114,7 +114,7 @@ class Preparation:
         if run.parent and not sends_messages:
             counted = await first_work(self._store, run)
         # The run's values come first, so that none is filled in within a secret or a parameter.
-        if templates(definition):
+        if is_template(definition.action) or is_template(definition.check):
             try:
                 slot_us = (counted or run.key).slot_us
                 definition = with_run_values(job, slot_us, (work or run.key).id)

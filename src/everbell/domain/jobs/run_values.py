@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from typing import TypeGuard
 from urllib.parse import quote
 from zoneinfo import ZoneInfo
 
@@ -27,10 +28,15 @@ _REFERENCE = re.compile(r"\$\{run\.(?:!|([a-z_:]{1,20})\})")
 _LIKE_REFERENCE = re.compile(r"\$\{run\.(?!!)([\w:.+%-]{0,40})(\}?)")
 
 
+def is_template(action: Action | None) -> TypeGuard[HttpAction]:
+    """Return whether the references of an action are filled in."""
+    return isinstance(action, HttpAction) and action.template
+
+
 def templates(definition: Definition) -> list[HttpAction]:
     """Return the action and the check of a job, if their references are filled in."""
     actions = (definition.action, definition.check)
-    return [action for action in actions if isinstance(action, HttpAction) and action.template]
+    return [action for action in actions if is_template(action)]
 
 
 def names_in(action: HttpAction) -> set[str]:
@@ -111,7 +117,7 @@ def _previous_slot_us(schedule: Schedule, slot_us: int) -> int:
 
 
 def _filled(action: Action, values: Mapping[str, str]) -> Action:
-    if not isinstance(action, HttpAction) or not action.template:
+    if not is_template(action):
         return action
     encoded = {name: quote(value, safe="") for name, value in values.items()}
     return replace(
