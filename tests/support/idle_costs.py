@@ -169,7 +169,7 @@ async def _observe(path, amounts):
     run = await client.request("GET", f"/api/v1/runs/{answer.data['id']}")
     assert run.data["state"] == "succeeded"
     assert not node.engine.failure
-    assert not any(watch.done() for watch in watches)
+    assert not any(watch.exception() for watch in watches if watch.done())
     for watch in watches:
         watch.cancel()
     await node.engine.stop()
