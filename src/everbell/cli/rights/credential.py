@@ -439,6 +439,9 @@ def _value(file: str | None) -> str:
     if file is None and can_ask():
         data = getpass("Value (not shown): ").encode()
         source = "the value"
+        if data.startswith(b"-----BEGIN") and b"-----END" not in data:
+            message = "the prompt reads only one line, but a certificate or key has several"
+            raise UsageError(message, hint="use --file, or pipe the value in")
     else:
         source = file or "stdin"
         with reading(source):

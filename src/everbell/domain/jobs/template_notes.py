@@ -24,7 +24,8 @@ def template_notes(old: Definition | None, new: Definition) -> list[str]:
 def _remarks(job: Definition) -> Iterator[str]:
     for action in (job.action, job.check):
         if isinstance(action, HttpAction) and not action.template and (names := names_in(action)):
-            yield f"sends ${{run.{min(names)}}} as plain text; to fill it in, set `--template`"
+            switch = "`--template`" if action is job.action else "`check.template` in a file"
+            yield f"sends ${{run.{min(names)}}} as plain text; to fill it in, set {switch}"
     if job.jitter_s and any(names_in(action) - {"work_id"} for action in templates(job)):
         yield "has jitter, which ${run.slot} and ${run.previous_slot} include"
     may_drop_slots = job.misfire.policy != "all" or job.overlap in {"skip", "replace"}

@@ -55,6 +55,8 @@ def test_a_value_comes_from_stdin_a_file_or_a_hidden_answer(ready, tmp_path, mon
     assert ready.given(b"", "secret", "set", "B", "--file", "key.pem") == 0
     monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "swordfish")
     assert ready.given(b"", "secret", "set", "C", terminal=True) == 0
+    monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "-----BEGIN KEY-----")
+    assert ready.given(b"", "secret", "set", "FIRST_LINE", terminal=True) == 2
     assert ready.given(b"marlin", "secret", "rotate", "A") == 0
     assert "`A` of project `default` replaced, only" in ready.err
     found = listed(ready)
