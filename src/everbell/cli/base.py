@@ -374,8 +374,7 @@ def _refuse_empty(ctx: click.Context, param: click.Parameter) -> None:
 class LazyGroup(_WithLayout, click.Group):
     """A group whose commands are imported when they are used.
 
-    ``lazy`` maps a name to (``module:attribute``, help); an empty help hides it. ``hints`` says
-    what to use instead of commands that people try and the group does not have. ``is_program``:
+    ``lazy`` maps a name to (``module:attribute``, help); an empty help hides it. ``is_program``:
     this is ``everbell`` itself.
     """
 
@@ -385,13 +384,11 @@ class LazyGroup(_WithLayout, click.Group):
         self,
         *args: Any,
         lazy: dict[str, tuple[str, str]] | None = None,
-        hints: dict[str, str] | None = None,
         is_program: bool = False,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self.lazy = lazy or {}
-        self.hints = hints or {}
         self.is_program = is_program
         self.params.extend(common_options())
 
@@ -457,13 +454,16 @@ class LazyGroup(_WithLayout, click.Group):
 
     def unknown(self, ctx: click.Context, name: str) -> UsageError:
         """Return the error for a command that the group does not have."""
+        from everbell.cli.guesses import ANY, hint_for
         from everbell.config.passwords import without_password
 
         similar = [command for command in self.list_commands(ctx) if _is_close_match(name, command)]
         path = ctx.command_path
-        hint = f"did you mean `{path} {similar[0]}`?" if similar else f"see `{path} --help`"
-        message = f"no command `{path} {without_password(name)}`"
-        return UsageError(message, hint=self.hints.get(name, hint))
+        hint = hint_for(ctx, name)
+        if not hint and similar:
+            hint = f"did you mean `{path} {similar[0]}`?"
+        hint = hint or hint_for(ctx, ANY) or f"see `{path} --help`"
+        return UsageError(f"no command `{path} {without_password(name)}`", hint=hint)
 
 
 def _is_close_match(word: str, command: str) -> bool:

@@ -15,7 +15,7 @@ from everbell.cli.hold_notes import hold_text, planned_holds
 from everbell.cli.messages import UsageError, note, say, show_notes
 from everbell.cli.output import Column, local_time, print_answer, print_record
 from everbell.cli.values import TIME, PlannedEnd, default_help
-from everbell.client.errors import ApiError, Invalid
+from everbell.client.errors import ApiError, Invalid, NotFound
 from everbell.core.importing import local_zone
 from everbell.domain.errors import NotFoundError
 from everbell.domain.records import Hold, ReleaseChoice
@@ -199,8 +199,9 @@ def _shown(row: dict[str, Any]) -> dict[str, Any]:
 def release(hold_id: str | None, missed: str | None, project: str | None) -> None:
     """Release a hold, and decide what to do with the runs missed during it.
 
-    NAME is that of the held job or project. Without an argument, it releases the only active hold.
-    Manual runs that were waiting start in any case. To cancel a planned hold, give its ID.
+    NAME is that of the held job or project, or `all`. Without an argument, it releases the only
+    active hold. Manual runs that were waiting start in any case. To cancel a planned hold, give
+    its ID.
     """
     api = connect(state(), changes=True)
     project = _project_name(api, project)
@@ -236,8 +237,11 @@ def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:
     Raises UsageError, and NotFoundError for a name without a hold.
     """
     active = api.call("holds_list")["data"]
+    means_global = name == "all" and project is None and not _is_name_in_use(api, name)
 
     def is_meant(row: dict[str, Any]) -> bool:
+        if means_global:
+            return bool(row["scope"] == "all")
         return name in {None, row.get("target")} and _is_in(row, project)
 
     matching = list(filter(is_meant, active))
@@ -263,7 +267,22 @@ def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:
     if name is None:
         message = f"nothing{where} has its own active hold" if project else "nothing is on hold"
         raise UsageError(message, hint=hint)
+    if means_global:
+        raise NotFoundError("there is no active global hold", hint=hint)
     raise NotFoundError(f"no job or project `{name}`{where} has its own active hold", hint=hint)
+
+
+def _is_name_in_use(api: Api, name: str) -> bool:
+    """Return whether a job or a project may have this name."""
+    for route in ("jobs_get", "projects_get"):
+        try:
+            api.call(route, name)
+        except NotFound:
+            continue
+        except ApiError:
+            pass  # for example, several projects have such a job
+        return True
+    return False
 
 
 def _show_remaining_hold(api: Api, scope: str, target_id: int) -> None:

@@ -151,14 +151,6 @@ LAYOUT = Layout(
     is_program=True,
     lazy=COMMANDS,
     layout=LAYOUT,
-    hints={
-        "pause": "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything",
-        **dict.fromkeys(
-            ("release", "resume", "unpause"),
-            "`everbell hold list` lists holds, `everbell hold release ID --missed once` ends one",
-        ),
-        "restart": "`everbell stop`, then `everbell start`",
-    },
     context_settings={"max_content_width": 100},
     epilog="Exit codes: 0 ok, 1 failed, 2 usage, 3 run failed, 4 not allowed, 5 not found, "
     "6 conflict, 7 unreachable, 8 pending, 130 interrupted.",
@@ -185,9 +177,11 @@ class Verb(LazyGroup):
 
     def unknown(self, ctx: click.Context, name: str) -> UsageError:
         """Return the error for a word that is not a noun; most likely, it is the name of a job."""
-        if self.name != "list":
-            self.hints = {name: f"for a job with this name: `everbell job {self.name} {name}`"}
-        return super().unknown(ctx, name)
+        error = super().unknown(ctx, name)
+        if self.name == "list":
+            return error
+        hint = f"for a job with this name: `everbell job {self.name} {name}`"
+        return UsageError(error.message, hint=hint)
 
 
 for _name in ("create", "list", "get", "delete"):
@@ -271,7 +265,7 @@ def _show_other_error(error: Exception) -> int:
     return EXIT_FAILED
 
 
-def _similar_options(error: click.NoSuchOption) -> list[str]:
+def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[str]:
     """Return the options that resemble an unknown one, best first.
 
     Click compares the dashes too, and so takes ``--at`` for a misspelling of ``--then``.
@@ -279,8 +273,25 @@ def _similar_options(error: click.NoSuchOption) -> list[str]:
     import difflib
 
     options = {option.lstrip("-"): option for option in error.possibilities or ()}
-    names = difflib.get_close_matches(error.option_name.lstrip("-"), options)
+    # For a job, only a typo counts: an option that merely looks similar would give a wrong job.
+    takes_command = any(param.name == "command" for param in context.command.params)
+    cutoff = 0.8 if takes_command else 0.6
+    names = difflib.get_close_matches(error.option_name.lstrip("-"), options, cutoff=cutoff)
     return [options[name] for name in names]
+
+
+def _usage_hint(error: click.UsageError, context: click.Context) -> str:
+    from everbell.cli.guesses import ANY, hint_for
+
+    hint = ""
+    if isinstance(error, click.NoSuchOption):
+        hint = hint_for(context, error.option_name)
+        if not hint and (similar := _similar_options(error, context)):
+            hint = f"did you mean `{similar[0]}`?"
+    # Click has no class for a surplus argument.
+    elif isinstance(error, click.MissingParameter) or type(error) is click.UsageError:
+        hint = hint_for(context, ANY)
+    return hint or f"see `{context.command_path} --help`"
 
 
 def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
@@ -289,25 +300,11 @@ def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         say(error.format_message())
         return EXIT_USAGE
-    if isinstance(error, click.NoSuchOption):
-        similar_options = _similar_options(error)
-        text = error.message
-    else:
-        similar_options = []
-        text = error.format_message()
+    text = error.message if isinstance(error, click.NoSuchOption) else error.format_message()
     for argument in args:  # the message may repeat a database's URL that is in the wrong place
         text = text.replace(argument, without_password(argument))
     message = " ".join(text.split()).rstrip(".")
     say(f"error: {message[:1].lower() + message[1:]}")
-    if similar_options:
-        say(f"hint: did you mean `{similar_options[0]}`?")
-        return EXIT_USAGE
-    context = getattr(error, "ctx", None)
-    if context is not None:
-        path = context.command_path
-        takes_command = any(param.name == "command" for param in context.command.params)
-        if isinstance(error, click.NoSuchOption) and takes_command:
-            say(f"hint: put `--` before the command to run: {path} NAME ... -- ls -l")
-        else:
-            say(f"hint: see `{path} --help`")
+    if isinstance(error, click.UsageError) and error.ctx is not None:
+        say(f"hint: {_usage_hint(error, error.ctx)}")
     return EXIT_USAGE if isinstance(error, click.UsageError) else EXIT_FAILED

@@ -41,8 +41,9 @@ class TakesCommand(Command):
             word = args[index]
             if len(positions) > 1 and word.startswith("-") and len(word) > 1:
                 return positions[1]
-            if word.startswith("--") and word.partition("=")[0] not in flags:
-                return None  # a typo: the parser suggests a similar option
+            flag = word.partition("=")[0] if word.startswith("--") else word[:2]
+            if len(flag) > 1 and flag.startswith("-") and flag not in flags:
+                return None  # the parser reports it; its value must not pass for the program
             option = flags.get(word) if word.startswith("-") else None
             if isinstance(option, click.Option) and not option.is_flag:
                 index += 1  # its value

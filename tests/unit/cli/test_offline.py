@@ -66,13 +66,13 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         (["jbo", "list"], "no command `everbell jbo`", "did you mean `everbell job`?"),
         (["job", "skip", "x"], "no command `everbell job skip`", "`everbell job skip-next`?"),
         # A different word is not a typo: these suggested `job delete`, `restore` and `delete`.
-        (["job", "execute", "x"], "no command `everbell job execute`", "`everbell job --help`"),
+        (["job", "execute", "x"], "no command `everbell job execute`", "`everbell job run NAME`"),
         (
             ["release", "1"],
             "no command `everbell release`",
-            "`everbell hold release ID --missed once`",
+            "`everbell hold release NAME --missed once`",
         ),
-        (["retry", "x"], "no command `everbell retry`", "see `everbell --help`"),
+        (["retry", "x"], "no command `everbell retry`", "`everbell run retry ID`"),
         (["execute", "x"], "no command `everbell execute`", "see `everbell --help`"),
         (["config", "show", "--orign"], "'--orign'", "did you mean `--origin`?"),
         (["backfill", "x"], "missing option '--from'", "everbell backfill"),

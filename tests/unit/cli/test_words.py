@@ -60,7 +60,6 @@ def test_logs_of_a_job(ready):
         (["job", "create", "x", "--cron", "0", "2", "a", "--", "true"], '--cron "0 2 * * *"'),
         (["job", "create", "x", "--every", "1h", "sh", "-c", "date"], "-- sh ..."),
         (["job", "create", "x", "--every", "1h", "--", "./a | wc"], "sh -c './a | wc'"),
-        (["job", "create", "x", "-n", "3"], "put `--` before"),
         (["job", "create", "x", "--retry", "3", "--every", "1h", "--", "true"], "`--retries`?"),
         (["job", "create", "x", "--http", "example.com/x"], "write it like https://"),
         (["job", "edit", "backup", "--header", "a:b"], "kind"),

@@ -98,21 +98,6 @@ LAZY = {
     "next": ("everbell.cli.jobs.next_runs:next_", "Show the next runs of a job, or of all jobs."),
     "logs": ("everbell.cli.runs.run:job_logs", "Print the output of a job's latest run."),
 }
-HINTS = {
-    "rename": "`everbell job edit NAME --name NEW` renames a job",
-    "stop": "`everbell job disable NAME` stops planning runs, `everbell run cancel ID` ends one",
-    "pause": "`everbell hold job NAME` starts no new runs until you release the hold",
-    "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
-    "start": "`everbell job run NAME` runs it now, `everbell job enable NAME` enables it",
-    "undo": "`everbell job history NAME` lists its versions,"
-    " `everbell job restore NAME VERSION --with-action` brings one back;"
-    " after a deletion, use `everbell job undelete NAME`",
-    **dict.fromkeys(
-        ("copy", "cp", "clone", "duplicate"),
-        "use Duplicate on the job's page in the dashboard; or copy it in the file from"
-        " `everbell export`, with a new name, and run `everbell apply -f FILE`",
-    ),
-}
 LAYOUT = Layout(
     {
         "Common commands": "create list get edit run logs disable enable delete",
@@ -125,7 +110,7 @@ LAYOUT = Layout(
 _jobs_argument = click.argument("key", metavar="JOB...", nargs=-1, required=True)
 
 
-@click.group(cls=LazyGroup, lazy=LAZY, hints=HINTS, layout=LAYOUT)
+@click.group(cls=LazyGroup, lazy=LAZY, layout=LAYOUT)
 def job() -> None:
     """Create, edit, run and list jobs."""
 

@@ -1,0 +1,120 @@
+"""What people type who don't know a command yet, and the hint that gives them the right one.
+
+A *guess* is the path of a command or group, followed by the word or option that it doesn't have.
+``*`` stands for any unknown word, and for a missing or surplus argument. ``a|b`` means either.
+Many guesses are habits from systemctl, kubectl, Docker and gh.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+
+import click
+
+ANY = "*"
+
+GUESSES: dict[str, str] = {
+    # Running and pausing.
+    "pause|suspend, job pause|suspend|hold, hold *": (
+        "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything"
+    ),
+    "release|resume|unpause|unhold, job release|resume|unpause|unhold, hold resume|end": (
+        "`everbell hold release NAME --missed once` ends a hold,"
+        " `everbell job enable NAME` enables a disabled job"
+    ),
+    "hold cancel": "`everbell hold release ID` cancels a plan, `everbell hold list` has the ids",
+    "hold all|job|project --for|--duration": "use `--until 2h`",
+    "trigger|exec, job start|trigger|exec|execute|restart|test, run *": (
+        "`everbell job run NAME` runs a job now"
+    ),
+    "start *": "`everbell start` starts a node, `everbell job run NAME` runs a job now",
+    "enable, job edit --enable|--enabled": "use `everbell job enable NAME`",
+    "disable, job edit --disable|--disabled": "use `everbell job disable NAME`",
+    "kill|cancel, job kill|cancel|stop|abort": (
+        "`everbell run cancel --job NAME` cancels its runs,"
+        " `everbell job disable NAME` stops planning new ones"
+    ),
+    "retry|rerun, job retry|rerun, run rerun, run retry --failed|--all|--job": (
+        "`everbell run retry ID` repeats one run, `everbell failed retry` repeats all failed work"
+    ),
+    # Changing jobs.
+    "edit|update|patch, job set|patch|modify": "use `everbell job edit NAME`",
+    "job rename|mv": "`everbell job edit NAME --name NEW` renames a job",
+    "undo|rollback|rollout|undelete, job undo|rollback|revert, job restore *": (
+        "`everbell job history NAME` lists its versions,"
+        " `everbell job restore NAME VERSION --with-action` brings one back;"
+        " after a deletion, use `everbell job undelete NAME`"
+    ),
+    "job copy|cp|clone|duplicate": (
+        "use Duplicate on the job's page in the dashboard; or copy it in the file from"
+        " `everbell export`, with a new name, and run `everbell apply -f FILE`"
+    ),
+    "job export": "use `everbell export`",
+    "job apply, apply *, job create -f|--file": "use `everbell apply -f FILE`",
+    "diff, apply --dry-run": "`everbell apply -f FILE --plan` shows what would change",
+    "job create|edit --url|--webhook|--callback": "use `--http URL`",
+    "job create|edit --command|--cmd|--exec|--run|--shell": (
+        "leave out this option, and end with the command: `-- sh -c 'echo hello'`"
+    ),
+    "job create --name": "the name comes first, without an option: `everbell job create NAME`",
+    "job create|edit --retry|--restart|--max-retries|--attempts": "did you mean `--retries`?",
+    "job create|edit --daily|--hourly|--on-calendar|--when|--time": (
+        'use `--schedule "every day at 02:00"`, or `--every 1h`'
+    ),
+    "job create|edit --workdir|--dir|-w": "use `--cwd DIRECTORY`",
+    "job create|edit|run -e": "use `--env NAME=VALUE`",
+    "job create|edit --label": "use `--tag TAG`",
+    "job|alert|secret|project delete --force|-f": "use `--yes`",
+    # Reading.
+    "inspect|cat, job inspect|view|info|status|cat, status *": (
+        "`everbell job get NAME` shows a job, `everbell why NAME` explains its last run"
+    ),
+    "list-timers|list-units|cronjob|cronjobs|tasks, job get *": "`everbell job list` lists jobs",
+    "history|events, run list *": "use `everbell run list --job NAME`",
+    "run view|inspect|status": "use `everbell run get ID`",
+    "run list --failed|--status": "use `--state failed`",
+    "job list --failed": "use `--failing`",
+    "top|stats": "`everbell report` shows each job's duration, CPU and memory",
+    "info|health": "use `everbell status`, or `everbell doctor` for a full check",
+    # The server and its users.
+    "dashboard|ui|web|browse|login|auth": "`everbell open` prints a link to the dashboard",
+    "serve|server|up|daemon": "`everbell start` starts a node",
+    "down|shutdown": "`everbell stop` stops the node",
+    "restart": "`everbell stop`, then `everbell start`",
+    "reload|daemon-reload": "jobs need no reload; for new settings, restart the node",
+    "user|users|people, person create|add": (
+        "use `everbell person invite NAME --role ROLE`, `everbell person list`"
+        " or `everbell person remove NAME`"
+    ),
+    "key|keys|token|api-key": "`everbell credential create` creates an API key",
+    "secret create|add|edit|update, secret set|rotate *|--value|--body": (
+        "`everbell secret set NAME` asks for the value, or reads it from a pipe"
+    ),
+    "alert create|edit --url|--webhook|--email|--mail|--slack": "use `--to ADDRESS`",
+    "node cordon": "use `everbell node drain NAME`",
+    "node uncordon": "use `everbell node resume NAME`",
+    "config get|view|list": "use `everbell config show`",
+    "config set|edit": "edit the file that `everbell config path` prints",
+}
+
+
+def hints_by_guess() -> dict[tuple[str, ...], str]:
+    """Return the hint for the words of each single guess."""
+    hints = {}
+    for guesses, hint in GUESSES.items():
+        for guess in guesses.split(", "):
+            choices = [word.split("|") for word in guess.split()]
+            hints.update(dict.fromkeys(product(*choices), hint))
+    return hints
+
+
+def hint_for(ctx: click.Context, word: str) -> str:
+    """Return the hint for a word or option that a command doesn't have; "" = there is none."""
+    path: list[str] = []
+    while ctx.parent is not None:
+        path.insert(0, str(ctx.command.name))
+        if ctx.parent.command.hidden:  # a verb before its noun, as in `everbell create job`
+            path.insert(0, str(ctx.info_name).removesuffix("s"))
+            break
+        ctx = ctx.parent
+    return hints_by_guess().get((*path, word), "")
