@@ -15,18 +15,19 @@ from everbell.bootstrap.own_problems import OwnAlerts
 from everbell.config.schema import Settings
 from everbell.core.machines import watch_labels
 from everbell.domain.errors import ConfigError, StoreError
+from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.clock import Clock
 from everbell.ports.primaries import Primaries
-from everbell.ports.store import Store
+from everbell.ports.store import Page, Store
 from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
 from everbell.usecases.health.doctor import check_publications
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import keep_copies
-from everbell.usecases.rights.credentials import with_exec
+from everbell.usecases.rights.credentials import has_exec_without_admin, with_exec
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +47,19 @@ async def refuse_shared_user(settings: Settings, store: Store) -> None:
         message += " would run them as the same user as those of other projects"
         hint = "set execution.project_uids as on the other nodes, or revoke the credential"
         raise ConfigError(message, hint=hint)
+
+
+async def needs_isolation(settings: Settings, store: Store, user: str, now_us: int) -> bool:
+    """Return whether it matters that commands, which run as ``user``, can read the node's secrets.
+
+    It doesn't if only administrators store commands, in one project and without root.
+    """
+    if user == "root":
+        return True
+    if any("exec" in ROLES[parse_rule(rule).role] for rule in settings.sign_in.access):
+        return True
+    _, project_count = await store.list_projects(None, Page(limit=1))
+    return project_count > 1 or await has_exec_without_admin(store, now_us)
 
 
 @contextlib.contextmanager

@@ -22,7 +22,7 @@ from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.finishing import marked, why_not_finishing
 from everbell.bootstrap.node_api import create_api
-from everbell.bootstrap.node_start import refuse_shared_user, start_watches
+from everbell.bootstrap.node_start import needs_isolation, refuse_shared_user, start_watches
 from everbell.bootstrap.processes import Member, supervise
 from everbell.bootstrap.storage import never_had_database, open_connections
 from everbell.bus import bus_listener, serve_bus
@@ -33,7 +33,7 @@ from everbell.config.secrets import (
     Secrets,
 )
 from everbell.domain.errors import ConfigError, StoreError
-from everbell.domain.machines.machines import EXPOSED_HINT, exposed_secrets
+from everbell.domain.machines.machines import EXPOSED_HINT, commands_user, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors.launcher.linux import keep_capabilities
 from everbell.executors.process import users
@@ -256,13 +256,14 @@ async def _start_boot_jobs(services: Services, labels: Collection[str], director
 
 
 async def _prepare_commands(settings: Settings, store: Store) -> None:
-    """Warn if the commands of jobs can read the secrets of this node.
+    """Warn if the commands of jobs can read the secrets of this node, and that matters.
 
     Raises ConfigError if ``execution.user`` is set but doesn't prevent it, or if
     ``refuse_shared_user`` does, and RefusedError if the node can't start commands as that user.
     """
     execution = settings.execution
-    exposed = exposed_secrets(users.user_labels(execution))
+    labels = users.user_labels(execution)
+    exposed = exposed_secrets(labels)
     if execution.user and exposed:
         message = f"execution.user is {execution.user!r}, so {exposed}"
         raise ConfigError(message, hint="set it to a user that owns no files, or leave it empty")
@@ -275,7 +276,8 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
         users.check_project_users(execution.project_uids)
     keep_capabilities()
     remove_leftovers()
-    if exposed:
+    now_us = SystemClock().now_us()
+    if exposed and await needs_isolation(settings, store, commands_user(labels), now_us):
         log.warning("%s; %s", exposed, EXPOSED_HINT)
 
 

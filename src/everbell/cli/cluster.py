@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
@@ -235,21 +236,39 @@ def _show_expiring_keys(keys: list[dict[str, Any]]) -> None:
 
 
 def _show_running(data: dict[str, Any]) -> None:
-    runs = data["running"]
-    lines = [
-        f"{run['id']}  {run['job']}  since {local_time(run['started_at'], run['timezone'])}"
-        for run in runs
-    ]
-    _show_with_total(data, "running", lines, len(runs), "run list --state running")
+    runs_by_job: dict[int, list[dict[str, Any]]] = {}
+    for run in data["running"]:
+        runs_by_job.setdefault(run["job_id"], []).append(run)
+    lines = []
+    for runs in runs_by_job.values():
+        oldest = runs[-1]
+        since = local_time(oldest["started_at"], oldest["timezone"])
+        lines.append(f"{_group_name(oldest, len(runs))}  since {since}")
+    _show_with_total(data, "running", lines, len(data["running"]), "run list --state running")
 
 
 def _show_waiting(data: dict[str, Any]) -> None:
-    runs = data["waiting"]
+    """Print one line for each job and cause."""
+    groups: dict[tuple[int, str], list[dict[str, Any]]] = {}
+    for run in data["waiting"]:
+        # Only the first runs have details after a semicolon, and times and attempts differ.
+        summary = (run["why"] or "").partition(";")[0]
+        cause = re.sub(r"[0-9.]", "", summary)
+        groups.setdefault((run["job_id"], cause), []).append(run)
     lines = []
-    for run in runs[:SHOWN]:
-        why = with_short_times(run["why"] or "starts now", run["timezone"])
-        lines += [f"{run['id']}  {run['job']}", f"  {why}"]
-    _show_with_total(data, "waiting", lines, len(runs), "run list --waiting", max_shown=SHOWN)
+    shown = 0
+    for runs in list(groups.values())[:SHOWN]:
+        first = runs[0]
+        why = with_short_times(first["why"] or "starts now", first["timezone"])
+        lines.append(f"{_group_name(first, len(runs))}  {why}")
+        shown += len(runs)
+    _show_with_total(data, "waiting", lines, shown, "run list --waiting", max_shown=shown)
+
+
+def _group_name(run: dict[str, Any], size: int) -> str:
+    """Name a run that stands for ``size`` runs of its job."""
+    more = f" and {size - 1} more" if size > 1 else ""
+    return f"{run['id']}{more}  {run['job']}"
 
 
 def _show_long_runs(runs: list[dict[str, Any]]) -> None:

@@ -34,6 +34,18 @@ def holds_of(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
         return []
 
 
+def relevant_holds(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the active holds of a job, and the planned ones that cover its next run."""
+    is_stopped = job.get("parked") or job.get("quarantined")
+    next_run = None if is_stopped else job["next_run"]
+    relevant = []
+    for hold in holds_of(api, job):
+        is_active = not hold.get("starts_at")
+        if is_active or (next_run and is_held_at([hold], next_run)):
+            relevant.append(hold)
+    return relevant
+
+
 def holds_in_list(api: Api, jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the active and planned holds of jobs that were listed with ``held_by``."""
     active = {hold["id"]: hold for job in jobs for hold in job.get("held_by", ())}

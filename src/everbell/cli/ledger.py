@@ -86,7 +86,7 @@ def why(key: str, project: str | None, at: str | None) -> None:
     has_printed = data["state"] in FAILED and data["slot"]["run"]["started_at"]
     detail = data["detail"] if has_printed else with_short_times(data["detail"], zone)
     print_wrapped(f"`{data['job']}` {opening}{detail}")
-    for fact in data["facts"]:
+    for fact in data.get("relevant_facts", data["facts"]):  # a server before 1.7 lacks them
         print_wrapped(with_short_times(fact, zone), indent=2)
     _show_backlog(backlog)
     blocked = data["blocked"]

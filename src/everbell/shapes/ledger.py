@@ -122,7 +122,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest ones; ``beside``
     contains runs that were active then; ``version`` is the version of the definition at that time.
     ``wait``: what the run waits for, or what made it late; otherwise, the limit that another run of
-    the job waits for.
+    the job waits for. ``relevant_facts`` names policies and other runs only if they are the cause.
     """
 
     job_id: int
@@ -142,6 +142,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     after: SlotOutcomeOut | None
     beside: tuple[RunOut, ...]
     wait: WaitOut | None = None
+    relevant_facts: tuple[str, ...] = ()
 
 
 class BackfillIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):

@@ -302,6 +302,7 @@ def why(it: Why, job: Job) -> WhyOut:
         after=outcome(explanation.after),
         beside=tuple(run(other, job) for other in explanation.beside),
         wait=shown_wait,
+        relevant_facts=(*map(": ".join, compared), *explanation.events),
     )
 
 

@@ -65,6 +65,8 @@ async def test_what_happened_to_slots(world):
     assert got["slot"]["run"]["reason"] == "overlap"
     assert got["hint"].endswith("everbell job edit m --overlap queue")
     assert f"run {job_id}-{first} was active at that time (failed later)" in got["facts"]
+    assert "was active at that time" in str(got["relevant_facts"])
+    assert "a run is skipped while another is active" in got["relevant_facts"]
     got = await asked(world, job_id, "2026-02-02T02:50:00Z")
     assert "one of 19 consecutive slots" in got["verdict"]
     assert "misfire policy `latest` runs only the latest one, within 7d" in got["verdict"]

@@ -22,12 +22,27 @@ def document(cli, *command):
     return json.loads(cli.out)
 
 
-@pytest.mark.parametrize("command", ["job list", "job get report", "job next report", "status"])
+@pytest.mark.parametrize("command", ["job list", "job next report", "status"])
 def test_active_and_planned_holds_are_named(ready, command):
     assert ready("hold", "project", "default") == ready(*PLAN) == 0
     assert ready(*command.split()) == 0
     assert "hold 1 pauses project `default`" in ready.out + ready.err
     assert "hold 2 will pause job `report` from" in ready.out + ready.err
+
+
+@pytest.mark.parametrize("hours", [1, 3, 9])
+def test_a_plan_is_named_exactly_if_it_covers_the_next_run(ready, hours):
+    assert ready("hold", "all", "--from", "2h", "--until", "4h", "--then", "skip") == 0
+    is_covered = hours == 3
+
+    for command in (f"create j --every {hours}h -- true", "edit j --tag a", "enable j", "get j"):
+        assert ready("job", *command.split()) == 0
+
+        assert ("will pause all jobs" in ready.out + ready.err) == is_covered
+        if command == "get j":
+            assert ("on hold" in ready.out) == is_covered
+        else:
+            assert ("next run" in ready.out) != is_covered
 
 
 def test_a_new_job_promises_no_run_under_a_hold(ready):

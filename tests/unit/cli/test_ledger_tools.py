@@ -54,7 +54,7 @@ def test_why(cli_with_job):
     assert cli("why", "nightly", "--at", slot) == 0
     without_date = cli.out.replace(f"{slot[:10]} ", "", 1)  # today's date is left out
     assert without_date.startswith("`nightly` was skipped at 02:00:00 UTC: by a person: move")
-    assert "schedule `0 2 * * *` in UTC" in cli.out
+    assert "schedule `0 2 * * *` in UTC" not in cli.out
     assert cli("why", "nightly", "--at", slot.replace("02:00", "03:30").rstrip("Z")) == 0
     assert "no run was scheduled at that time" in cli.out
     assert "before  02:00:00 UTC" in cli.out.replace(f"{slot[:10]} ", "")

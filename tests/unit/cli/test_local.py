@@ -117,7 +117,7 @@ def test_status_and_run_say_why_a_run_waits(ready):
     run = cli.out.split()[1]
     assert cli.out == f"run {run} queued: no node is up\n"
     assert cli("status") == 0
-    assert f"waiting  1\n  {run}  x\n    no node is up\n" in cli.out
+    assert f"waiting  1\n  {run}  x  no node is up\n" in cli.out
     assert cli("hold", "all", "--reason", "move") == 0
     assert cli("status", "--json") == 0
     assert "on hold" in data(cli)["waiting"][0]["why"]

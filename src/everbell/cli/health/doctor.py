@@ -269,7 +269,9 @@ def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]
     yield from port(loaded.settings, alive_here)
     yield from descriptors(loaded.settings, alive_here)
     yield from _jobs(checkup, has_live_node=bool(alive))
-    yield from processes(loaded.settings, alive, asyncio.run(_named_users(loaded)))
+    named_users = asyncio.run(_named_users(loaded))
+    # Programs expect one finding for each node.
+    yield from processes(loaded.settings, alive, named_users, joins_nodes=not wants_document())
     yield from _credentials(checkup)
     yield from asyncio.run(_work(loaded, now_us))
     yield from asyncio.run(_keys_of_values(loaded))

@@ -190,11 +190,16 @@ def _is_installed(name: str, program: str) -> bool:
 
 
 def processes(
-    settings: Settings, alive: Sequence[Node], named: Collection[str] = ()
+    settings: Settings,
+    alive: Sequence[Node],
+    named: Collection[str] = (),
+    *,
+    joins_nodes: bool = False,
 ) -> Iterable[Finding]:
     """Check which user runs the commands of jobs, and whether it can read a node's secrets.
 
-    ``named``: the users that jobs have chosen instead.
+    ``named``: the users that jobs have chosen instead. With ``joins_nodes``, nodes with the same
+    result share one finding.
     """
     from everbell.bootstrap.storage import user_labels
 
@@ -202,9 +207,15 @@ def processes(
     labels_by_node = {node.name: node.labels for node in workers}
     # If no node is running, check what one started here would do.
     checked = labels_by_node or {"": user_labels(settings)}
+    groups: dict[str, list[str]] = {}
     for name, labels in checked.items():
+        result = exposed_secrets(labels) or commands_user(labels)
+        groups.setdefault(result if joins_nodes else name, []).append(name)
+    for names in groups.values():
+        labels = checked[names[0]]
         user = commands_user(labels)
-        where = f" on node {name}" if len(labels_by_node) > 1 else ""
+        noun = "nodes" if len(names) > 1 else "node"
+        where = f" on {noun} {', '.join(names)}" if len(labels_by_node) > 1 else ""
         if other_users := sorted(set(named) - {user}):
             where += f"; jobs that name a user run as that user: {', '.join(other_users[:10])}"
         if exposed := exposed_secrets(labels):

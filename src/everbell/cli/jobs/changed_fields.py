@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.messages import plain_json
+from everbell.cli.jobs.rule_words import RULE_WORDS
+from everbell.cli.messages import plain, plain_json
 from everbell.client.errors import ClientError
+from everbell.domain.times import duration_text
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -19,6 +21,19 @@ SHOWN_CHARS = 200
 """Enough for a command or a URL, but a script doesn't fill the screen."""
 _PRIVATE_PARTS = frozenset({"action", "check", "data"})
 """A URL, an argument or data can contain a password that the server doesn't recognize."""
+_DURATIONS = frozenset(
+    {
+        "action.grace",
+        "expect.min_duration",
+        "jitter",
+        "misfire.window",
+        "needs.wait",
+        "retry.cap",
+        "retry.delay",
+        "timeout",
+    }
+)
+"""The fields that the API gives in seconds."""
 
 
 def show_fields(changes: Iterable[dict[str, Any]], *, hides_private: bool = False) -> None:
@@ -28,8 +43,8 @@ def show_fields(changes: Iterable[dict[str, Any]], *, hides_private: bool = Fals
         if hides_private and part in _PRIVATE_PARTS:
             click.echo(f"    {change['field']}: changed")
             continue
-        before = _value(change["before"])
-        after = _value(change["after"])
+        before = _value(change["field"], change["before"])
+        after = _value(change["field"], change["after"])
         click.echo(f"    {change['field']}: {before} -> {after}")
 
 
@@ -46,8 +61,13 @@ def show_fields_of_version(api: Api, job: dict[str, Any]) -> None:
             show_fields(version["fields"], hides_private=not sys.stdout.isatty())
 
 
-def _value(value: Any) -> str:
+def _value(field: str, value: Any) -> str:
     if value is None:
         return "none"
-    text = plain_json(json.dumps(value, ensure_ascii=False))
+    if field in _DURATIONS:
+        return duration_text(value)
+    if field in RULE_WORDS:
+        text = plain(RULE_WORDS[field](value))
+    else:
+        text = plain_json(json.dumps(value, ensure_ascii=False))
     return text if len(text) <= SHOWN_CHARS else text[:SHOWN_CHARS] + "..."

@@ -19,9 +19,10 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job
-from everbell.cli.hold_notes import hold_text, holds_in_list, holds_of, is_held_at, note_holds
+from everbell.cli.hold_notes import hold_text, holds_in_list, is_held_at, note_holds, relevant_holds
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
+from everbell.cli.jobs.rule_words import RULE_WORDS
 from everbell.cli.messages import UsageError, say, show_notes
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
 from everbell.cli.runs.future_runs import jobs_with_future
@@ -127,6 +128,17 @@ def show_changed(answer: dict[str, Any], verb: str) -> None:
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
 
 
+def show_changed_with_holds(api: Api, answer: dict[str, Any], verb: str) -> None:
+    """Print as ``show_changed``, but name the job's holds, and promise no run that they stop."""
+    job = answer["data"]
+    if state().form != "table" or not job["enabled"]:
+        show_changed(answer, verb)
+        return
+    holds = relevant_holds(api, job)
+    note_holds(holds, job["timezone"])
+    show_changed({**answer, "data": {**job, "held_by": holds}}, verb)
+
+
 def schedule_in_words(api: Api, job: dict[str, Any]) -> str | None:
     """Return the schedule that applies to a job in words; None = it has none, or it is unknown."""
     if not (job["schedule"] or job.get("override")):
@@ -172,9 +184,18 @@ def list_(limit: int, **query: Any) -> None:
         answer = api.pages("jobs_list", query, limit)
     zones = {row["timezone"] for row in answer["data"]}
     zone = zones.pop() if len(zones) == 1 else local_zone()
-    print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda job: _in_zone(_status(job), zone))
+    print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda job: _list_row(job, zone))
     if state().form == "table":
         note_holds(holds_in_list(api, answer["data"]), zone)
+
+
+def _list_row(job: dict[str, Any], zone: str) -> dict[str, Any]:
+    """Return a job as the table of jobs shows it."""
+    row = _in_zone(_status(job), zone)
+    sends_messages = (job.get("action") or {}).get("kind") == "notify"
+    if sends_messages and not job["schedule"]:
+        row["schedule"] = "(alert)"
+    return row
 
 
 def _in_zone(job: dict[str, Any], zone: str) -> dict[str, Any]:
@@ -216,8 +237,10 @@ def get(key: str, project: str | None) -> None:
     answer = api.call("jobs_get", get_job(api, key, project)["id"])
     columns = list(DETAILS)
     if state().form == "table":
-        holds = holds_of(api, answer["data"])
-        data = _without_next({**answer["data"], "held_by": holds})
+        data = _without_next(answer["data"])
+        holds = relevant_holds(api, data)
+        if data["next_run"] and is_held_at(holds, data["next_run"]):
+            data["next_run"] = "on hold"
         data["holds"] = "; ".join(hold_text(hold, data["timezone"]) for hold in holds)
         columns.insert(columns.index(("NEXT", "next_run")) + 1, ("HOLDS", "holds"))
         data["words"] = schedule_in_words(api, data)
@@ -226,43 +249,15 @@ def get(key: str, project: str | None) -> None:
         data["failures"] = data["failures"] or None
         data["report"] = _ping_command(data)
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
-        if needs := data.get("needs"):
-            data["needs"] = f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
-        if data.get("expect"):
-            data["expect"] = _expected(data["expect"])
-        if data.get("retry"):
-            data["retry"] = _retries(data["retry"])
+        for name, in_words in RULE_WORDS.items():
+            if data.get(name):
+                data[name] = in_words(data[name])
         if data["parked"]:
             data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
         if data["quarantined"]:
             data["quarantined"] += "; it runs on any node that can read it"
         answer = {"data": data}
     print_record(answer, columns)
-
-
-def _expected(rules: dict[str, Any]) -> str:
-    # Imported here: short commands don't need the rules of jobs.
-    from everbell.domain.attempts.expect import in_words
-    from everbell.domain.job import Expect
-
-    names = Expect.__struct_fields__
-    return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
-
-
-def _retries(rule: dict[str, Any]) -> str:
-    # Imported here: short commands don't need the rules of jobs.
-    from everbell.domain.attempts.retry_words import waits_in_words
-    from everbell.domain.job import Retry
-
-    retry = Retry(**{name: rule[name.removesuffix("_s")] for name in Retry.__struct_fields__})
-    if not retry.max or not retry.on:
-        return "never"
-    words = f"up to {count(retry.max, 'time')}, {waits_in_words(retry)}"
-    if "failed" not in retry.on:
-        return f"{words}; only after a timeout"
-    if "timed_out" not in retry.on:
-        return f"{words}; not after a timeout"
-    return words
 
 
 def _action(action: dict[str, Any]) -> str:
@@ -308,7 +303,7 @@ def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str)
     answers = (api.call(operation, job["id"]) for job in _get_jobs(api, keys, project))
     if len(keys) == 1 or state().form == "table":
         for answer in answers:
-            show_changed(answer, verb)
+            show_changed_with_holds(api, answer, verb)
         return
     all_answers = list(answers)
     notes = [text for answer in all_answers for text in answer.get("notes") or ()]

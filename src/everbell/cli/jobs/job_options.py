@@ -20,11 +20,10 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job, note_if_no_node
-from everbell.cli.hold_notes import holds_of, note_holds
 from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
-from everbell.cli.jobs.job import schedule_in_words, show_changed, show_urls
+from everbell.cli.jobs.job import schedule_in_words, show_changed_with_holds, show_urls
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place, use_full_paths
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
@@ -336,15 +335,12 @@ def create(
 
 
 def _show_created(api: Api, answer: dict[str, Any]) -> None:
+    show_changed_with_holds(api, answer, "created")
     if state().form != "table":
-        show_changed(answer, "created")
         return
     job = answer["data"]
-    holds = holds_of(api, job)
-    show_changed({**answer, "data": {**job, "held_by": holds}}, "created")
     if words := schedule_in_words(api, job):
         click.echo(f"schedule: {words}")
-    note_holds(holds, job["timezone"])
     show_urls(job)
 
 
@@ -403,7 +399,7 @@ def edit(
     schedule_note = _with_schedule(api, body, job["project_id"], job)
     changed = api.call("jobs_change", job["id"], body=body)
     url_options = ("new_ping_url", "external", "new_start_url", "start_url")
-    show_changed(changed, "changed")
+    show_changed_with_holds(api, changed, "changed")
     if state().form == "table":
         show_fields_of_version(api, changed["data"])
         if any(options[name] for name in url_options):

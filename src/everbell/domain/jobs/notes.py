@@ -1,4 +1,4 @@
-"""Joins notes that say the same about several jobs, so that a person reads each kind once."""
+"""Prepares notes for people: joins those that say the same, and picks out the warnings."""
 
 from __future__ import annotations
 
@@ -8,6 +8,15 @@ from collections.abc import Iterable
 _SEVERAL = "each of the jobs "
 # The second form is that of a joined note, so the notes of several requests can be joined again.
 _ABOUT_JOBS = re.compile(rf"(?:job |{_SEVERAL})?(`[^`]+`(?:, `[^`]+`)*)( .*)", re.DOTALL)
+_ABOUT_GAP = re.compile(r"` (?:has run for|loses (?:a run|[0-9]{1,2} runs),) ")
+
+
+def is_warning(note: str) -> bool:
+    """Return whether a note is the text of a ``GapWarning``: a run is doubled or dropped.
+
+    The API's notes are plain strings without a code, so use this only to choose a label.
+    """
+    return _ABOUT_GAP.search(note) is not None
 
 
 def joined_notes(notes: Iterable[str]) -> list[str]:

@@ -113,9 +113,19 @@ class Why(Record, frozen=True):
 
     @property
     def events(self) -> list[str]:
-        """The facts without the one that lists the job's policies."""
-        policies = self.version and _policies(self.version.definition)
-        return [fact for fact in self.facts if fact != policies]
+        """The facts, with the job's policies and its other runs only where they are the cause."""
+        if self.version is None:
+            return list(self.facts)
+        definition = self.version.definition
+        # The verdict about a missed run already names the misfire policy.
+        facts = [fact for fact in self.facts if fact != _policies(definition)]
+        run = self.slot.run if self.slot else None
+        if self.wait == Wait.OVERLAP or (run and run.reason in {"overlap", "replaced"}):
+            return [*facts, _overlap_text(definition)]
+        if self.slot is None and self.version.enabled and definition.active_schedule:
+            facts.append(_schedule_text(definition))
+        about_others = {_active_fact(other) for other in self.beside}
+        return [fact for fact in facts if fact not in about_others]
 
 
 async def why_run(services: Services, run: Run, job: Job) -> str:
@@ -552,25 +562,31 @@ def _active_fact(run: Run) -> str:
     return f"run {run.id} was active at that time{ending}"
 
 
-def _policies(definition: Definition) -> str:
+def _schedule_text(definition: Definition) -> str:
     text = definition.schedule if definition.override is None else definition.override
     kind = " (override)" if definition.override is not None else ""
     zone = zone_in_prefix(text or "") or definition.timezone
-    schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {zone}"
+    return "no schedule" if text is None else f"schedule `{text}`{kind} in {zone}"
+
+
+def _policies(definition: Definition) -> str:
     late = f"up to {duration_text(definition.misfire.window_s)} late"
     missed = {
         "skip": "missed runs don't start",
         "latest": f"the latest missed run starts {late}",
         "all": f"missed runs start {late}",
     }[definition.misfire.policy]
+    return f"{_schedule_text(definition)}, {_overlap_text(definition)}, {missed}"
+
+
+def _overlap_text(definition: Definition) -> str:
     others = f"{definition.max_running} others are" if definition.max_running > 1 else "another is"
-    overlap = {
+    return {
         "skip": f"a run is skipped while {others} active",
         "queue": f"a run waits while {others} active",
         "allow": "runs may overlap",
         "replace": f"a new run takes over while {others} active",
     }[definition.overlap]
-    return f"{schedule}, {overlap}, {missed}"
 
 
 async def comparison(services: Services, actor: Actor, run: Run) -> failures.Comparison | None:

@@ -19,7 +19,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.machines.machines import commands_user
-from everbell.domain.records import LIVING, SCOPES, Creator, Credential, Scope
+from everbell.domain.records import LIVING, SCOPES, Creator, Credential, CredentialKind, Scope
 from everbell.domain.rights.creators import (
     invited_by,
     keys_from,
@@ -163,10 +163,21 @@ async def with_exec(store: Store) -> list[str]:
     ]
 
 
-async def _every(store: Store) -> list[Credential]:
+async def has_exec_without_admin(store: Store, now_us: int) -> bool:
+    """Return whether a valid key or a person may store commands without being an administrator."""
+    for holder in [*await _every(store), *await _every(store, "person")]:
+        has_expired = holder.expires_us is not None and holder.expires_us <= now_us
+        if holder.archived or has_expired:
+            continue
+        if "exec" in holder.scopes and "admin" not in holder.scopes:
+            return True
+    return False
+
+
+async def _every(store: Store, kind: CredentialKind = "key") -> list[Credential]:
     # The port has no filter, because there are few credentials.
-    _, total = await store.list_credentials(Page(limit=1))
-    keys, _ = await store.list_credentials(Page(limit=max(total, 1)))
+    _, total = await store.list_credentials(Page(limit=1), kind)
+    keys, _ = await store.list_credentials(Page(limit=max(total, 1)), kind)
     return keys
 
 

@@ -46,6 +46,7 @@ class Friday:
         cli = self.ways.cli
         assert cli("job", "edit", "extract", "--project=shop", f"--cron=0 {hours} * * 1-5") == 0
         [command] = re.findall("(?:prevent that|run it now): `everbell (.*?)`", cli.err)
+        assert "warning: job `extract` " in cli.err
         return shlex.split(command)
 
     def slots_us(self, **conditions):

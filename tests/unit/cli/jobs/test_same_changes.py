@@ -198,7 +198,7 @@ def edit_by_form(ways, change, kind, *, is_valid):
 
 def notes_of_command(ways):
     lines = ways.cli.err.splitlines()
-    return {line.removeprefix("note: ") for line in lines if line.startswith("note: ")}
+    return {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
 
 
 def assert_same_warnings(ways, entrance, notes):

@@ -1,0 +1,46 @@
+"""Describes the rules of a job in words, from their form in the API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from everbell.cli.output import count
+from everbell.domain.times import duration_text
+
+
+def _needs(needs: dict[str, Any]) -> str:
+    return f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
+
+
+def _expected(rules: dict[str, Any]) -> str:
+    # Imported here: short commands don't need the rules of jobs.
+    from everbell.domain.attempts.expect import in_words
+    from everbell.domain.job import Expect
+
+    names = Expect.__struct_fields__
+    return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
+
+
+def _retries(rule: dict[str, Any]) -> str:
+    # Imported here: short commands don't need the rules of jobs.
+    from everbell.domain.attempts.retry_words import waits_in_words
+    from everbell.domain.job import Retry
+
+    retry = Retry(**{name: rule[name.removesuffix("_s")] for name in Retry.__struct_fields__})
+    if not retry.max or not retry.on:
+        return "never"
+    words = f"up to {count(retry.max, 'time')}, {waits_in_words(retry)}"
+    if "failed" not in retry.on:
+        return f"{words}; only after a timeout"
+    if "timed_out" not in retry.on:
+        return f"{words}; not after a timeout"
+    return words
+
+
+RULE_WORDS: dict[str, Callable[[dict[str, Any]], str]] = {
+    "needs": _needs,
+    "expect": _expected,
+    "retry": _retries,
+}
+"""The function that describes each field of a job."""
