@@ -338,6 +338,29 @@ def test_the_clock_covers_no_label(visit, path):
         assert page.evaluate(COVERED_LABELS) == [], width
 
 
+@pytest.mark.parametrize("scripts", [True, False], ids=["with scripts", "without scripts"])
+def test_the_buttons_for_several_jobs_appear_with_a_selection(visit, scripts):
+    page = visit("jobs", java_script_enabled=scripts)
+    button = page.get_by_role("button", name="Disable", exact=True)
+    expect(button).to_be_hidden()
+
+    page.get_by_label("Select nightly-report").check()
+
+    expect(button).to_be_visible()
+
+
+def test_only_a_phone_folds_the_empty_filters_of_runs(visit):
+    page = visit("runs")
+    field = page.get_by_label("Printed this text")
+    assert field.is_visible()
+
+    page.set_viewport_size({"width": 390, "height": 844})
+    expect(field).to_be_hidden()
+
+    page.get_by_text("Filter by job").click()
+    expect(field).to_be_visible()
+
+
 def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):
     page = visit("jobs?project=demo", viewport={"width": 390, "height": 844})
     expect(page.locator("#groups small").first).to_be_visible()
@@ -346,7 +369,7 @@ def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):
     assert sixth_bottom <= 844
     assert page.locator("#pages").bounding_box()["y"] >= sixth_bottom, "the pager covers a job"
 
-    page = visit("runs")
+    page = visit("runs?name=report")
     for width in (390, 820, 1280):
         page.set_viewport_size({"width": width, "height": 844})
         boxes = [field.bounding_box() for field in page.locator("main .field input").all()]

@@ -112,7 +112,7 @@ async def show_overview(visit: Visit) -> Response:
         axis=axis,
         sums=sums,
         marks=sums.marks,
-        everything=strips.columns(_columns(axis, sums), 44),
+        everything=strips.columns(_columns(axis, sums), 44, _shade_many(axis, plans)),
         peak=sums.outlook and sums.outlook.peak(axis.times.now_us),
         problems=problems,
         is_cut=bool(needy and needy.is_cut),
@@ -124,7 +124,7 @@ async def show_overview(visit: Visit) -> Response:
         undone=undone.text if undone else "",
         needy_rows=jobs_with_rows[: len(problems)],
         coming=jobs_with_rows[len(problems) :],
-        rest=await _rest(visit, axis, sums, rows, total),
+        rest=await _rest(visit, axis, sums, rows, total, plans=plans),
         is_by_project=total > BY_PROJECT,
         running=running,
         changes=await described(
@@ -199,22 +199,45 @@ async def job_row(
     slots += timeline.undecided(
         job, [*held, *plans], (axis.from_us, now_us, axis.to_us), axis.step_us
     )
-    placed = [(axis.place(slot), slot) for slot in slots]
-    strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
+    job_plans = [plan for plan in plans if plan.covers(job)]
+    # With a mark for each held slot, a pause would look like the busiest time.
+    placed = [(axis.place(slot), slot) for slot in slots if not _is_shaded(slot, job_plans)]
+    shaded = strips.shade(axis, job_plans)
+    strip = strips.draw(axis.times, placed, links(visit, job), grid="g", shaded=shaded)
     link = visit.url("jobs", job.id)
     says = next_start(job, held, future_us)
     return Row(f"job-{job.id}", job.name, link, strips.summary(slots), strip, says, slots=slots)
 
 
+def _is_shaded(slot: Stretch, plans: Sequence[Hold]) -> bool:
+    return slot.mark == "held" and any(
+        plan.created_us <= slot.first_us < (plan.until_us or math.inf) for plan in plans
+    )
+
+
+def _shade_many(axis: Axis, plans: Sequence[Hold], project_id: int | None = None) -> Markup:
+    """Return the windows of the plans that pause everything, or this whole project."""
+    targets = {("all", 0), ("project", project_id)}
+    return strips.shade(axis, (plan for plan in plans if (plan.scope, plan.target_id) in targets))
+
+
 async def _rest(
-    visit: Visit, axis: Axis, sums: Totals, shown: Sequence[Row], total: int
+    visit: Visit,
+    axis: Axis,
+    sums: Totals,
+    shown: Sequence[Row],
+    total: int,
+    *,
+    plans: Sequence[Hold],
 ) -> list[Row]:
     """Return rows for the jobs without their own, so that the rows add up to everything."""
+    shaded = _shade_many(axis, plans)
     if total <= BY_PROJECT:
         name = count(total - len(shown), "more job")
         without = (slot for row in shown for slot in row.slots)
         columns = _columns(axis, sums, without=without)
-        return [_many("rest", name, visit.url("jobs"), columns)] if total > len(shown) else []
+        row = _many("rest", name, visit.url("jobs"), columns, shaded)
+        return [row] if total > len(shown) else []
     by_project = sums.counted.projects if sums.counted else {}
     sizes = Counter({key: steps.slots.total() for key, steps in by_project.items()})
     ids = [project_id for project_id, _ in sizes.most_common(PROJECTS)]
@@ -225,20 +248,22 @@ async def _rest(
             project.name,
             visit.url("jobs", project=project.id),
             _columns(axis, sums, {project.id}),
+            _shade_many(axis, plans, project.id),
         )
         for project in sorted(owners.values(), key=lambda project: project.name)
     ]
     if more := sizes.keys() - set(ids):
         name = count(len(more), "more project")
-        rows.append(_many("rest", name, visit.url("jobs"), _columns(axis, sums, more)))
+        rows.append(_many("rest", name, visit.url("jobs"), _columns(axis, sums, more), shaded))
     return rows
 
 
-def _many(key: str, name: str, link: str, columns: Sequence[Column]) -> Row:
+def _many(key: str, name: str, link: str, columns: Sequence[Column], shaded: Markup) -> Row:
     slots = sum(column.slots for column in columns)
     wrong = sum(column.wrong for column in columns)
     says = Next(text=f"{wrong:,} failed or missed" if wrong else "No failures")
-    return Row(key, name, link, count(slots, "planned run"), strips.columns(columns, 30), says)
+    strip = strips.columns(columns, 30, shaded)
+    return Row(key, name, link, count(slots, "planned run"), strip, says)
 
 
 def _columns(

@@ -16,6 +16,7 @@ from markupsafe import Markup
 
 from everbell.domain.job import US
 from everbell.domain.ledger.marks import WRONG, Mark
+from everbell.domain.records import Hold
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.words import Times, count, visible
 
@@ -181,6 +182,23 @@ def _base_paths(
     return paths
 
 
+def shade(axis: Axis, plans: Iterable[Hold]) -> Markup:
+    """Return the windows of planned holds, as the background of a strip."""
+    box = Markup(
+        '<rect class="pause" x="{:.1f}%" width="{:.1f}%" height="100%"><title>{}</title></rect>'
+    )
+    boxes = Markup()
+    for plan in plans:
+        if plan.until_us is None or plan.created_us >= axis.to_us:
+            continue
+        left = axis.x(plan.created_us)
+        width = max(axis.x(plan.until_us) - left, NEAR)  # a short hold stays visible
+        start = axis.times.clock(plan.created_us)
+        end = axis.times.clock(plan.until_us)
+        boxes += box.format(left / 10, width / 10, f"Hold planned from {start} until {end}")
+    return boxes
+
+
 def draw(
     times: Times,
     placed: Sequence[tuple[tuple[float, float], Stretch]],
@@ -188,6 +206,7 @@ def draw(
     *,
     grid: str,
     height: int = 30,
+    shaded: str = "",
 ) -> Markup:
     """Return a strip of slots, each with its left and right end; ``grid``: the background's id."""
     middle = height // 2
@@ -213,17 +232,20 @@ def draw(
             shape = box.format(SIGNS[mark], left / 10, max(right - left, 6) / 10)
         around = Markup('<a href="{}" tabindex="-1"><title>{}</title>{}</a>')
         over += around.format(link(slots[0]), title(times, slots), shape)
-    return _svg("", height, grid, paths, Markup('<svg y="50%" class="o">{}</svg>').format(over))
+    centered = Markup('<svg y="50%" class="o">{}</svg>').format(over)
+    return _svg("", height, grid, paths, under=shaded, over=centered)
 
 
-def _svg(kind: str, height: int, grid: str, paths: dict[str, str], over: str = "") -> Markup:
+def _svg(
+    kind: str, height: int, grid: str, paths: dict[str, str], *, under: str, over: str = ""
+) -> Markup:
     path = Markup('<path class="{}" d="{}"/>')
     drawn = Markup().join(path.format(name, d) for name, d in paths.items() if d)
     return Markup(
         '<svg class="strip{0}" height="{1}" aria-hidden="true">'
-        '<use href="#{2}" width="100%" height="100%"/>'
+        '<use href="#{2}" width="100%" height="100%"/>{5}'
         '<svg viewBox="0 0 1000 {1}" preserveAspectRatio="none">{3}</svg>{4}</svg>'
-    ).format(kind, height, grid, drawn, over)
+    ).format(kind, height, grid, drawn, over, under)
 
 
 def line(
@@ -245,7 +267,7 @@ class Column(NamedTuple):
     planned: int
 
 
-def columns(steps: Sequence[Column], height: int) -> Markup:
+def columns(steps: Sequence[Column], height: int, shaded: str = "") -> Markup:
     """Return many jobs in one row: a column's height is their slots, its red top the bad ones."""
     tallest = max((column.slots + column.planned for column in steps), default=0) or 1
     paths = dict.fromkeys(("k", "kf", "kp"), "")
@@ -261,4 +283,4 @@ def columns(steps: Sequence[Column], height: int) -> Markup:
             paths["k"] += f"M{column.x:.0f} {height}v-{fine}"
         if red:
             paths["kf"] += f"M{column.x:.0f} {height - fine}v-{red}"
-    return _svg(" cols", height, "g", paths)
+    return _svg(" cols", height, "g", paths, under=shaded)

@@ -165,7 +165,8 @@ async def totals(services: Services, actor: Actor, period: Period) -> Totals:
         # Further than a chart shows, because the result is used for a while.
         times = (now_us, now_us + length_us // 2)
         holds = await services.store.list_holds()
-        return await outlook(services, actor, times, step_us, pause, holds=holds)
+        plans = await services.store.list_planned_holds()
+        return await outlook(services, actor, times, step_us, pause, holds=[*holds, *plans])
 
     counted, checked, coming = await asyncio.gather(
         services.recent.get(clock, ("counts", actor.project_id, period), count),

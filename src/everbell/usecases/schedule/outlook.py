@@ -54,12 +54,18 @@ class Outlook:
             schedule = None if job.quarantined else schedule_of(job)
             if schedule is None:
                 continue
-            hold_ends = (hold.until_us or until_us + 1 for hold in holds if hold.covers(job))
-            free_us = max(after_us + 1, max(hold_ends, default=0))
-            at_us = schedule.next_us(free_us - 1)
+            job_holds = [hold for hold in holds if hold.covers(job)]
+            at_us = schedule.next_us(after_us)
             while at_us is not None and at_us <= until_us:
+                started = (hold for hold in job_holds if hold.created_us <= at_us)
+                free_us = max((hold.until_us or until_us + 1 for hold in started), default=0)
+                if at_us < free_us:
+                    at_us = schedule.next_us(free_us - 1)
+                    continue
                 step = at_us // self.step_us
-                end_us = min(until_us, (step + 1) * self.step_us - 1)
+                # A planned hold may start in the middle of the step.
+                hold_starts = (hold.created_us for hold in job_holds if hold.created_us > at_us)
+                end_us = min(until_us + 1, (step + 1) * self.step_us, *hold_starts) - 1
                 slots = schedule.slots_us(at_us - 1, COUNTED, end_us)
                 count = len(slots)
                 if count == COUNTED:
@@ -83,7 +89,7 @@ async def outlook(
 ) -> Outlook:
     """Count the slots of enabled jobs after one time and up to another. Raises ForbiddenError.
 
-    Slots that the ``holds`` cover are left out.
+    Slots that the ``holds`` cover are left out; a planned hold covers only its window.
     """
     actor.require("read")
     counted = Outlook(step_us)

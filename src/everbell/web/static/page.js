@@ -139,16 +139,14 @@
     unfinished.onclick = () => clearTimeout(timer);
   }
 
-  // Selection: the bar has its place from the start, so nothing moves.
-  const bar = $("[data-bulk]");
+  // Selection: the style sheet shows the buttons, and this counts the jobs.
+  const counter = $("[data-bulk] output");
   const all = $("[data-all]");
-  const idleText = $("[data-bulk] output")?.textContent;
   const count = () => {
-    if (!idleText) return;
+    if (!counter) return;
     const boxes = $$("[name=job][type=checkbox]");
     const ticked = boxes.filter(box => box.checked).length;
-    $("output", bar).textContent = ticked ? `${ticked} selected` : idleText;
-    for (const button of $$("button", bar)) button.disabled = !ticked;
+    counter.textContent = ticked ? `${ticked} selected` : "";
     all.checked = ticked > 0 && ticked === boxes.length;
     all.indeterminate = ticked > 0 && ticked < boxes.length;
   };

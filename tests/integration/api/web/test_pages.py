@@ -218,7 +218,7 @@ async def test_selected_jobs_are_changed_together(world, admin):
         await world.job(name=name)
     await admin.open("jobs")
     assert "2 jobs disabled" in (await admin.press("Disable", job=["1", "3"])).text
-    assert "1 to 2 of 2" in (await admin.open("jobs?show=disabled")).text
+    assert (await admin.open("jobs?show=disabled")).html.count('<tr id="job-') == 2
     await admin.press("Hold…", job=["1", "2"])
     assert "2 jobs on hold" in (await admin.press("Hold")).text
     await admin.open("jobs")

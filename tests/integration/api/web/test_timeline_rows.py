@@ -21,6 +21,12 @@ async def add_jobs(world, prefix, schedule, count=50):
         await world.job(name=f"{prefix}-{number}", schedule=schedule)
 
 
+def daily_in(world, hours):
+    """Return a daily schedule whose next run is at most so many hours away."""
+    hour = world.services.clock.now_us() * 24 // DAY_US + hours
+    return f"0 {hour % 24} * * *"
+
+
 async def add_failing_job(world, name):
     created = await world.job(name=name, schedule="@every 24h")
     job = await world.store.get_job(created["id"])
@@ -82,3 +88,33 @@ async def test_the_ledger_is_read_only_for_the_jobs_with_a_row(world, admin):
         await admin.open()
 
     assert job_row.call_count == overview.NEXT
+
+
+@pytest.mark.parametrize(
+    ("target", "shaded_rows", "peak"),
+    [
+        ({"scope": "all"}, 4, []),
+        ({"scope": "project", "target": "default"}, 3, []),
+        ({"scope": "job", "target": "sync-0"}, 1, ["2"]),
+    ],
+)
+async def test_a_planned_hold_is_shaded_and_its_runs_make_no_peak(
+    world, admin, target, shaded_rows, peak
+):
+    await add_jobs(world, "sync", daily_in(world, hours=3), count=3)
+    await world.local.post("/holds", {**target, "from": "1h", "until": "4h"})
+
+    page = await admin.open()
+
+    timeline = page.html.partition('id="ledger"')[2]
+    assert timeline.count('class="pause"') == shaded_rows
+    assert 'href="#h"' not in timeline
+    assert re.findall(r"(\d+) jobs start together", page.text) == peak
+
+
+@pytest.mark.parametrize("hours", [1, 6], ids=["before", "after"])
+async def test_a_peak_outside_a_planned_hold_is_announced(world, admin, hours):
+    await add_jobs(world, "sync", daily_in(world, hours=hours), count=3)
+    await world.local.post("/holds", {"scope": "all", "from": "2h", "until": "2h"})
+
+    assert "3 jobs start together" in (await admin.open()).text
