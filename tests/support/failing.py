@@ -4,7 +4,7 @@ from everbell.domain.runs.work import listing_of
 from everbell.ports.store import Finish
 
 
-async def end_queued(store, now_us, state="failed", *, lists=True):
+async def end_queued(store, now_us, state="failed", *, lists=True, code=None):
     """End all runs that are due, and return them. Without ``lists``, the node is of release 1.2."""
     ended = []
     while runs := await store.take_queued("n1", now_us, 1000):
@@ -15,6 +15,7 @@ async def end_queued(store, now_us, state="failed", *, lists=True):
             Finish(
                 run=run,
                 state=state,
+                code=code,
                 started_us=now_us,
                 finished_us=now_us,
                 error="" if state == "succeeded" else "HTTP 503 <b>down</b>",

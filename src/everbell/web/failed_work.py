@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, get_args
 
@@ -24,7 +25,7 @@ from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
-from everbell.web.words import count, size
+from everbell.web.words import count, sentence, size
 
 PAGES = 10
 """How many pages of the list one request handles. The browser then continues with the next."""
@@ -111,7 +112,10 @@ async def retry_failed(visit: Visit) -> Response:
     retry = partial(failed_work.retry, services, actor, selection)
     cursor = _cursor(visit)
     include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
-    run = partial(_continue, visit, partial(retry, include=include), "queued again")
+    # The confirmation has already shown the warnings.
+    without_warnings = replace(services, warn=lambda _: None)
+    confirmed = partial(failed_work.retry, without_warnings, actor, selection, include=include)
+    run = partial(_continue, visit, confirmed, "queued again")
     if visit.is_post:
         return await run()
     preview = await _some_pages(partial(retry, dry_run=True), cursor)
@@ -122,6 +126,8 @@ async def retry_failed(visit: Visit) -> Response:
         amount = f"up to {count(total, 'failed run')}"
     if unable := preview.left_out["cannot_run"]:
         text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
+    for advice in dict.fromkeys(visit.warnings):  # several pages may have the same
+        text += f" {sentence(advice)}."
     fields = [Field("cursor", "", "hidden", cursor.text)]
     # Of a long list, only the beginning was examined, so any of the risks may still come.
     risks = {}

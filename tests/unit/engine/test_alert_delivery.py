@@ -427,3 +427,22 @@ def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypat
         assert (checked, cursors[-1]) == ({job.id for job in failing}, 0)
 
     run_on_small_cluster(tell)
+
+
+def test_the_title_of_a_summary_counts_undone_work():
+    async def tell(small):
+        to = Receivers(small)
+        both = [await small.job(name) for name in "ab"]
+        await to.alert(A, per_hour=60)
+        for job in both:
+            small.script[job.name, "work"] = [(0, FAILED)]
+            await runs.trigger(small.services, job, given=RunInput(data=1))
+        await passes(5)
+
+        for job in both:
+            await to.run(job, DONE, 1)
+        await passes(180)
+
+        assert to.titles(A)[-1].endswith("2 jobs work again, but 2 failed runs are still not done")
+
+    run_on_small_cluster(tell)

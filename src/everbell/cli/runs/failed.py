@@ -170,7 +170,7 @@ def dismiss(**options: Any) -> None:
 def scan(**options: Any) -> None:
     """Search the history for work that an earlier version didn't list, and add it to the list."""
     api = connect(state(), changes=True)
-    change = _send(api, "failed_scan", _selected(api, **options), "added")
+    change = _send(api, "failed_scan", _selected(api, **options), "added", set())
     _show(change, "added to the list")
 
 
@@ -180,20 +180,26 @@ def _change(
     """Show what an operation would do, ask, and do it."""
     api = connect(state(), changes=not dry_run)
     body = _selected(api, **options)
+    shown_notes: set[str] = set()
     if dry_run or not yes:
-        preview = _send(api, operation, body | {"dry_run": True}, "counted")
+        preview = _send(api, operation, body | {"dry_run": True}, "counted", shown_notes)
         if dry_run or not preview.count:
             _show(preview, f"to {verb}")
             return
         _show_left_out(preview)
         confirm(f"{verb.capitalize()} {count(preview.count, 'failed run')}?", yes=False)
         body["cursor"] = preview.first_cursor
-    change = _send(api, operation, body, outcome)
+    change = _send(api, operation, body, outcome, shown_notes)
     _show(change, outcome)
 
 
-def _send(api: Api, operation: str, body: dict[str, Any], outcome: str) -> FailedChange:
-    """Repeat a request until its last page, and return the sum."""
+def _send(
+    api: Api, operation: str, body: dict[str, Any], outcome: str, shown_notes: set[str]
+) -> FailedChange:
+    """Repeat a request until its last page, and return the sum.
+
+    This prints the notes that aren't in ``shown_notes``, and adds them there.
+    """
     from everbell.client.records import FailedChange
 
     total: FailedChange | None = None
@@ -212,7 +218,9 @@ def _send(api: Api, operation: str, body: dict[str, Any], outcome: str) -> Faile
         raise
     finally:
         for text in notes:
-            note(text)
+            if text not in shown_notes:
+                note(text)
+        shown_notes.update(notes)
     return total
 
 

@@ -405,10 +405,19 @@ def _title(report: Report) -> str:
 
 
 def several_events(
-    reports: Sequence[Report], events: Sequence[AlertEvent], project: str, zone: ZoneInfo
+    reports: Sequence[Report],
+    events: Sequence[AlertEvent],
+    project: str,
+    zone: ZoneInfo,
+    undone: FailedCount | None = None,
 ) -> Message:
-    """Return a summary of ``events``; ``reports`` are about the first of them."""
+    """Return a summary of ``events``; ``reports`` are about the first of them.
+
+    ``undone``: the failed work of all jobs that work again.
+    """
     title = _summary_title(reports, events)
+    if undone is not None and undone.total:
+        title = f"{title}, but {undone.text}"
     facts = []
     outputs = []
     mailed = []

@@ -38,7 +38,7 @@ from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
-from everbell.domain.runs.work import listing_of
+from everbell.domain.runs.work import FailedCount, listing_of
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store
@@ -134,7 +134,8 @@ class AlertReader:
         mailed_bytes = MAILED_BYTES // len(listed) if "output" in self._work.action.on else 0
         reports = [await self._report(event, mailed_bytes) for event in listed]
         if len(reports) > 1:
-            return several_events(reports, self.events, self._project, self._zone)
+            undone = await self._undone_work(self.events)
+            return several_events(reports, self.events, self._project, self._zone, undone)
         return one_event(reports[0], self._project, self._zone)._replace(note=self._note)
 
     async def message_of(self, event: AlertEvent) -> Message:
@@ -269,6 +270,13 @@ class AlertReader:
         runs_code = action is not None and kind_of(action).needs_worker
         return self._project == "default" or runs_code
 
+    async def _undone_work(self, events: list[AlertEvent]) -> FailedCount:
+        """Count the failed work of the jobs that work again."""
+        job_ids = {event.job_id for event in events if event.on == "recovered"}
+        if not job_ids:
+            return FailedCount()
+        return await self._store.count_failed(WorkFilter(job_ids=tuple(job_ids)))
+
     async def _explained(self, report: Report) -> Report:
         """Return a report with a failure's last line; that of a first failure also compares."""
         event = report.event
@@ -278,8 +286,7 @@ class AlertReader:
         if event.on in {"failure", "parked"}:
             report = report._replace(last_line=await read_cause(store, report.run))
         if event.on == "recovered":
-            undone = await store.count_failed(WorkFilter(job_ids=(event.job_id,)))
-            report = report._replace(undone=undone)
+            report = report._replace(undone=await self._undone_work([event]))
         if event.on == "short" and report.run is not None:
             report = report._replace(usual_s=usual_s(await of_successes(store, report.run)))
         if event.on != "failure" or event.failures > alert.after:

@@ -20,6 +20,7 @@ from everbell.core.runs import link_earlier_runs, work_key
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
+from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import FINAL, NewRun, Run, RunKey
 from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
@@ -149,7 +150,7 @@ async def retry(
 ) -> Handled:
     """Retry a page of failed work. ``include``: the risks that the caller accepts.
 
-    Raises as ``count``.
+    ``services.warn`` receives advice about the status 429. Raises as ``count``.
     """
     actor.require("run")
     store = services.store
@@ -166,6 +167,7 @@ async def retry(
     ]
     retrying = len(page) - len(waiting)
     chosen, left_out = await _choose(store, actor, waiting, include)
+    _warn_of_refusals(services, chosen)
     if dry_run or not chosen:
         return Handled(len(chosen), next_cursor, left_out, retrying)
 
@@ -187,6 +189,14 @@ async def retry(
         if any(job.version != versions[job.id] for job in await store.get_jobs(list(versions))):
             return Handled(queued, cursor)
     return Handled(queued, next_cursor, left_out, retrying + len(chosen) - queued)
+
+
+def _warn_of_refusals(services: Services, chosen: Sequence[tuple[Job, FailedWork]]) -> None:
+    """Say what helps against the status 429, because all retries are due at once."""
+    # This names no job, because thousands of one-time jobs may call the same receiver.
+    texts = {refusal_advice(work.run, job.definition) for job, work in chosen}
+    for advice in sorted(texts - {""}):
+        services.warn(advice)
 
 
 async def dismiss(

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from everbell.usecases.runs import failed_work
 from support.failing import end_queued
 from support.interfaces import Interfaces
@@ -48,3 +50,20 @@ def test_tags_can_be_added_and_removed_without_losing_others(ready):
     assert cli("job", "edit", "j", "--tag", "a", "--add-tag", "b") == 2
     assert cli("job", "edit", "j", "--tag", "prod") == 0
     assert "no longer runs when its machine starts" in cli.err
+
+
+@pytest.mark.parametrize(("status", "times"), [(429, 1), (503, 0)])
+def test_a_retry_gives_the_advice_about_429_once(ready, monkeypatch, status, times):
+    monkeypatch.setattr(failed_work, "PAGE", 2)
+    monkeypatch.setattr("everbell.cli.runs.failed.confirm", lambda *_, **__: None)
+    ready("job", "create", "hook", "--http", "http://example.com/")
+    with Interfaces(ready, ()) as ways:
+        for data in range(3):
+            ways.api("POST", "/jobs/hook/runs", {"data": data})
+        ways.run(end_queued(ways.services.store, ways.services.clock.now_us(), code=status))
+        page = ways.open("failed/retry")
+
+    assert ready("failed", "retry") == 0
+
+    assert ready.err.count("callbacks.rates") == times
+    assert page.text.count("callbacks.rates") == times
