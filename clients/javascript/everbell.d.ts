@@ -136,6 +136,8 @@ export interface Jobs {
   change (job: JobRef, body: schemas.JobPatch, options?: InProject & IfMatch): Promise<Job>
   /** `keep: true` keeps the definition for seven days; `keep: false` also erases that of a job that is already deleted. */
   delete (job: JobRef, options?: InProject & IfMatch & { keep?: boolean }): Promise<void>
+  /** The deleted jobs that are kept for `undelete`, newest first. */
+  listDeleted (query?: Slice & InProject): Pages<schemas.KeptJobOut>
   /** Brings back a deleted job, by its name or former id, as a new, disabled job. */
   undelete (job: JobRef, options?: InProject): Promise<Job>
   /** Deletes all jobs of `list({ finished: true })` that no other job starts or needs. */

@@ -57,6 +57,7 @@ export const OPERATIONS = {
   jobs_replace: ['PUT', '/jobs/{id}', 'state'],
   jobs_change: ['PATCH', '/jobs/{id}', 'state'],
   jobs_delete: ['DELETE', '/jobs/{id}', 'state'],
+  jobs_list_deleted: ['GET', '/deleted-jobs', 'again'],
   jobs_undelete: ['POST', '/jobs/{id}/undelete', 'never'],
   jobs_enable: ['POST', '/jobs/{id}/enable', 'state'],
   jobs_disable: ['POST', '/jobs/{id}/disable', 'state'],
@@ -608,6 +609,7 @@ class Jobs extends Group {
     return this._data('jobs_delete', { id, query: { project, keep }, ifMatch })
   }
 
+  listDeleted (query) { return this._list('jobs_list_deleted', query) }
   undelete (id, { project } = {}) { return this._data('jobs_undelete', { id, query: { project } }) }
   enable (id, options) { return this.#switch('jobs_enable', id, options) }
   disable (id, options) { return this.#switch('jobs_disable', id, options) }

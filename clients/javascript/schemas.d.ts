@@ -1045,7 +1045,7 @@ export interface FindingOut {
   why: string
 }
 
-/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. `wait`: what the run waits for, or what made it late; otherwise, the limit that another run of the job waits for. */
+/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. `wait`: what the run waits for, or what made it late; otherwise, the limit that another run of the job waits for. `relevant_facts` names policies and other runs only if they are the cause. */
 export interface WhyOut {
   job_id: number
   job: string
@@ -1065,6 +1065,7 @@ export interface WhyOut {
   after: SlotOutcomeOut | null
   beside: Array<RunOut>
   wait?: WaitOut | null
+  relevant_facts?: Array<string>
 }
 
 /** A slot, in UTC and in the job's zone, and what happened to it. */
@@ -1354,6 +1355,18 @@ export interface VersionOut {
 export interface RestoreIn {
   version: number
   with_action?: boolean
+}
+
+/** A deleted job whose definition is kept until `expires_at`. `id` is its former id. */
+export interface KeptJobOut {
+  id: number
+  name: string
+  project_id: number
+  project: string
+  /** ISO 8601, UTC, ends with Z */
+  deleted_at: string
+  /** ISO 8601, UTC, ends with Z */
+  expires_at: string
 }
 
 /** Jobs to run now, by id, uuid or name. */

@@ -95,6 +95,8 @@ const calls = [
   ['jobs.replace', c => c.jobs.replace('nightly', full('JobIn'), where)],
   ['jobs.change', c => c.jobs.change('nightly', full('JobPatch'), where)],
   ['jobs.delete', c => c.jobs.delete('nightly', { ...where, keep: true })],
+  ['jobs.listDeleted',
+    c => c.jobs.listDeleted({ project: 1, limit: 2, offset: 4, cursor: 'a' }).first()],
   ['jobs.undelete', c => c.jobs.undelete('nightly', { project: 1 })],
   ['jobs.enable', c => c.jobs.enable('nightly', where)],
   ['jobs.disable', c => c.jobs.disable('nightly', where)],

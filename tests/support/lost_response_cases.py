@@ -174,6 +174,7 @@ def enable_job(scene: Scene) -> Case:
 
 PLAIN_READS = (
     "projects_list credentials_list sessions_list people_list jobs_list runs_list failed_list "
+    "jobs_list_deleted "
     "failed_count holds_list limits_list secrets_list nodes_list agents_list cluster_get "
     "status_get doctor settings_list report totals ledger slots next_runs jobs_count audit_list "
     "health_live health_ready openapi"

@@ -5,11 +5,15 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, Param, if_match, no_content
+from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import job_answer
 from everbell.domain.errors import NotFoundError
-from everbell.domain.jobs.deleted import KEPT_DAYS
+from everbell.domain.jobs.deleted import KEPT_DAYS, KEPT_US, KeptJob
 from everbell.shapes.job import JobOut
+from everbell.shapes.overview import KeptJobOut
+from everbell.shapes.times import iso
 from everbell.usecases.jobs import jobs, undelete
+from everbell.usecases.projects.projects import by_ids
 
 _KEEP = Param(
     "keep",
@@ -55,3 +59,30 @@ async def undelete_job(call: Call) -> Response:
     """
     job = await undelete.undelete(call.services, call.actor, call.key, call.typed("project"))
     return await job_answer(call, job)
+
+
+@Endpoint(
+    "GET /deleted-jobs",
+    "jobs_list_deleted",
+    "read",
+    query=(PROJECT, *PAGED),
+    answer=KeptJobOut,
+    many=True,
+)
+async def list_deleted_jobs(call: Call) -> Response:
+    """List the deleted jobs whose definitions are kept, newest first."""
+    paging = Paging(call, int, int)
+    kept_jobs = await undelete.list_all(call.services, call.actor, call.typed("project"))
+    projects = await by_ids(call.services, {kept.project_id for kept in kept_jobs})
+
+    def show(kept: KeptJob) -> KeptJobOut:
+        return KeptJobOut(
+            id=kept.job_id,
+            name=kept.name,
+            project_id=kept.project_id,
+            project=projects[kept.project_id].name if kept.project_id in projects else "",
+            deleted_at=iso(kept.deleted_us),
+            expires_at=iso(kept.deleted_us + KEPT_US),
+        )
+
+    return await paging.answer_part(kept_jobs, lambda kept: (-kept.deleted_us, -kept.job_id), show)

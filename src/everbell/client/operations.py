@@ -71,6 +71,7 @@ OPERATIONS = {
     "jobs_replace": Operation("PUT", "/jobs/{id}", Repeat.SETS_STATE),
     "jobs_change": Operation("PATCH", "/jobs/{id}", Repeat.SETS_STATE),
     "jobs_delete": Operation("DELETE", "/jobs/{id}", Repeat.SETS_STATE),
+    "jobs_list_deleted": Operation("GET", "/deleted-jobs", Repeat.READS),
     "jobs_undelete": Operation("POST", "/jobs/{id}/undelete", Repeat.NEVER),
     "jobs_enable": Operation("POST", "/jobs/{id}/enable", Repeat.SETS_STATE),
     "jobs_disable": Operation("POST", "/jobs/{id}/disable", Repeat.SETS_STATE),

@@ -1116,7 +1116,8 @@ class Why(Record, frozen=True, kw_only=True):
     that helps. ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest
     ones; ``beside`` contains runs that were active then; ``version`` is the version of the
     definition at that time. ``wait``: what the run waits for, or what made it late; otherwise,
-    the limit that another run of the job waits for.
+    the limit that another run of the job waits for. ``relevant_facts`` names policies and other
+    runs only if they are the cause.
     """
 
     job_id: int = 0
@@ -1136,6 +1137,7 @@ class Why(Record, frozen=True, kw_only=True):
     after: SlotOutcome | None = None
     beside: tuple[Run, ...] = ()
     wait: Wait | None = None
+    relevant_facts: tuple[str, ...] = ()
 
 
 class SlotOutcome(Record, frozen=True, kw_only=True):
@@ -1458,6 +1460,17 @@ class Version(Record, frozen=True, kw_only=True):
     who: str = ""
     has_action: bool = False
     by_key: bool = False
+
+
+class KeptJob(Record, frozen=True, kw_only=True):
+    """A deleted job whose definition is kept until ``expires_at``. ``id`` is its former id."""
+
+    id: int
+    name: str = ""
+    project_id: int = 0
+    project: str = ""
+    deleted_at: datetime
+    expires_at: datetime
 
 
 class BatchResult(Record, frozen=True, kw_only=True):

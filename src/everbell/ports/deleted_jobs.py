@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 
 
 class DeletedJobStore(Protocol):
@@ -19,6 +19,10 @@ class DeletedJobStore(Protocol):
 
     async def find_deleted_jobs(self, key: int | str, project_id: int | None) -> list[DeletedJob]:
         """Return the records with a job id, uuid or name, by job id; None = of all projects."""
+        ...
+
+    async def list_deleted_jobs(self, project_id: int | None, since_us: int) -> list[KeptJob]:
+        """Return the jobs deleted at or after a time, newest first; None = of all projects."""
         ...
 
     async def erase_deleted_job(self, job_id: int) -> None:

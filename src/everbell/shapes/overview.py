@@ -327,6 +327,17 @@ class AlertOut(Out, frozen=True, kw_only=True):
     error: str
 
 
+class KeptJobOut(Out, frozen=True, kw_only=True):
+    """A deleted job whose definition is kept until ``expires_at``. ``id`` is its former id."""
+
+    id: int
+    name: str
+    project_id: int
+    project: str
+    deleted_at: Time
+    expires_at: Time
+
+
 class DeletedJobsOut(Out, frozen=True, kw_only=True):
     """How many jobs were deleted. ``kept`` says why others stay, and ``next`` is a ``cursor``."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import astuple
 
-from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 from everbell.stores import rows
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
@@ -41,6 +41,18 @@ async def find_deleted_jobs(sql: Sql, key: int | str, project_id: int | None) ->
     )
     matching = await sql.rows(query, key, project_id)
     return [DeletedJob(**rows.named(_COLUMNS, row)) for row in matching]
+
+
+async def list_deleted_jobs(sql: Sql, project_id: int | None, since_us: int) -> list[KeptJob]:
+    """See DeletedJobStore.list_deleted_jobs."""
+    columns = "job_id, project_id, name, deleted_us"
+    query = (
+        f"SELECT {columns} FROM deleted_jobs"
+        " WHERE project_id = coalesce($1, project_id) AND deleted_us >= $2"
+        " ORDER BY deleted_us DESC, job_id DESC"
+    )
+    matching = await sql.rows(query, project_id, since_us)
+    return [KeptJob(**rows.named(columns, row)) for row in matching]
 
 
 async def erase_deleted_job(sql: Sql, job_id: int) -> None:

@@ -26,7 +26,7 @@ from everbell.usecases.alerts import deliveries
 from everbell.usecases.cluster import nodes
 from everbell.usecases.health import job_health
 from everbell.usecases.history.versions import entries as _history_of
-from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.jobs import deletions, job_warnings, jobs, undelete
 from everbell.usecases.ledger import explain_run, timeline
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.ledger.timeline import Stretch
@@ -82,6 +82,9 @@ async def show_job(visit: Visit) -> Response:
     try:
         job = await visit.job()
     except NotFoundError as error:
+        if deleted := await undelete.find_allowed(services, actor, visit.key):
+            who = await deletions.deleted_by(services, actor, deleted)
+            return await page(visit, "deleted-job.html", 404, deleted=deleted, who=who)
         if any(problem.code == JOB_DELETED for problem in error.problems):
             raise  # its message says when and by whom, which is more use than similar names
         return await _not_found(visit)

@@ -271,8 +271,8 @@ async def delete_job(visit: Visit) -> Response:
 
 
 async def offer_undo(visit: Visit, response: Response, deleted: Job) -> None:
-    """Add an Undo button to the message about a deleted job, if its definition is kept."""
-    if await undelete.is_possible(visit.services, deleted):
+    """Add an Undo button to the message about a deleted job, if the person can undelete it."""
+    if await undelete.find_allowed(visit.services, visit.actor, deleted.id):
         # The cookie lasts as long as that of the message.
         cookies.write(visit.request, response, cookies.DELETED, str(deleted.id), lasts_s=30)
 

@@ -12,6 +12,7 @@ JOB = ("POST /jobs", {"action": HOOK, "schedule": "@daily"}, "/jobs/{id}")
 LISTS = {
     **{f"/jobs?order={order}": JOB for order in get_args(JobOrder)},
     "/ledger?": (*JOB[:2], "/jobs/{job_id}"),
+    "/deleted-jobs?": (*JOB[:2], "/jobs/{id}?keep=false"),
     "/projects?": ("POST /projects", {}, "/projects/{id}"),
     "/credentials?": ("POST /credentials", {}, "/credentials/{id}"),
     "/people?": ("POST /people", {"role": "viewer"}, "/people/{name}"),
@@ -48,6 +49,8 @@ async def test_pages_repeat_no_item_and_deleting_each_item_skips_none(world, pat
     for name in "dbeacf":
         named = {} if "{}" in route else {"name": name}
         assert (await world.local.request(*route.format(name).split(), body | named)).status < 300
+        if path == "/deleted-jobs?":
+            await world.local.delete(f"/jobs/{name}?keep=true")
     whole = (await world.local.get(path)).data
     # A deleted item can't appear again, so only a pass that deletes nothing shows a repetition.
     assert [item async for item in items(world, path)] == whole

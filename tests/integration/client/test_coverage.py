@@ -154,6 +154,10 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "jobs.replace": ("jobs_replace", lambda c: c.jobs.replace("nightly", JOB, **WHOLE)),
     "jobs.change": ("jobs_change", lambda c: c.jobs.change("nightly", PATCH, **WHOLE)),
     "jobs.delete": ("jobs_delete", lambda c: c.jobs.delete("nightly", **WHOLE, keep=True)),
+    "jobs.list_deleted": (
+        "jobs_list_deleted",
+        lambda c: c.jobs.list_deleted(project="ops", limit=2, offset=4, cursor="a"),
+    ),
     "jobs.undelete": ("jobs_undelete", lambda c: c.jobs.undelete("nightly", project=1)),
     "jobs.enable": ("jobs_enable", lambda c: c.jobs.enable("nightly", **WHOLE)),
     "jobs.disable": ("jobs_disable", lambda c: c.jobs.disable("nightly", **WHOLE)),

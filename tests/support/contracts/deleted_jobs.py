@@ -48,6 +48,9 @@ class DeletedJobsContract:
             await store.keep_deleted_job(deleted_job(job_id, name, at_us=NOW - job_id), MOST)
         kept = [name for name in "abcz" if await store.find_deleted_jobs(name, None)]
         assert kept == ["b", "c", "z"]
+        assert [job.name for job in await store.list_deleted_jobs(None, 0)] == ["c", "b", "z"]
+        assert [job.name for job in await store.list_deleted_jobs(2, 0)] == ["z"]
+        assert [job.name for job in await store.list_deleted_jobs(None, NOW - 1)] == ["c"]
 
     async def test_deleted_jobs_go_with_their_project(self, store: Store) -> None:
         await store.add_project(project())

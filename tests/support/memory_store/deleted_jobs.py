@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from everbell.domain.errors import no_such
-from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 from support.memory_store.data import Data
 
 
@@ -31,6 +31,19 @@ class MemoryDeletedJobs:
             if key in {row.job_id, row.uuid, row.name}
         ]
         return sorted(rows, key=lambda row: row.job_id)
+
+    async def list_deleted_jobs(self, project_id: int | None, since_us: int) -> list[KeptJob]:
+        """See DeletedJobStore."""
+        return [
+            KeptJob(
+                job_id=row.job_id,
+                project_id=row.project_id,
+                name=row.name,
+                deleted_us=row.deleted_us,
+            )
+            for row in reversed(self._oldest_deleted(project_id))
+            if row.deleted_us >= since_us
+        ]
 
     async def erase_deleted_job(self, job_id: int) -> None:
         """See DeletedJobStore."""

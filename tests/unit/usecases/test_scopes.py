@@ -32,7 +32,7 @@ NEEDS = {
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
         future_runs.soonest future_runs.starts job_pages.read versions.entries
         coverage.covered next_runs.in_period shares.of_nodes rhythms.of_next_jobs holds.covering
-        planned_holds.list_all""",
+        planned_holds.list_all undelete.list_all""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
         lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
@@ -62,7 +62,7 @@ STEPS = """credentials.expiring doctor.check_keys status.expiring_keys
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
     kept_definitions.read request.with_projects stored_jobs.read_stored
-    holds.find_target_id holds.visible_among"""
+    holds.find_target_id holds.visible_among undelete.find_allowed deletions.deleted_by"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 

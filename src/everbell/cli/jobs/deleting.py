@@ -8,17 +8,25 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.base import Command, job_argument, project_option, state, yes_option
+from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
 from everbell.cli.jobs.job import show_changed, show_urls
 from everbell.cli.messages import confirm, say, show_notes
-from everbell.cli.output import count
+from everbell.cli.output import Column, count, print_answer
 from everbell.cli.runs.future_runs import count_future
 from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
 from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+
+KEPT_COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("PROJECT", "project"),
+    ("DELETED", "deleted_at"),
+    ("EXPIRES", "expires_at"),
+]
 
 
 @click.command(cls=Command)
@@ -55,18 +63,34 @@ def delete(key: tuple[str, ...], project: str | None, *, forever: bool, yes: boo
 
 
 @click.command(cls=Command)
-@job_argument
+@click.argument("key", metavar="[JOB]", required=False)
 @project_option
-def undelete(key: str, project: str | None) -> None:
+def undelete(key: str | None, project: str | None) -> None:
     """Bring back a deleted job, without its runs.
 
-    This works for seven days. The job is disabled until you enable it.
+    This works for seven days. The job is disabled until you enable it. Without JOB, this lists the
+    deleted jobs that are kept.
     """
+    if key is None:
+        _list_kept(project)
+        return
     api = connect(state(), changes=True)
     answer = api.call("jobs_undelete", key, query={"project": project})
     show_changed(answer, "undeleted")
     if state().form == "table":
         show_urls(answer["data"])
+
+
+def _list_kept(project: str | None) -> None:
+    api = connect(state(), reads=True)
+    answer = api.pages("jobs_list_deleted", {"project": project})
+    if state().form != "table":
+        print_answer(answer, KEPT_COLUMNS)
+    elif answer["data"]:
+        print_answer(answer, KEPT_COLUMNS)
+        say("to bring one back: everbell job undelete ID")
+    else:
+        say("no deleted jobs are kept")
 
 
 def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool, yes: bool) -> None:

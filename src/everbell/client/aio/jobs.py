@@ -20,6 +20,7 @@ from everbell.client.records import (
     JobCounts,
     JobIn,
     JobPatch,
+    KeptJob,
     Plan,
     Preview,
     Project,
@@ -255,6 +256,18 @@ class AsyncJobs:
         """
         ask = Ask("jobs_delete", job, {"project": project, "keep": keep}, if_match=if_match)
         await self._core.nothing(ask)
+
+    def list_deleted(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        limit: int | None = None,
+        offset: int | None = None,
+        cursor: str | None = None,
+    ) -> AsyncPages[KeptJob]:
+        """List the deleted jobs that are kept for ``undelete``, newest first."""
+        query = {"project": project, "limit": limit, "offset": offset, "cursor": cursor}
+        return AsyncPages(self._core, Ask("jobs_list_deleted", query=query), KeptJob)
 
     async def undelete(self, job: JobRef, *, project: ProjectRef | None = None) -> Job:
         """Bring back a deleted job, by its name or former id, as a new, disabled job.

@@ -12,6 +12,15 @@ KEPT_PER_PROJECT = 1000
 """Kept definitions count for no quota, so this number bounds their size."""
 
 
+class KeptJob(Record, frozen=True, kw_only=True):
+    """A deleted job in a list, which leaves out the definition because that can be large."""
+
+    job_id: int
+    project_id: int
+    name: str
+    deleted_us: int
+
+
 class DeletedJob(Record, frozen=True, kw_only=True):
     """The last deleted job of a name. ``sealed`` is its definition, encrypted with ``key_id``."""
 

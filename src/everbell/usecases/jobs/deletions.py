@@ -1,7 +1,8 @@
 """Remembers the deletion of a job, so that a lookup can say why the job is missing.
 
 The audit log has the same facts, but no index to find them by. So they are remembered beside it,
-for as long as its entries last, and only those who may read the entry learn of them.
+for as long as its entries last, and only those who may read the entry learn of them. The name and
+time of a kept definition are an exception: `undelete` lists them for everyone in the project.
 """
 
 from __future__ import annotations
@@ -75,6 +76,14 @@ async def missing_job(
         hint = await _how_to_bring_back(services, key, last)
     problem = FieldProblem("", message, hint=hint, code=JOB_DELETED)
     return NotFoundError(message, hint=hint, problems=(problem,))
+
+
+async def deleted_by(services: Services, actor: Actor, deleted: DeletedJob) -> str:
+    """Return who deleted a job; "" unless the actor may read that in the audit log."""
+    if not actor.has("admin"):
+        return ""
+    deletions = await _deletions(services, deleted.job_id, deleted.project_id)
+    return deletions[0].who if deletions else ""
 
 
 async def is_superseded(services: Services, deleted: DeletedJob) -> bool:

@@ -1,4 +1,4 @@
-"""Creates a deleted job again from its kept definition, or erases that definition."""
+"""Lists the kept definitions of deleted jobs, creates a job from one, or erases one."""
 
 from __future__ import annotations
 
@@ -6,23 +6,19 @@ from contextlib import suppress
 from typing import cast
 
 from everbell.core.rights import Edit
-from everbell.domain.errors import ConflictError, NotFoundError, StoreError
-from everbell.domain.job import Definition, Job, PythonAction
-from everbell.domain.jobs.deleted import KEPT_DAYS, DeletedJob
+from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
+from everbell.domain.job import Definition, Job, PythonAction, compile_schedule
+from everbell.domain.jobs.deleted import KEPT_DAYS, KEPT_US, DeletedJob, KeptJob
+from everbell.domain.urls.job_urls import kind_of_url
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services, as_key
 from everbell.usecases.jobs import deletions, jobs, kept_definitions
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
-from everbell.usecases.rights.approval import ProjectEdit, approve
+from everbell.usecases.rights.approval import Approval, ProjectEdit, approve
 
 _FROM_BACKUP = "create the job again, or take it from a backup"
-_NOTES = (
-    "the job is disabled until you enable it",
-    "its history, future runs and failed work are gone",
-    "its id and any ping URL or start URL are new, and `H` times may differ",
-)
 
 
 async def undelete(
@@ -35,35 +31,33 @@ async def undelete(
     """
     actor.require("write")
     deleted = await _find(services, actor, key, project)
-    if await deletions.is_superseded(services, deleted):
-        raise _not_kept(key)
-    definition = await kept_definitions.read(services, actor, deleted)
-    if definition is None:
-        message = f"job {deleted.name!r:.80} can't be decrypted, because the secret key has changed"
-        raise ConflictError(message, hint=_FROM_BACKUP)
-    await _refuse_taken_name(services, deleted)
-    edit = ProjectEdit(deleted.project_id, Edit(None, definition))
-    approval = await approve(services, actor, [edit], keeps_links=True)
+    approval = await _approve(services, actor, deleted)
     await control.record_rises(services, approval.raised_jobs)
     approved = cast("Definition", approval.definitions[0])  # only a deletion has none
     draft = Draft(
         definition=approved, project=deleted.project_id, enabled=False, may_have_ended=True
     )
     # Only its own program can check a function, and did so before the job was first stored.
-    is_function = isinstance(definition.action, PythonAction)
+    is_function = isinstance(approved.action, PythonAction)
     [job] = await jobs.create(
         services, actor, [draft], are_checked=is_function, checks_rights=False
     )
     with suppress(StoreError):  # the job is back, and the record expires anyway
         await services.store.erase_deleted_job(deleted.job_id)
-    for note in _NOTES:
+    for note in await services.offload.run(_notes, deleted, job):
         services.warn(note)
-    if definition.owner:
-        services.warn(
-            f"add the job to its source ({definition.owner:.80}),"
-            " or the next apply or deployment may remove it again"
-        )
     return job
+
+
+async def list_all(
+    services: Services, actor: Actor, project: int | str | None = None
+) -> list[KeptJob]:
+    """Return the kept jobs, newest first. Raises ForbiddenError, NotFoundError (project)."""
+    actor.require("read")
+    project_id = actor.project_id
+    if project is not None:
+        project_id = (await projects.find(services, actor, project)).id
+    return await services.store.list_deleted_jobs(project_id, services.clock.now_us() - KEPT_US)
 
 
 async def erase(
@@ -76,11 +70,52 @@ async def erase(
     await services.store.erase_deleted_job(deleted.job_id)
 
 
-async def is_possible(services: Services, job: Job) -> bool:
-    """Return whether the definition of a job that the caller has just deleted is kept."""
-    with suppress(StoreError):
-        return bool(await kept_definitions.find(services, job.id, job.project_id))
-    return False
+async def find_allowed(services: Services, actor: Actor, key: int | str) -> DeletedJob | None:
+    """Return the deleted job with a name or a former id, if the actor can undelete it now."""
+    with suppress(UserError, StoreError):
+        actor.require("write")
+        deleted = await _find(services, actor, key, None)
+        await _approve(services, actor, deleted)
+        return deleted
+    return None
+
+
+async def _approve(services: Services, actor: Actor, deleted: DeletedJob) -> Approval:
+    """Check that the actor can create the job again. This stores nothing."""
+    if await deletions.is_superseded(services, deleted):
+        raise _not_kept(deleted.name)
+    definition = await kept_definitions.read(services, actor, deleted)
+    if definition is None:
+        message = f"job {deleted.name!r:.80} can't be decrypted, because the secret key has changed"
+        raise ConflictError(message, hint=_FROM_BACKUP)
+    await _refuse_taken_name(services, deleted)
+    edit = ProjectEdit(deleted.project_id, Edit(None, definition))
+    return await approve(services, actor, [edit], keeps_links=True)
+
+
+def _notes(deleted: DeletedJob, job: Job) -> list[str]:
+    """Return how an undeleted job differs from the one that was deleted."""
+    definition = job.definition
+    notes = [
+        "the job is disabled until you enable it",
+        "its history, future runs and failed work are gone",
+    ]
+    if kind := kind_of_url(definition):
+        notes.append(f"its {kind} URL is new; the old one no longer works")
+    if _first_slot_us(job, deleted.uuid) != _first_slot_us(job, job.uuid):
+        notes.append("its times have moved, because `H`, `~` and jitter differ for each new job")
+    if definition.owner:
+        notes.append(
+            f"add the job to its source ({definition.owner:.80}),"
+            " or the next apply or deployment may remove it again"
+        )
+    return notes
+
+
+def _first_slot_us(job: Job, uuid: str) -> int | None:
+    """Return the first slot that a job would have with a uuid."""
+    schedule = compile_schedule(job.definition, uuid, job.created_us)
+    return None if schedule is None else schedule.next_us(job.created_us)
 
 
 async def _find(

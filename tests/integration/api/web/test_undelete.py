@@ -85,6 +85,7 @@ async def test_a_definition_expires(world):
     await world.job()
     await delete(world)
     world.clock.us += KEPT_US + 1
+    assert (await world.local.get("/deleted-jobs")).data == []
     assert (await undeleting(world)).status == 404
 
 
@@ -151,6 +152,7 @@ async def test_another_project_finds_nothing(world):
     await world.local.post("/projects", {"name": "other"})
     client = await world.client(project="other", scopes=["read", "write"])
     assert (await client.post("/jobs/1/undelete")).status == 404
+    assert (await client.get("/deleted-jobs")).data == []
 
 
 async def test_a_job_is_deleted_even_if_it_cannot_be_kept(world, monkeypatch):
@@ -196,3 +198,44 @@ async def test_an_interval_keeps_its_times(world):
     after = await jobs.set_enabled(world.services, LOCAL, "nightly", enabled=True)
 
     assert after.next_slot_us == before.next_slot_us
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, []),
+        ({"action": {"kind": "external"}}, ["ping URL"]),
+        ({"start_by_url": True}, ["start URL"]),
+        ({"schedule": "H H H H H *"}, ["`H`"]),
+    ],
+)
+async def test_notes_name_only_what_the_job_has(world, fields, expected):
+    await world.job(**fields)
+    await delete(world)
+
+    notes = " ".join((await undeleting(world)).json()["notes"])
+
+    assert [word for word in ("ping URL", "start URL", "`H`") if word in notes] == expected
+
+
+async def test_the_old_page_has_an_undo_button(world, admin):
+    await world.job()
+    await delete(world)
+
+    assert "nightly was deleted" in (await admin.open("jobs/1")).text
+    assert "Undeleted nightly" in (await admin.press("Undo")).text
+
+
+@pytest.mark.parametrize(("action", "is_offered"), [(HOOK, True), (COMMAND, False)])
+async def test_undo_is_offered_only_to_those_who_may_use_it(world, with_key, action, is_offered):
+    await world.job(action=action)
+    writer = await with_key(scopes=["read", "write"])
+    reader = await with_key(scopes=["read"])
+    await writer.open("jobs/1/delete")
+
+    message = await writer.press("Delete")
+
+    assert "Deleted nightly" in message.text
+    assert ("Undo" in message.text) == is_offered
+    assert ("Undo" in (await writer.open("jobs/1")).text) == is_offered
+    assert "Undo" not in (await reader.open("jobs/1")).text

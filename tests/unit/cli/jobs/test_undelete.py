@@ -29,3 +29,13 @@ def test_deleting_a_whole_chain_gives_no_warning(ready):
     assert ready("job", "create", "extract", "--then", "load", "--", "true") == 0
     assert ready("job", "delete", "load", "extract", "--yes") == 0
     assert "refer" not in ready.err
+
+
+def test_without_a_name_the_kept_jobs_are_listed_newest_first(ready):
+    for name in ("certs", "dump"):
+        ready("job", "create", name, "--", "true")
+        ready("job", "delete", name, "--yes")
+
+    assert ready("job", "undelete") == 0
+
+    assert ready.out.index("dump") < ready.out.index("certs")
