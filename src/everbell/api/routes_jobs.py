@@ -25,7 +25,6 @@ from everbell.api.call import (
 )
 from everbell.api.paging import PAGED, Paging
 from everbell.compat.earlier import routes as earlier_routes
-from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.database import stored
 from everbell.domain.errors import (
     ConflictError,
@@ -293,18 +292,12 @@ async def job_filter(call: Call) -> JobFilter:
 async def _detailed(call: Call, stored_jobs: Sequence[Job]) -> list[Any]:
     details = call.words("include", _DETAILS)
     shown = await job_details.show(call.services, call.actor, stored_jobs, details)
-    caller_format = call.format
-    return [
-        for_reader(view, job.definition, caller_format)
-        for view, job in zip(shown, stored_jobs, strict=True)
-    ]
+    return _readable(call, shown, stored_jobs)
 
 
-def _readable(call: Call, shown: Sequence[JobOut], stored_jobs: Sequence[Job]) -> Sequence[Any]:
-    """Return the answer to a change as an older command line can read it."""
+def _readable(call: Call, shown: Sequence[JobOut], stored_jobs: Sequence[Job]) -> list[Any]:
+    """Return jobs without their unused newer fields, as an older command line can read them."""
     caller_format = call.format
-    if caller_format == FORMAT:
-        return shown
     return [
         for_reader(view, job.definition, caller_format)
         for view, job in zip(shown, stored_jobs, strict=True)
