@@ -73,6 +73,8 @@ GUESSES: dict[str, str] = {
     "history|events, run list *": "use `everbell run list --job NAME`",
     "run view|inspect|status": "use `everbell run get ID`",
     "run list --failed|--status": "use `--state failed`",
+    "job list --deleted": "`everbell job undelete` lists the deleted jobs",
+    "status -a|--all": "`everbell job list` lists all jobs, `everbell run list` their runs",
     "job list --failed": "use `--failing`",
     "top|stats": "`everbell report` shows each job's duration, CPU and memory",
     "info|health": "use `everbell status`, or `everbell doctor` for a full check",
@@ -80,7 +82,10 @@ GUESSES: dict[str, str] = {
     "dashboard|ui|web|browse|login|auth": "`everbell open` prints a link to the dashboard",
     "serve|server|up|daemon": "`everbell start` starts a node",
     "down|shutdown": "`everbell stop` stops the node",
-    "restart": "`everbell stop`, then `everbell start`",
+    "restart": (
+        "`everbell stop`, then `everbell start` restarts the node;"
+        " `everbell job run NAME` runs a job"
+    ),
     "reload|daemon-reload": "jobs need no reload; for new settings, restart the node",
     "user|users|people, person create|add": (
         "use `everbell person invite NAME --role ROLE`, `everbell person list`"

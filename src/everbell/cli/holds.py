@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from shlex import quote
 from typing import Any, get_args
 
@@ -113,7 +114,11 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
         body["from"] = start
     answer = api.call("holds_create", body=body)
     created = answer["data"]
-    print_record({**answer, "data": _shown(created)}, _columns([created]))
+    if state().form == "table" and sys.stdout.isatty():
+        choice = f"; missed runs: {created['then']}" if created["until"] else ""
+        click.echo(f"{hold_text(created)}{choice}")
+    else:
+        print_record({**answer, "data": _shown(created)}, _columns([created]))
     if job_zone and _window(created, job_zone) != _window(created, local_zone()):
         note(f"in the job's time zone, {job_zone}, the hold lasts {_window(created, job_zone)}")
     show_notes(answer)

@@ -275,7 +275,7 @@ def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[
     options = {option.lstrip("-"): option for option in error.possibilities or ()}
     # For a job, only a typo counts: an option that merely looks similar would give a wrong job.
     takes_command = any(param.name == "command" for param in context.command.params)
-    cutoff = 0.8 if takes_command else 0.6
+    cutoff = 0.75 if takes_command else 0.6
     names = difflib.get_close_matches(error.option_name.lstrip("-"), options, cutoff=cutoff)
     return [options[name] for name in names]
 

@@ -12,7 +12,6 @@ import click
 
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
 from everbell.domain.hidden import HIDDEN
-from everbell.domain.jobs.notes import is_warning
 
 if TYPE_CHECKING:
     from everbell.client import ApiError, FieldError
@@ -114,6 +113,8 @@ def note(text: str) -> None:
 
 def show_notes(answer: Mapping[str, Any]) -> None:
     """Print the notes that a response of the API has, if any."""
+    from everbell.domain.jobs.notes import is_warning  # `--help` loads few modules
+
     for text in answer.get("notes") or ():
         if is_warning(text):
             say(f"{_styled('warning:', 'red')} {text}")

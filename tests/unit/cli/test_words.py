@@ -54,6 +54,8 @@ def test_logs_of_a_job(ready):
         (["job", "stop", "backup"], "everbell job disable"),
         (["job", "pause", "backup"], "everbell hold job"),
         (["job", "edti", "backup"], "did you mean `everbell job edit`?"),
+        (["job", "add", "x", "*/5 * * * *", "--", "true"], "--schedule '*/5 * * * *'"),
+        (["job", "create", "x", "--sched", "@daily", "--", "true"], "`--schedule`?"),
         (["job", "frobnicate"], "see `everbell job --help`"),
         (["help", "jbo"], "did you mean `everbell job`?"),
         (["job", "create", "x", "--every", "1h", "--", "date | wc"], "sh -c 'date | wc'"),
@@ -163,3 +165,11 @@ def test_an_interrupted_wait_says_that_the_run_continues(ready, monkeypatch):
     assert run_cli(["job", "run", "backup", "--wait"]) == 130
     message = ready.capsys.readouterr().err
     assert re.search(r"run (\S+) continues; `everbell run cancel \1` ends it", message)
+
+
+def test_a_new_hold_takes_one_line_on_a_terminal(ready, monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    assert ready("hold", "job", "backup", "--until", "2h", "--then", "once") == 0
+    [line] = ready.out.splitlines()
+    assert line.startswith("hold 1 pauses job `backup` until ")
+    assert line.endswith("; missed runs: once")

@@ -339,7 +339,8 @@ def _show_created(api: Api, answer: dict[str, Any]) -> None:
     if state().form != "table":
         return
     job = answer["data"]
-    if words := schedule_in_words(api, job):
+    is_at_a_time = (job["schedule"] or "").startswith("@at ")  # the first line has that time
+    if not is_at_a_time and (words := schedule_in_words(api, job)):
         click.echo(f"schedule: {words}")
     show_urls(job)
 

@@ -8,11 +8,11 @@ from collections.abc import Iterable
 _SEVERAL = "each of the jobs "
 # The second form is that of a joined note, so the notes of several requests can be joined again.
 _ABOUT_JOBS = re.compile(rf"(?:job |{_SEVERAL})?(`[^`]+`(?:, `[^`]+`)*)( .*)", re.DOTALL)
-_ABOUT_GAP = re.compile(r"` (?:has run for|loses (?:a run|[0-9]{1,2} runs),) ")
+_ABOUT_GAP = re.compile(r"` (?:has run for|loses (?:a run|[0-9]{1,2} runs),) |^the hold will skip ")
 
 
 def is_warning(note: str) -> bool:
-    """Return whether a note is the text of a ``GapWarning``: a run is doubled or dropped.
+    """Return whether a note says that a change or a hold doubles or drops a run.
 
     The API's notes are plain strings without a code, so use this only to choose a label.
     """

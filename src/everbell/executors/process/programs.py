@@ -232,6 +232,8 @@ def _file_refusal(
     is_missing = problem == lookup.MISSING or not is_path
     if is_missing and _SHELL_LINE.search(name):
         hint = f"a pipe, a redirection or several words need a shell: sh -c {shlex.quote(name)}"
+        if set(name.partition(" ")[0]) <= set("0123456789*/,-"):  # the minutes of a cron line
+            hint = f"if this is the job's schedule, give it as --schedule {shlex.quote(name)}"
         # Not shortened: a secret that is cut in the middle of a text can't be hidden.
         return RefusedError(f"{name!r} is a shell command, not a program", hint=hint)
     if not is_path:
