@@ -59,7 +59,8 @@ def use(browser, node, url):
 def test_behind_nginx_under_a_prefix(browser, new_node, tmp_path):
     node, port = new_node(), free_port()
     node.start()
-    [location] = blocks(ROOT / "docs/how-to/dashboard.md", "nginx")
+    examples = blocks(ROOT / "docs/reference/servers.md", "nginx")
+    [location] = [block for block in examples if block.text.startswith("location")]
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{name}_temp_path {tmp_path}/{name};" for name in kinds)
     (tmp_path / "nginx.conf").write_text(

@@ -20,13 +20,14 @@ from support.nodes import STEADY_NODE, NodeProcess, until
 from support.requirements import require
 
 pytestmark = pytest.mark.timeout(240)
-PAGE = Path(__file__).resolve().parents[2] / "docs/how-to/deploy.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/servers.md"
 Make = Callable[..., NodeProcess]
 
 
 def example(language: str) -> str:
     """Return the page's settings for a proxy."""
-    (found,) = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    section = PAGE.read_text().partition("### nginx and Caddy")[2].partition("\n##")[0]
+    (found,) = re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
     return str(found)
 
 

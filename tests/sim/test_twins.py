@@ -24,7 +24,7 @@ from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
 DIFFERENCES = {
     # what happens | a one-time job | a run with `at`
-    "failed-work.md": (
+    "reference/runs.md": (
         # Twin.make_up retries such a job, as its owner would.
         (
             "A hold or an outage covers its time",
@@ -44,7 +44,7 @@ DIFFERENCES = {
         ("You choose another time", "The edit settles the failure.", "The failure stays listed."),
     ),
     # what happens | equal nodes | separate roles
-    "cluster.md": (
+    "../reference/servers.md": (
         # No work is due within a lease after an outage has begun.
         (
             "The last worker node is killed",
@@ -312,6 +312,6 @@ def test_separate_roles_do_what_equal_nodes_do(seed):
 
 @pytest.mark.parametrize("page", DIFFERENCES)
 def test_the_manual_has_the_same_differences(page):
-    lines = (Path(__file__).parents[2] / "docs/how-to" / page).read_text().splitlines()
+    lines = (Path(__file__).parents[2] / "docs" / page).read_text().splitlines()
 
     assert {" | ".join(row) for row in DIFFERENCES[page]} <= set(lines)
