@@ -36,7 +36,9 @@ def test_every_named_test_exists() -> None:
 
 
 def test_every_feature_of_the_five_schedulers_names_a_test():
-    lines = (ROOT / "docs/reference/other-schedulers.md").read_text().splitlines()
+    page = (ROOT / "docs/reference/other-schedulers.md").read_text()
+    tables = [part for part in page.split("\n\n") if part.startswith("feature | ")]
+    lines = "\n".join(tables).splitlines()
     named = {line.rpartition(" | ")[2].strip("`") for line in lines if " | " in line}
     sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))
     assert named - set(re.findall(r"def (test_\w+)", sources)) == {"test", "---"}

@@ -235,7 +235,7 @@ def test_commands_find_the_node_after_the_start_line(processes: list[Process]) -
 
 def _copied_jobs(flags: list[str]) -> object:
     """Return the result of the guide's query, for a job without a description."""
-    guide = (Path(__file__).parents[2] / "docs/how-to/from-another-scheduler.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs/reference/other-schedulers.md").read_text()
     query = guide.partition("```sql")[2].partition("```")[0]
     table = (
         "WITH job (name, description, frequency, script, repeat) AS"

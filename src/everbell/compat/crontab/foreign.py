@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-GUIDE = "docs/how-to/from-another-scheduler.md"
+GUIDE = "docs/reference/other-schedulers.md"
 _START = 20_000
 """Characters that are examined."""
 

@@ -185,7 +185,7 @@ def test_a_file_of_another_scheduler_gets_one_message(text, section):
     (found,) = parse_crontab(text + "\n", Source(name="c")).findings
     assert f'"{section}"' in found.hint
     assert ("import systemd" in found.hint) == (section == "systemd timers")
-    guide = Path(__file__).parents[4] / "docs/how-to/from-another-scheduler.md"
+    guide = Path(__file__).parents[4] / "docs/reference/other-schedulers.md"
     assert f"## {section}\n" in guide.read_text()
 
 
