@@ -44,7 +44,7 @@ DIFFERENCES = {
         ("You choose another time", "The edit settles the failure.", "The failure stays listed."),
     ),
     # what happens | equal nodes | separate roles
-    "../reference/servers.md": (
+    "reference/servers.md": (
         # No work is due within a lease after an outage has begun.
         (
             "The last worker node is killed",
