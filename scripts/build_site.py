@@ -9,6 +9,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from schema_pages import routes_page
+
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 LINK = re.compile(r"\]\((?!\w+:|#)([^)#\s]+)")
@@ -65,6 +67,14 @@ def stage(source: Path, into: Path) -> None:
     target.write_text(re.sub(r"(?m)^(```+\w+)( \w+)+$", r"\1", text))
 
 
+def add_routes(staged: Path) -> None:
+    """Add the parameters of all routes, and link them. The repository has them only as JSON."""
+    (staged / "reference/routes.md").write_text(routes_page())
+    api_page = staged / "reference/http-api.md"
+    link = "[Routes and their parameters](routes.md) describes each route.\n"
+    api_page.write_text(api_page.read_text().replace("<!-- routes -->", f"\n{link}"))
+
+
 def menu(index: str) -> str:
     """Return the lists of the index as the site's menu, in TOML."""
     parts = re.split(r"(?m)^\*\*(.+)\*\*$", index.partition("\n## ")[0])[1:]
@@ -82,6 +92,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         work = Path(temporary)
         stage(DOCS / "index.md", work / "docs")
+        add_routes(work / "docs")
         nav = menu((work / "docs/index.md").read_text())
         (work / "zensical.toml").write_text(f"[project]\nnav = {nav}{LOOK}")
         subprocess.run(

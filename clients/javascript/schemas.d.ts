@@ -320,7 +320,7 @@ export interface MisfireIn<Duration = number | string> {
   max_catch_up?: number
 }
 
-/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
+/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. `on` lists the results that are retried. */
 export interface RetryIn<Duration = number | string> {
   max?: number
   /** Seconds, or a string such as 5m or 1h30m */
@@ -1501,7 +1501,7 @@ export interface MisfirePatch<Duration = number | string> {
   max_catch_up?: number | null
 }
 
-/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
+/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. `on` lists the results that are retried. */
 export interface RetryPatch<Duration = number | string> {
   max?: number | null
   /** Seconds, or a string such as 5m or 1h30m */

@@ -356,7 +356,7 @@ class Retry(Record, frozen=True):
 
     There are up to ``max`` retries. The first waits ``delay``, each further one ``multiplier``
     times as long, up to ``cap``. ``jitter`` (0 to 1) shortens each wait by up to that fraction,
-    so that runs don't retry at the same time.
+    so that runs don't retry at the same time. ``on`` lists the results that are retried.
     """
 
     max: int = 0

@@ -275,7 +275,9 @@ class Engine(Record, frozen=True):
     poll: Seconds = 1.0
     """Polling interval if there are no notifications."""
     misfire_grace: SecondsOrNone = 1.0
-    """How late a run may start before the misfire policy of its job applies."""
+    """How late a run may start before the misfire policy of its job applies. By default, a job
+    with the policy ``skip`` may also start up to a minute late if a node was up at its time. Any
+    other value ends that allowance."""
     max_workers: Positive = 100
     """Maximum concurrent commands, scripts and Python functions on this node."""
     max_project_runs: Count = 0

@@ -272,7 +272,7 @@ class Retry(Record, frozen=True):
 
     There are up to ``max`` retries. The first waits ``delay``, each further one ``multiplier``
     times as long, up to ``cap``. ``jitter`` (0 to 1) shortens each wait by up to that fraction, so
-    that runs don't retry at the same time.
+    that runs don't retry at the same time. ``on`` lists the results that are retried.
     """
 
     max: Annotated[int, Rule(ge=0, le=MAX_RETRIES)] = 0
