@@ -1,4 +1,4 @@
-"""The README's first two examples, typed in the top folder of a clone by an ordinary user."""
+"""The README's first three examples, typed in the top folder of a clone by an ordinary user."""
 
 import shlex
 import subprocess
@@ -11,7 +11,7 @@ import pytest
 from support.clone import copy_tracked_files, git, offline_pip_variables, write_dependency_wheels
 from support.offline.loopback_only import python_path
 from support.pages import HOME, Shell, check
-from support.readme import CLUSTER, PYTHON_JOBS, REPLACE_CRON, examples
+from support.readme import CLUSTER, FIRST_JOB, PYTHON_JOBS, REPLACE_CRON, examples
 
 # One worker runs all of them, so that the package is installed once.
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300), pytest.mark.xdist_group("readme")]
@@ -54,7 +54,7 @@ def files_in(directory):
 
 
 def test_the_readme_has_no_other_examples():
-    assert list(examples()) == [CLUSTER, PYTHON_JOBS, REPLACE_CRON]
+    assert list(examples()) == [FIRST_JOB, CLUSTER, PYTHON_JOBS, REPLACE_CRON]
 
 
 def test_the_examples_use_the_installed_package(shell, environment):
@@ -67,7 +67,7 @@ def test_the_examples_use_the_installed_package(shell, environment):
 
 @pytest.mark.parametrize(
     "headings",
-    [[CLUSTER], [PYTHON_JOBS], [CLUSTER, PYTHON_JOBS]],
+    [[CLUSTER], [PYTHON_JOBS], [FIRST_JOB, CLUSTER, PYTHON_JOBS]],
     ids=["cluster", "python", "in order"],
 )
 def test_examples_work_and_leave_the_top_folder_as_it_was(shell, headings):

@@ -138,11 +138,11 @@ def test_the_unit_file_starts_a_node_and_waits_for_its_runs() -> None:
     assert (service["KillMode"], service["RestartKillSignal"]) == ("process", "SIGUSR2")
 
 
-def test_the_index_links_every_page() -> None:
-    index = (ROOT / "docs" / "index.md").read_text()
+def test_the_index_or_the_page_for_maintainers_links_every_page() -> None:
     linked = {
-        (ROOT / "docs" / link.partition("#")[0]).resolve()
-        for link in re.findall(r"\]\(([^)]+)\)", index)
+        (index.parent / link.partition("#")[0]).resolve()
+        for index in (ROOT / "docs/index.md", ROOT / "CONTRIBUTING.md")
+        for link in re.findall(r"\]\(([^)]+)\)", index.read_text())
     }
     assert [shown(page) for page in PAGES if page not in linked and page.name != "index.md"] == []
 

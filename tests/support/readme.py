@@ -3,6 +3,7 @@
 from support.pages import ROOT, Step, blocks, steps
 
 README = ROOT / "README.md"
+FIRST_JOB = "Your first job"
 CLUSTER = "A cluster that calls your application"
 PYTHON_JOBS = "Jobs in Python"
 REPLACE_CRON = "Replace cron on a server"

@@ -30,7 +30,8 @@ RAN_ONCE = ["start", "end"]
 
 def guide(heading, start, **values):
     """Return the arguments of a section's first such command, with its placeholders filled in."""
-    page = (ROOT / "docs/how-to/upgrade.md").read_text()
+    name = "reference/upgrade-archive.md" if heading == "Go back" else "how-to/upgrade.md"
+    page = (ROOT / "docs" / name).read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n#")[0]
     command = re.search(rf"`everbell ({re.escape(start)}[^`]*)`", section)
     assert command, f'"{heading}" has no `everbell {start}`'
