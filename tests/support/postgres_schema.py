@@ -3,6 +3,7 @@
 import re
 import subprocess
 import textwrap
+import tomllib
 from contextlib import closing
 from pathlib import Path
 
@@ -10,6 +11,8 @@ from everbell.stores.postgres import schema
 from support.postgres_server import PostgresServer, programs
 
 FILE = Path(schema.__file__).with_name("schema.sql")
+COMMENTS = Path(__file__).with_name("postgres_comments.toml")
+WIDTH = 100
 OPERATIONS = (
     "decide_slots",
     "decide_slots_fast",
@@ -34,6 +37,9 @@ HEAD = """\
 --
 -- Sections: 1. Tables, 2. Operations, 3. Helpers, 4. Only for nodes of the previous release.
 -- To see how a slot is claimed, search for decide_slots.
+--
+-- A column named `..._us` is a time in microseconds since the epoch. `sealed` is encrypted with the
+-- key `key_id`. To change the comments of a table, edit tests/support/postgres_comments.toml.
 
 CREATE SCHEMA everbell;
 SET search_path = everbell;
@@ -62,6 +68,8 @@ _FUNCTION = re.compile(
     """,
     re.VERBOSE | re.MULTILINE | re.DOTALL,
 )
+_TABLE = re.compile(r"\b(?:TABLE|VIEW|SEQUENCE|ON) (?:ONLY )?(\w+)")
+"""Its first match in a statement names the table, as in ``CREATE INDEX audit_at ON audit``."""
 
 
 def migrated(server):
@@ -112,7 +120,7 @@ def schema_file(dumped):
         HEAD,
         _heading("1. Tables"),
         *(written[name] for name in USED_BY_TABLES),
-        tables,
+        *commented_tables(tables, read_comments()),
         _heading("2. Operations"),
         CONVENTIONS,
         *(written[name] for name in OPERATIONS),
@@ -126,6 +134,70 @@ def schema_file(dumped):
     return _single_spaced("\n\n".join(parts))
 
 
+def read_comments():
+    """Return the comments by table and column. ``TABLE`` is the key of a table's own comment."""
+    return tomllib.loads(COMMENTS.read_text())
+
+
+def commented_tables(dumped, comments):
+    """Return the text of each table with its keys and indexes, in the order of ``comments``.
+
+    Raises ValueError if a table has no comment, or a comment has no table or column.
+    """
+    statements = _statements_by_table(dumped)
+    described = {table for table in comments if comments[table].get("TABLE")}
+    if missing := statements.keys() - described:
+        raise ValueError(f"{COMMENTS.name} needs a comment for the tables {sorted(missing)}")
+    if unknown := comments.keys() - statements.keys():
+        raise ValueError(f"{COMMENTS.name} has tables that don't exist: {sorted(unknown)}")
+    texts = []
+    for table, table_comments in comments.items():
+        creation, *additions = statements[table]
+        # A partition that is attached before it has its indexes would get them twice.
+        additions.sort(key=lambda statement: "ATTACH PARTITION" in statement)
+        commented = _with_comments(table, creation, table_comments)
+        texts.append("\n".join([commented, *additions]))
+    return texts
+
+
+def _statements_by_table(dumped):
+    statements = {}
+    table_of = {}  # by the name of a table, an index or a key
+    for statement in re.findall(r"(?ms)^\w.*?;$", dumped):
+        # A partition follows its parent, so it and its indexes can only be attached there.
+        attached = re.search(r"ATTACH PARTITION (\w+)", statement)
+        table = table_of[attached[1]] if attached else _TABLE.search(statement)[1]
+        for name in re.findall(r"(?:TABLE|INDEX|CONSTRAINT) (\w+)", statement):
+            table_of.setdefault(name, table)
+        statements.setdefault(table, []).append(statement)
+    return statements
+
+
+def _with_comments(table, creation, comments):
+    unused = dict(comments)
+    lines = _comment_lines(unused.pop("TABLE"), indent="")
+    for line in creation.splitlines():
+        column = line.split()[0]
+        if column not in unused:
+            lines.append(line)
+            continue
+        comment = unused.pop(column).replace("\n", " ")
+        on_one_line = f"{line}  -- {comment}"
+        if len(on_one_line) <= WIDTH:
+            lines.append(on_one_line)
+        else:
+            lines.extend(_comment_lines(f"{column}: {comment}", indent="    "))
+            lines.append(line)
+    if unused:
+        raise ValueError(f"{COMMENTS.name} has columns that {table} lacks: {sorted(unused)}")
+    return "\n".join(lines)
+
+
+def _comment_lines(text, indent):
+    start = f"{indent}-- "
+    return textwrap.wrap(text, WIDTH, initial_indent=start, subsequent_indent=start)
+
+
 def _heading(title):
     rule = "-- " + "=" * 97
     return f"{rule}\n-- {title}\n{rule}"
@@ -133,7 +205,7 @@ def _heading(title):
 
 def _with_wrapped_head(function):
     head, _, rest = function.partition("\n")
-    return textwrap.fill(head, width=100, subsequent_indent="    ") + "\n" + rest
+    return textwrap.fill(head, width=WIDTH, subsequent_indent="    ") + "\n" + rest
 
 
 def _single_spaced(text):

@@ -2,17 +2,22 @@
 
 import re
 import subprocess
+from typing import get_args, get_type_hints
 
 import pytest
 
+from everbell.domain.records import Node
+from everbell.domain.run import FINAL, State, Trigger
 from support.postgres_schema import (
     FILE,
     OPERATIONS,
     USED_BY_TABLES,
+    commented_tables,
     dump,
     functions_in,
     migrated,
     reached_from,
+    read_comments,
 )
 from support.postgres_server import programs
 from support.releases import PREVIOUS, checkout
@@ -37,6 +42,45 @@ def test_the_schema_file_equals_a_migrated_database(postgres_server):
 
     assert "CREATE TABLE runs" in expected
     assert dump(postgres_server, loaded) == expected, "run `make schema`"
+
+
+def test_each_table_in_the_file_has_its_current_comments():
+    section = FILE.read_text().partition("\n-- 2. Operations")[0]
+    tables = section[section.index("CREATE TABLE") :]
+    without_comments = re.sub(r"(?m)^ *--.*\n|  -- .*", "", tables)
+
+    expected = commented_tables(without_comments, read_comments())
+
+    assert [table for table in expected if table not in section] == [], "run `make schema`"
+
+
+@pytest.mark.parametrize(
+    ("comments", "error"),
+    [
+        ({}, "needs a comment .*jobs"),
+        ({"jobs": {"id": "unique"}}, "needs a comment .*jobs"),
+        ({"jobs": {"TABLE": "Jobs.", "name": "unique"}}, "jobs lacks.*name"),
+        ({"jobs": {"TABLE": "Jobs."}, "tasks": {"TABLE": "Tasks."}}, "don't exist.*tasks"),
+    ],
+)
+def test_comments_must_match_the_tables(comments, error):
+    with pytest.raises(ValueError, match=error):
+        commented_tables("CREATE TABLE jobs (\n    id bigint\n);", comments)
+
+
+@pytest.mark.parametrize(
+    ("table", "column", "values"),
+    [
+        ("runs", "state", get_args(State)),
+        ("runs", "cause", get_args(Trigger)),
+        ("ended_runs", "state", FINAL),
+        ("nodes", "state", get_args(get_type_hints(Node)["state"])),
+    ],
+)
+def test_the_comment_of_a_state_lists_its_values(table, column, values):
+    words = re.findall(r"\w+", read_comments()[table][column])
+
+    assert set(values) <= set(words)
 
 
 def test_this_version_calls_exactly_the_listed_operations():
