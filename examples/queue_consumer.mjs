@@ -1,4 +1,4 @@
-// Processes messages of the driver `docker`, each run once, even if its message comes twice.
+// Processes messages of the driver `docker`, and skips work that is already done.
 import os from 'node:os'
 import { createClient } from 'redis'
 
@@ -22,8 +22,8 @@ async function entries () {
 while (true) {
   for (const entry of await entries()) {
     const message = JSON.parse(entry.message.message)
-    if (!await queue.exists(`done:${message.id}`)) build(message)
-    await queue.multi().set(`done:${message.id}`, '1', { EX: 86400 })
+    if (!await queue.exists(`done:${message.work_id}`)) build(message)
+    await queue.multi().set(`done:${message.work_id}`, '1', { EX: 86400 })
       .xAck(KEY, GROUP, entry.id).xDel(KEY, entry.id).exec()
   }
 }

@@ -1,4 +1,4 @@
-"""Processes messages of the driver `docker`, each run once, even if its message comes twice."""
+"""Processes messages of the driver `docker`, and skips work that is already done."""
 
 import json
 import os
@@ -27,8 +27,8 @@ def entries():
 while True:
     for entry, fields in entries():
         message = json.loads(fields["message"])
-        if not queue.exists(f"done:{message['id']}"):
+        if not queue.exists(f"done:{message['work_id']}"):
             build(message)
         with queue.pipeline(transaction=True) as end:
-            end.set(f"done:{message['id']}", 1, ex=86_400)
+            end.set(f"done:{message['work_id']}", 1, ex=86_400)
             end.xack(KEY, GROUP, entry).xdel(KEY, entry).execute()

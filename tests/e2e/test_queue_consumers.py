@@ -105,9 +105,11 @@ def test_each_run_is_built_once(
         send_three()
         first = consumer(file, tmp_path, server, out)
         until(lambda: len(built(out)) >= 6, 30, "six messages")
-        # Sent again, as after a lost response: the consumer knows the id.
-        again = json.dumps({"id": built(out)[0], "job": {"name": "image"}})
-        server.command("XADD", "builds_docker", "*", "id", built(out)[0], "message", again)
+        # A manual retry after a lost response has a new id, but the same work id.
+        work_id = built(out)[0]
+        retry_id = f"{work_id}-r1"
+        again = json.dumps({"id": retry_id, "work_id": work_id, "job": {"name": "image"}})
+        server.command("XADD", "builds_docker", "*", "id", retry_id, "message", again)
         until(lambda: is_empty(server), 10, "an empty queue")
         until(lambda: set(built(out)) == set(ended(node, "succeeded")), 10, "the same runs")
         assert len(built(out)) == len(set(built(out)))
