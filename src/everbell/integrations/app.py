@@ -321,7 +321,7 @@ class Everbell:
 
     @property
     def services(self) -> Services:
-        """The services of the running node. Raises ConflictError if it isn't running."""
+        """The dependencies of use cases. Raises ConflictError if the node isn't running."""
         attached = self.link.current
         if attached is None:
             raise not_running(self.name)

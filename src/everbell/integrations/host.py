@@ -43,7 +43,7 @@ class Host(Protocol):
 
     @property
     def services(self) -> Services:
-        """The services of the running node. Raises ConflictError if it isn't running."""
+        """The dependencies of use cases. Raises ConflictError if the node isn't running."""
         ...
 
     @property

@@ -215,7 +215,7 @@ class Time:
 
     @property
     def services(self) -> Services:
-        """The use cases: holds, changes of jobs, and so on; call them through ``perform``."""
+        """The dependencies to pass to a use case of ``everbell.services``; see ``perform``."""
         return self._services
 
     def perform(self, work: Coroutine[Any, Any, T]) -> T:
