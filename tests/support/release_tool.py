@@ -104,7 +104,8 @@ def python_names():
                 if not one.startswith("_") and (
                     inspect.isfunction(value) or inspect.isclass(value)
                 ):
-                    is_own = value.__module__ == module.__name__
+                    is_exported = one in getattr(module, "__all__", ())
+                    is_own = is_exported or value.__module__ == module.__name__
                     # A name that has moved may still be imported from its old module.
                     prefix = module.__name__ if is_own else f"imported {module.__name__}"
                     found |= members(f"{prefix}.{one}", value)

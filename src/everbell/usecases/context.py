@@ -88,9 +88,9 @@ class Services:
     identity: IdentityProvider | None = None
     agent_desk: AgentDesk | None = None
     warn: Callable[[str], None] = logging.getLogger(__name__).warning
-    warn_of_gap: Callable[[GapWarning], None] | None = None
     own_problems: Callable[[], list[ServerProblem]] = list
     primaries: Primaries | None = None
+    warn_of_gap: Callable[[GapWarning], None] | None = None
 
     @property
     def keys_of_values(self) -> tuple[bytes, ...]:
