@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import Action
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import DAY_US
 from everbell.ports.executor import AttemptRequest, Executor
 from everbell.telemetry.clock import SystemClock
 
@@ -139,6 +141,13 @@ class ExecutorContract:
             "attempt": "2",
             "token": "42",
         }
+
+    async def test_the_target_of_a_moved_run_receives_its_original_slot(self, rig: Rig) -> None:
+        sink = ListSink()
+        moved = replace(assignment(rig.good), counted_slot_us=SLOT_US + DAY_US)
+        await rig.executor.run(moved, asyncio.Event(), sink)
+        received = rig.received(sink)
+        assert (received["id"], received["slot"]) == (f"17-{SLOT_US}", "2025-11-22T08:00:00Z")
 
     async def test_output_is_live(self, rig: Rig) -> None:
         cancel, sink = asyncio.Event(), ListSink()
