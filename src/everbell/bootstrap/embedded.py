@@ -84,7 +84,7 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         try:
             yield Embedded(node)
         finally:
-            # The program handles the signals, so the end of the block stands in for one.
+            # The program handles the signals, so the end of the block counts as one.
             engine.on_stop_signal()
             for watch in watches:
                 watch.cancel()

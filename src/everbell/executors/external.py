@@ -87,13 +87,12 @@ class ExternalExecutor:
                         sink.write("out", ping.text)
                     if ping.kind == "none" and until_us <= released_us:
                         return Outcome(state="skipped", reason="held")
-                    if ping.kind in ENDS and ping.at_us < released_us:
-                        # The run ends now. Its duration must not include the rest of the hold.
-                        took_us = int((_took_s(inbox.pings, ping) or 0) * US)
-                        started_us = self._clock.now_us() - took_us
                     if ping.kind in ENDS:
-                        outcome = _outcome(work, ping, started_us)
-                        return replace(outcome, took_s=_took_s(inbox.pings, ping))
+                        took_s = _took_s(inbox.pings, ping)
+                        if ping.at_us < released_us:
+                            # The run ends now. Its duration must not include the rest of the hold.
+                            started_us = self._clock.now_us() - int((took_s or 0) * US)
+                        return replace(_outcome(work, ping, started_us), took_s=took_s)
                     if started_us is None:
                         started_us = max(ping.at_us, work.run.key.slot_us)
                         until_us = started_us + int((work.timeout_s - grace_s) * US)

@@ -67,6 +67,7 @@ from everbell.shapes.records import (
 from everbell.shapes.times import iso, iso_in, zone_or_utc
 from everbell.usecases.cluster.nodes import ClusterStatus, NodeStatus
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.holds import target_jobs
 from everbell.usecases.ledger.backfill import Filled
 from everbell.usecases.ledger.explain_run import SlotOutcome, Why
 from everbell.usecases.ledger.simulate import JobResult, Simulated
@@ -391,11 +392,9 @@ def hold(it: Hold, target: str | None = None, project: str | None = None) -> Hol
 
 async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
     """Show holds with the names of their jobs and projects."""
-    job_ids = sorted({record.target_id for record in found if record.scope == "job"})
-    stored = await services.store.get_jobs(job_ids) if job_ids else []
-    jobs_by_id = {job.id: job for job in stored}
+    jobs_by_id = await target_jobs(services, found)
     project_ids = {record.target_id for record in found if record.scope == "project"}
-    owners = await by_ids(services, project_ids | {job.project_id for job in stored})
+    owners = await by_ids(services, project_ids | {job.project_id for job in jobs_by_id.values()})
     project_names = {project.id: project.name for project in owners.values()}
 
     def named(record: Hold) -> HoldOut:

@@ -13,7 +13,7 @@ import msgspec
 
 from everbell.domain.fields import MASK
 from everbell.domain.job import Action
-from everbell.domain.secrets.references import REFERENCE_IN_TEXT
+from everbell.domain.jobs.action_rules import SECRET_REFERENCE
 from everbell.domain.shell.lines import read_line, shell_syntax
 from everbell.domain.shell.words import split_words
 from everbell.domain.times import duration_text, parse_duration
@@ -48,7 +48,7 @@ def pairs_of(text: str, separator: str) -> dict[str, str]:
 
 def _needs_shell(text: str) -> bool:
     """Return whether a text means more than its words. References to secrets are only words."""
-    line = read_line(REFERENCE_IN_TEXT.sub("secret", text))
+    line = read_line(SECRET_REFERENCE.sub("secret", text))
     if line.is_unclosed:
         return False
     return not line.is_sure or bool(line.comment_starts) or any(shell_syntax(line))
@@ -61,7 +61,7 @@ def _argv(text: str) -> list[str]:
         if line.is_unclosed:
             raise ValueError("has a quote or a bracket that isn't closed")
         return [word.value for command in line.commands for word in command.words]
-    if REFERENCE_IN_TEXT.search(text):
+    if SECRET_REFERENCE.search(text):
         raise ValueError(
             "runs in a shell, which would execute parts of a secret; put the secret under"
             ' Variables, and write `"$NAME"` here'

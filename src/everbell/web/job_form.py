@@ -14,9 +14,9 @@ from starlette.responses import HTMLResponse, Response
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NameTaken, SecretRefused, UserError
 from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.jobs.action_rules import SECRET_REFERENCE
 from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.domain.rights.masking import unmasked
-from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import MINUTE_US, duration_text, parse_duration
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, patched, to_draft
@@ -253,7 +253,7 @@ async def _refuse(visit: Visit, error: UserError) -> None:
 def _field_with_secret(visit: Visit, secret: str) -> str:
     """Return the first field that refers to a secret; "" = there is none."""
     for name in job_fields.FIELDS:
-        references = REFERENCE_IN_TEXT.finditer(visit.text(name))
+        references = SECRET_REFERENCE.finditer(visit.text(name))
         if any(reference[1] == secret for reference in references):
             return name
     return ""

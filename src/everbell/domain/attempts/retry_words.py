@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from everbell.domain.attempts.settle import delay_without_jitter_s
 from everbell.domain.job import MAX_RETRIES, Retry
 from everbell.domain.times import duration_text
 
@@ -17,7 +18,7 @@ def waits_in_words(retry: Retry, write: Callable[[float], str] = duration_text) 
     ``write`` returns the text for a number of seconds.
     """
     retries = min(retry.max, MAX_RETRIES)  # a node's default can be higher
-    waits = [write(_rounded(_wait_s(retry, number))) for number in range(retries)]
+    waits = [write(_rounded(delay_without_jitter_s(retry, number))) for number in range(retries)]
     longest = waits[-1]
     listed = waits[: waits.index(longest)]
     if len(listed) > _LISTED_WAITS:
@@ -29,10 +30,6 @@ def waits_in_words(retry: Retry, write: Callable[[float], str] = duration_text) 
     if retry.jitter:
         words += f", or up to {retry.jitter * 100:g} % sooner"
     return words
-
-
-def _wait_s(retry: Retry, used_retries: int) -> float:
-    return min(retry.delay_s * retry.multiplier**used_retries, retry.cap_s)
 
 
 def _rounded(seconds: float) -> float:

@@ -91,16 +91,21 @@ def retry_of(definition: Definition, defaults: Defaults) -> Retry:
     return definition.retry if definition.retry is not None else default_retry
 
 
+def delay_without_jitter_s(retry: Retry, used_retries: int) -> float:
+    """Return the longest wait before the next retry, after this many earlier ones."""
+    try:
+        factor = retry.multiplier**used_retries
+    except OverflowError:
+        factor = math.inf
+    return min(retry.delay_s * factor, retry.cap_s) if retry.delay_s else 0.0
+
+
 def retry_delay_s(retry: Retry, run: Run) -> float:
     """Return the wait (s) before the attempt after ``run.attempt``.
 
     Jitter is derived from the run's key, so that a simulation gives the same result.
     """
-    try:
-        factor = retry.multiplier ** max(run.used_retries, 0)
-    except OverflowError:
-        factor = math.inf
-    delay = min(retry.delay_s * factor, retry.cap_s) if retry.delay_s else 0.0
+    delay = delay_without_jitter_s(retry, max(run.used_retries, 0))
     if retry.jitter <= 0:
         return delay
     digest = hashlib.blake2b(f"{run.key.id}/{run.attempt}".encode(), digest_size=8).digest()

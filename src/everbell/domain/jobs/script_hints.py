@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import asdict
 
 from everbell.domain.job import Action
-from everbell.domain.secrets.references import REFERENCE_IN_TEXT
+from everbell.domain.jobs.action_rules import SECRET_REFERENCE
 from everbell.domain.secrets.shell_text import shell_texts
 from everbell.domain.shell.lines import Command, read_line, shell_syntax
 
@@ -62,7 +62,7 @@ def hides_failures(action: Action) -> bool:
 
 def without_shell_warning(text: str) -> str:
     """Return a warning if a command that is only split into words seems to be meant for a shell."""
-    line = read_line(REFERENCE_IN_TEXT.sub("secret", text[:SEARCHED_LENGTH]))
+    line = read_line(SECRET_REFERENCE.sub("secret", text[:SEARCHED_LENGTH]))
     part = next(filterfalse(_is_harmless, shell_syntax(line)), "") if line.is_sure else ""
     return f"runs without a shell, so `{part:.80}` is passed on as it is" if part else ""
 

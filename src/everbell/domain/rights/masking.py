@@ -13,11 +13,10 @@ from everbell.domain.job import (
     Action,
     Definition,
 )
-from everbell.domain.jobs.action_rules import MAIL
+from everbell.domain.jobs.action_rules import MAIL, SECRET_REFERENCE
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 
-_ONLY_SECRET = re.compile(rf"((Basic|Bearer|Token) )?{REFERENCE_IN_TEXT.pattern}")
+_ONLY_SECRET = re.compile(rf"((Basic|Bearer|Token) )?{SECRET_REFERENCE.pattern}")
 """Other text beside a reference may be a password."""
 
 

@@ -26,7 +26,6 @@ MAX_REFERENCES = 30
 """Maximum references in one job. This also limits the memory that a run needs."""
 
 _REFERENCE = re.compile(SECRET_REFERENCE.pattern.encode())
-REFERENCE_IN_TEXT = SECRET_REFERENCE
 _LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
 _OPENING = re.compile(rb"(\$\{\s*secrets?\s*\.)(?!!)", re.IGNORECASE)
 _ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from everbell.domain.digits import whole_number
-from everbell.domain.secrets.references import REFERENCE_IN_TEXT
+from everbell.domain.jobs.action_rules import SECRET_REFERENCE
 from everbell.domain.shell.calls import shell_calls
 from everbell.domain.shell.lines import read_line
 
@@ -16,9 +16,9 @@ def secrets_in_shell_text(argv: Sequence[str]) -> list[str]:
 
     The shell may come after other programs, such as ``env`` or ``sudo``.
     """
-    if not any(map(REFERENCE_IN_TEXT.search, argv)):  # the usual case, which needs no reading
+    if not any(map(SECRET_REFERENCE.search, argv)):  # the usual case, which needs no reading
         return []
-    names = (name for text in shell_texts(argv) for name in REFERENCE_IN_TEXT.findall(text))
+    names = (name for text in shell_texts(argv) for name in SECRET_REFERENCE.findall(text))
     return list(dict.fromkeys(names))
 
 
