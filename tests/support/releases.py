@@ -46,6 +46,7 @@ RELEASES = (
     Release("011b1ba1851173b37e0ada0c8a9a3bb4caf7619e", format=5),
     Release("477198ba89ad4e02c7671d5e2aa42f8da6f24b5d", format=6),
     Release("ba61c0e53b1d0ec021e913ca70af77b728fc9bc9", format=7),
+    Release("f738b8f943f04d199eff72e785b042d46df439ff", format=8),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]
