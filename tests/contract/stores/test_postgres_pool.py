@@ -125,3 +125,45 @@ async def test_cancelled_calls_lose_no_connection(postgres_server):
         assert len(set(taken)) == SIZE
         for con in taken:
             pool.release(con)
+
+
+async def test_a_lasting_refusal_is_logged_once_and_tried_less_and_less(
+    postgres_server, monkeypatch, caplog
+):
+    monkeypatch.setattr(pool_size, "ASK_AGAIN_S", 0.05)
+    role = LimitedRole(postgres_server, 20)
+    connect = pool_module.connect
+    login_times = []
+
+    async def timed_connect(*args, **named):
+        login_times.append(asyncio.get_running_loop().time())
+        return await connect(*args, **named)
+
+    pool = Pool(Target(role.url), 2)
+    pool.release(await pool.take())
+    postgres_server.sql(f"ALTER ROLE {role.name} NOLOGIN")
+    monkeypatch.setattr(pool_module, "connect", timed_connect)
+
+    while len(login_times) < 6:
+        await keep_busy(pool, 3)
+    await pool.close()
+
+    assert login_times[5] - login_times[4] > 0.7
+    assert caplog.text.count("refuses the login") == 1
+
+
+async def test_slow_logins_run_together_and_delay_no_call(postgres_server, monkeypatch):
+    logins = []
+
+    async def never_connect(*_, **__):
+        logins.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    async with pool_of(LimitedRole(postgres_server, 20)) as pool:
+        pool.release(await pool.take())
+        monkeypatch.setattr(pool_module, "connect", never_connect)
+
+        await keep_busy(pool)
+
+        assert len(logins) == SIZE - 1
+    assert all(login.cancelled() for login in logins)

@@ -338,6 +338,7 @@ async def test_a_standby_is_refused(postgres_server: PostgresServer) -> None:
 
 async def test_a_primary_that_became_a_standby_is_left(store: PostgresStore) -> None:
     job = await add_job(store)
+    await store._days.ensure_partitions([NOW])  # in `decide`, this would meet the standby first
     for verb in (lambda: store.decide("n1", [decision(job)], NOW), lambda: store.meta("a", "b")):
         con = await store._pool.take()
         await con.execute("SET default_transaction_read_only = on")

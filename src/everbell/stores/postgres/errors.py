@@ -132,7 +132,8 @@ def is_server_full(error: BaseException) -> bool:
         return True
     # PgBouncer and Supavisor have no SQLSTATE for this.
     text = str(error).lower()
-    return "no more connections allowed" in text or "max client" in text
+    phrases = ("no more connections allowed", "client connections exceeded", "max client")
+    return any(phrase in text for phrase in phrases)
 
 
 def is_unsent(error: BaseException | None) -> bool:

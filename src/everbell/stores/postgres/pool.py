@@ -1,5 +1,8 @@
 """A pool of connections that replaces lost ones, and pauses while the server is unavailable.
 
+No call opens a connection itself. Logins run in the background, and a waiting call takes whichever
+connection is free first. So a login that is slow or refused stops no call while a connection works.
+
 A store has a *main* pool, and a pool of one connection for heartbeats, so that they never wait for
 a connection. A heartbeat has a deadline, so it notices that the server has stopped responding. Its
 pool then reports that to the main pool, and later the recovery.
@@ -9,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from typing import Any
 
 import asyncpg
@@ -16,7 +20,6 @@ import asyncpg
 from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.errors import is_server_full, translate_refusal
-from everbell.stores.postgres.gate import Gate
 from everbell.stores.postgres.hosts import hosts_of
 from everbell.stores.postgres.pool_size import IDLE_SIZE, PoolSize
 
@@ -44,15 +47,11 @@ FAILURES = (
 """What the driver raises if a connection or a statement fails."""
 
 
-class _UseOpenConnection(Exception):
-    """The server is full, but the pool has other connections."""
-
-
 class Pool:
     """Up to ``size`` connections to one server; ``pool_size`` decides how many.
 
-    The next call replaces a lost connection. After a refused connection, the next attempt waits,
-    twice as long each time; calls in between fail at once with the same error.
+    If a login fails and no connection is left, the pool *pauses*, twice as long each time. During
+    the pause, calls fail at once with the error of that login.
     """
 
     def __init__(
@@ -65,45 +64,96 @@ class Pool:
         self._main = main
         self._is_first = True
         self.size = size
-        self._size: PoolSize = PoolSize(size, lambda: self._gate.demand, self._resize)
-        self._gate = Gate(self._size.limit)
-        self._full_error: BaseException | None = None
+        self._size = PoolSize(size, self._demand, self._serve)
         self._idle: list[Any] = []
         self._busy: set[Any] = set()
-        self._connecting: set[asyncio.Future[Any]] = set()
+        self._logins: set[asyncio.Future[Any]] = set()
+        # The calls that wait for a connection, oldest first, each with the timer of its time limit.
+        self._waiting: OrderedDict[asyncio.Future[Any], asyncio.TimerHandle] = OrderedDict()
+        self._growth_error: BaseException | None = None
         self._is_closed = False
         self._pause_s = 0.0
         self._pause_ends_at = 0.0
         self._refusal: BaseException | None = None
 
+    # --- calls ---
+
     async def take(self) -> Any:
         """Return a connection for exclusive use. Raises StoreUnavailable."""
-        was_refused = False
-        while True:
-            self._size.on_call()
-            if not self._gate.try_enter():
-                await self._wait_for_room(is_urgent=was_refused)
-            try:
-                con = await self._idle_or_new()
-            except _UseOpenConnection:
-                self._gate.leave()
-                was_refused = True
-            except BaseException:
-                self._gate.leave()
-                raise
-            else:
+        self._size.on_call()
+        while self._idle:
+            con = self._idle.pop()
+            if not con.is_closed():
                 self._busy.add(con)
                 return con
+        return await self._wait_for_connection()
 
-    async def _wait_for_room(self, *, is_urgent: bool) -> None:
-        while True:
-            try:
-                async with asyncio.timeout(FULL_WAIT_S):
-                    return await self._gate.enter(is_urgent=is_urgent)
-            except TimeoutError:
-                if self._full_error is not None and self._size.granted < self.size:
-                    raise translate_refusal(self._full_error, self.target.where) from None
-                is_urgent = True  # so that it keeps its place
+    async def _wait_for_connection(self) -> Any:
+        call: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._start_time_limit(call)
+        self._serve()
+        try:
+            return await call
+        except FAILURES as error:
+            raise translate_refusal(error, self.target.where) from error
+        except asyncio.CancelledError:
+            if not call.cancelled() and call.exception() is None:  # served at the same moment
+                self.release(call.result())
+            raise
+        finally:
+            if call in self._waiting:
+                self._waiting.pop(call).cancel()
+
+    def _start_time_limit(self, call: asyncio.Future[Any]) -> None:
+        self._waiting[call] = call.get_loop().call_later(FULL_WAIT_S, self._on_time_limit, call)
+
+    def _on_time_limit(self, call: asyncio.Future[Any]) -> None:
+        """Fail a call if the pool is smaller than it should be. Mere load fails no call."""
+        if self._growth_error is None or self._size.granted == self.size:
+            self._start_time_limit(call)
+        elif not call.done():
+            call.set_exception(self._growth_error)
+
+    def release(self, con: Any) -> None:
+        """Return a connection to the pool; close it if it is still in a transaction."""
+        self._busy.discard(con)
+        if con.is_closed() or self._is_closed or con.is_in_transaction():
+            con.terminate()
+        else:
+            self._idle.append(con)
+        self._serve()
+
+    def _serve(self) -> None:
+        """Close surplus connections, give idle ones to waiting calls, and open those they lack."""
+        # One that is still being opened doesn't count, because the server may refuse it.
+        while self._idle and len(self._idle) + len(self._busy) > self._size.limit():
+            self._idle.pop(0).terminate()
+        while self._idle and self._waiting:
+            call, timer = self._waiting.popitem(last=False)
+            timer.cancel()
+            if not call.done():
+                con = self._idle.pop()
+                self._busy.add(con)
+                call.set_result(con)
+        if not self._waiting:
+            return
+        if self._is_closed:
+            message = f"the database is closed: {self.target.where}"
+            hint = "the node is stopping; start it again"
+            self._fail_waiting(StoreUnavailable(message, hint=hint))
+        elif self._refusal is not None and asyncio.get_running_loop().time() < self._pause_ends_at:
+            self._fail_waiting(self._refusal)
+        else:
+            self._start_logins()
+
+    def _fail_waiting(self, error: BaseException) -> None:
+        for call, timer in self._waiting.items():
+            timer.cancel()
+            if not call.done():
+                call.set_exception(error)
+        self._waiting.clear()
+
+    # --- size ---
 
     def spare_connection(self) -> None:
         """Keep one connection less while idle, from the end of the next call on."""
@@ -113,39 +163,68 @@ class Pool:
         """Return half of the connections that the server gives to this pool."""
         return max(1, self._size.granted // 2)
 
+    def _demand(self) -> int:
+        return len(self._busy) + len(self._waiting)
+
     def _open_count(self) -> int:
-        return len(self._idle) + len(self._busy) + len(self._connecting)
+        return len(self._idle) + len(self._busy) + len(self._logins)
 
-    def _resize(self) -> None:
-        """Close the idle connections above the limit, and let waiting calls use those below it."""
-        # One that is still being opened doesn't count, because the server may refuse it.
-        while self._idle and len(self._idle) + len(self._busy) > self._size.limit():
-            self._idle.pop(0).terminate()
-        self._gate.admit()
-
-    def _on_full(self, error: BaseException, open_count: int) -> None:
-        if self._full_error is None:
+    def _stop_growing(self, error: BaseException, open_count: int) -> None:
+        if type(error) is not type(self._growth_error):  # a lasting refusal is logged once
             refusal = translate_refusal(error, self.target.where)
-            log.warning("%s; calls wait for the open ones", refusal.message)
-        self._full_error = error
+            log.warning("%s; calls share the open connections; %s", refusal.message, refusal.hint)
+        self._growth_error = error
         self._size.on_refused(open_count)
 
-    async def _idle_or_new(self) -> Any:
-        while self._idle:
-            con = self._idle.pop()
-            if not con.is_closed():
-                return con
-        return await self._connect()
+    # --- logins ---
 
-    def release(self, con: Any) -> None:
-        """Return a connection to the pool; close it if it is still in a transaction."""
-        self._busy.discard(con)
-        if con.is_closed() or self._is_closed or con.is_in_transaction():
-            con.terminate()
+    def _start_logins(self) -> None:
+        log_in = self._log_in if self._main is None else self._main.extra
+        while len(self._logins) < len(self._waiting) and self._open_count() < self._size.limit():
+            login = asyncio.ensure_future(log_in())
+            self._logins.add(login)
+            login.add_done_callback(self._on_login_ended)
+
+    async def _log_in(self) -> Any:
+        con = await connect(self.target, is_first=self._is_first)
+        self._is_first = False
+        return con
+
+    def _on_login_ended(self, login: asyncio.Future[Any]) -> None:
+        is_wanted = login in self._logins
+        self._logins.discard(login)
+        if login.cancelled():
+            return
+        error = login.exception()  # noqa: LOG004 - it isn't a logger
+        if not is_wanted:  # it ended just before `_cancel_logins`
+            if error is None:
+                login.result().terminate()
+            return
+        if error is None:
+            self._end_pause()
+            self._size.on_accepted()
+            self._idle.append(login.result())
         else:
-            self._idle.append(con)
-        self._gate.leave()
-        self._resize()
+            self._on_login_failed(error)
+        self._serve()
+
+    def _on_login_failed(self, error: BaseException) -> None:
+        if not isinstance(error, FAILURES):  # such as an invalid URL
+            self._fail_waiting(error)
+        elif any(not con.is_closed() for con in (*self._idle, *self._busy)):
+            self._stop_growing(error, self._open_count())
+        elif self._logins and isinstance(error, asyncpg.PostgresError):
+            # The server responds, so another login may have taken its last free connection.
+            self._size.on_refused(self._open_count())
+        else:
+            self._pause_after(error)
+
+    def _cancel_logins(self) -> None:
+        for login in self._logins:
+            login.cancel()
+        self._logins.clear()
+
+    # --- outages ---
 
     def lost(self, con: Any) -> None:
         """Close a dead connection, and the idle ones, which are probably dead too."""
@@ -161,8 +240,7 @@ class Pool:
         for con in (*self._busy, *self._idle):
             con.terminate()
         self._idle.clear()
-        for connect_task in self._connecting:
-            connect_task.cancel()
+        self._cancel_logins()
         hosts_of(self.target.url).on_silence()
         self._pause_after(TimeoutError("it does not answer"))
         if self._main is not None:
@@ -170,8 +248,7 @@ class Pool:
 
     def recovered(self) -> None:
         """Note that the server responds, so that new connections can be opened at once."""
-        self._pause_s = 0.0
-        self._refusal = None
+        self._end_pause()
         if self._main is not None:
             self._main.recovered()
 
@@ -180,6 +257,14 @@ class Pool:
         self._pause_s = min(max(self._pause_s * 2, PAUSE_MIN_S), pause_max_s)
         self._pause_ends_at = asyncio.get_running_loop().time() + self._pause_s
         self._refusal = error
+        self._size.on_outage()
+        self._fail_waiting(error)
+
+    def _end_pause(self) -> None:
+        self._pause_s = 0.0
+        self._refusal = None
+
+    # --- the connections of the heartbeat and presence ---
 
     def single(self) -> Pool:
         """Return the pool for heartbeats, which has one connection."""
@@ -198,13 +283,13 @@ class Pool:
                 self._idle = [con for con in self._idle if not con.is_closed()]
                 if not is_server_full(error) or self._open_count() <= 1:
                     raise
-                self._on_full(error, self._open_count() - 1)
+                self._stop_growing(error, self._open_count() - 1)
                 if not await self._close_surplus():
                     raise
 
     async def _close_surplus(self) -> bool:
         """Close the connections above the limit; return False if their calls don't end soon."""
-        self._resize()
+        self._serve()
         for _ in range(SURPLUS_CHECKS):
             is_shrunk = self._open_count() <= self._size.granted
             await asyncio.sleep(BACKEND_EXIT_S)  # noqa: TID251 - a real server needs real time
@@ -212,59 +297,14 @@ class Pool:
                 return True
         return False
 
-    async def _log_in(self) -> Any:
-        con = await connect(self.target, is_first=self._is_first)
-        self._is_first = False
-        return con
-
-    async def _connect(self) -> Any:
-        where = self.target.where
-        if self._is_closed:
-            message = f"the database is closed: {where}"
-            raise StoreUnavailable(message, hint="the node is stopping; start it again")
-        loop = asyncio.get_running_loop()
-        if self._refusal is not None and loop.time() < self._pause_ends_at:
-            raise translate_refusal(self._refusal, where) from self._refusal
-        try:
-            con = await self._open_connection()
-        except FAILURES as error:
-            if is_server_full(error) and self._open_count():
-                self._on_full(error, self._open_count())
-                raise _UseOpenConnection from error
-            self._pause_after(error)
-            raise translate_refusal(error, where) from error
-        self._pause_s = 0.0
-        self._refusal = None
-        return con
-
-    async def _open_connection(self) -> Any:
-        """Return a new connection. Raises errors of the driver; TimeoutError if dropped."""
-        log_in = self._log_in if self._main is None else self._main.extra
-        connect_task = asyncio.ensure_future(log_in())
-        self._connecting.add(connect_task)
-        try:
-            return await connect_task
-        except asyncio.CancelledError:
-            # The connection may have opened at the same moment, and nothing else would close it.
-            if (
-                connect_task.done()
-                and not connect_task.cancelled()
-                and connect_task.exception() is None
-            ):
-                connect_task.result().terminate()
-            caller = asyncio.current_task()
-            if caller is None or caller.cancelling():
-                raise
-            # The caller wasn't cancelled, so `drop` has cancelled the task.
-            message = "it does not answer"
-            raise TimeoutError(message) from None
-        finally:
-            self._connecting.discard(connect_task)
-
     async def close(self) -> None:
         """Close idle connections; others are closed when they are returned."""
         self._is_closed = True
         self._size.close()
+        logins = list(self._logins)
+        self._cancel_logins()
+        self._serve()
+        await asyncio.gather(*logins, return_exceptions=True)
         while self._idle:
             con = self._idle.pop()
             try:

@@ -22,7 +22,9 @@ KEEP_S = 5.0
 KEEP_RECURRING_S = 70.0
 """The same if the load recurs within this time, so that a burst each minute doesn't reconnect."""
 ASK_AGAIN_S = 2.0
-"""After a refusal, the pool may ask the server for one more connection this often."""
+ASK_AGAIN_MAX_S = 30.0
+"""After a refusal, the pool may ask the server for one more connection each ``ASK_AGAIN_S``. While
+the server keeps refusing, that time doubles up to this maximum."""
 
 
 class PoolSize:
@@ -39,7 +41,9 @@ class PoolSize:
         self._demand = demand
         self._on_change = on_change
         self.granted = maximum
+        self._ask_again_s = ASK_AGAIN_S
         self.idle_size = IDLE_SIZE
+        self._was_refused = False
         self._is_large = False
         self._crowded_at: deque[float] = deque([-math.inf], maxlen=LOAD_SAMPLES)
         self._loaded_at = -math.inf
@@ -58,7 +62,16 @@ class PoolSize:
     def on_refused(self, open_count: int) -> None:
         """Note that the server leaves the pool only this many connections."""
         self.granted = max(min(open_count, self.granted), 1)
-        self._call_later(ASK_AGAIN_S, self._ask_again)
+        self._was_refused = True
+        self._call_later(self._ask_again_s, self._ask_again)
+
+    def on_accepted(self) -> None:
+        """Note that a login has succeeded."""
+        self._ask_again_s = ASK_AGAIN_S
+
+    def on_outage(self) -> None:
+        """Note that no connection is left. Earlier refusals must not slow down the recovery."""
+        self.granted = self._maximum
 
     def close(self) -> None:
         """Stop the timers."""
@@ -89,6 +102,10 @@ class PoolSize:
         self._on_change()
 
     def _ask_again(self) -> None:
+        # Doubled here, so that several logins that were refused together count once.
+        if self._was_refused:
+            self._was_refused = False
+            self._ask_again_s = min(self._ask_again_s * 2, ASK_AGAIN_MAX_S)
         if self.granted < self._maximum:
             self.granted += 1
             self._call_later(ASK_AGAIN_S, self._ask_again)
