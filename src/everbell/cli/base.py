@@ -445,10 +445,14 @@ class LazyGroup(_WithLayout, click.Group):
 
         ``help`` shows the help of the words after it.
         """
+        from everbell.cli.list_guesses import check_for_list_guess
+
         name = args[0]
         if name == "help":
             _show_help(ctx, self, args[1:])
-        if self.get_command(ctx, name) is None and not name.startswith("-"):
+        if command := self.get_command(ctx, name):
+            check_for_list_guess(ctx, command, args)
+        elif not name.startswith("-"):
             raise self.unknown(ctx, name)
         return super().resolve_command(ctx, args)
 

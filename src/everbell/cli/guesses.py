@@ -2,7 +2,8 @@
 
 A *guess* is the path of a command or group, followed by the word or option that it doesn't have.
 ``*`` stands for any unknown word, and for a missing or surplus argument. ``a|b`` means either.
-Many guesses are habits from systemctl, kubectl, Docker and gh.
+Many guesses are habits from systemctl, kubectl, Docker and gh. The hint for ``*`` names a command
+that reads first, unless the person clearly wants a change.
 """
 
 from __future__ import annotations
@@ -15,7 +16,11 @@ ANY = "*"
 
 GUESSES: dict[str, str] = {
     # Running and pausing.
-    "pause|suspend, job pause|suspend|hold, hold *": (
+    "hold *": (
+        "`everbell hold list` lists holds, `everbell hold job NAME` pauses a job,"
+        " `everbell hold all` pauses everything"
+    ),
+    "pause|suspend, job pause|suspend|hold": (
         "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything"
     ),
     "release|resume|unpause|unhold, job release|resume|unpause|unhold, hold resume|end": (
@@ -24,10 +29,17 @@ GUESSES: dict[str, str] = {
     ),
     "hold cancel": "`everbell hold release ID` cancels a plan, `everbell hold list` has the ids",
     "hold all|job|project --for|--duration": "use `--until 2h`",
-    "trigger|exec, job start|trigger|exec|execute|restart|test, run *": (
+    "trigger|exec, job start|trigger|exec|execute|restart|test": (
         "`everbell job run NAME` runs a job now"
     ),
-    "start *": "`everbell start` starts a node, `everbell job run NAME` runs a job now",
+    "run *": (
+        "`everbell run list --job NAME` lists a job's runs, `everbell job logs NAME` shows its"
+        " output, `everbell job run NAME` runs it now"
+    ),
+    "start *": (
+        "`everbell status` shows the nodes, `everbell start` starts one,"
+        " `everbell job run NAME` runs a job now"
+    ),
     "enable, job edit --enable|--enabled": "use `everbell job enable NAME`",
     "disable, job edit --disable|--disabled": "use `everbell job disable NAME`",
     "kill|cancel, job kill|cancel|stop|abort": (
@@ -50,7 +62,10 @@ GUESSES: dict[str, str] = {
         " `everbell export`, with a new name, and run `everbell apply -f FILE`"
     ),
     "job export": "use `everbell export`",
-    "job apply, apply *, job create -f|--file": "use `everbell apply -f FILE`",
+    "apply *": (
+        "`everbell apply -f FILE --plan` shows the changes, `everbell apply -f FILE` makes them"
+    ),
+    "job apply, job create -f|--file": "use `everbell apply -f FILE`",
     "diff, apply --dry-run": "`everbell apply -f FILE --plan` shows what would change",
     "job create|edit --url|--webhook|--callback": "use `--http URL`",
     "job create|edit --command|--cmd|--exec|--run|--shell": (

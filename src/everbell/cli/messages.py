@@ -111,13 +111,18 @@ def note(text: str) -> None:
     say(f"{_styled('note:', 'yellow')} {text}")
 
 
+def warn(text: str) -> None:
+    """Print a likely mistake that doesn't stop the command."""
+    say(f"{_styled('warning:', 'red')} {text}")
+
+
 def show_notes(answer: Mapping[str, Any]) -> None:
     """Print the notes that a response of the API has, if any."""
     from everbell.domain.jobs.notes import is_warning  # `--help` loads few modules
 
     for text in answer.get("notes") or ():
         if is_warning(text):
-            say(f"{_styled('warning:', 'red')} {text}")
+            warn(text)
         else:
             note(text)
 

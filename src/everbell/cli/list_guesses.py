@@ -1,0 +1,103 @@
+"""Catches command lines that look like a request for a list, but change something.
+
+For example, ``job runs NAME`` is a spelling of ``job run NAME``. Scripts may rely on that, so they
+only get a warning.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import NamedTuple
+
+import click
+
+from everbell.cli.messages import UsageError, can_ask, warn
+
+_READING_COMMANDS = frozenset(
+    {
+        *("check", "completion", "doctor", "explain", "export", "get", "history", "list", "logs"),
+        *("next", "path", "report", "schema", "secret", "show", "simulate", "status", "verify"),
+        *("version", "watch", "why"),
+    }
+)
+"""The names of commands whose plural is harmless. Any other command counts as a change."""
+_VERB_GROUPS = frozenset({"create", "delete", "hold", "import"})
+"""Groups whose own name says what happens, as in ``hold all``."""
+_READING_WORDS = frozenset({"get", "history", "info", "list", "logs", "ls", "show", "status"})
+"""What people try as a subcommand of ``backup`` and ``ping``, which have none."""
+_LISTS = {
+    "apply": "`everbell job list` lists jobs",
+    "backfill": "`everbell run list` lists runs",
+    "backup": "backups are files, so `ls DIRECTORY` lists them",
+    "config": "`everbell config show` lists the settings",
+    "import": "`everbell job list` lists jobs",
+    "job run": "`everbell run list --job NAME` lists a job's runs",
+    "ping": "`everbell run list --job NAME` lists a job's reports",
+}
+"""What to read instead of a command or group, unless that is the group's own ``list``."""
+
+
+class _Guess(NamedTuple):
+    """A misleading command line, without ``everbell``."""
+
+    typed: str
+    explicit: str
+    """The spelling that clearly requests the change."""
+
+
+def check_for_list_guess(ctx: click.Context, command: click.Command, args: list[str]) -> None:
+    """Raise UsageError on a terminal if a change looks like a read; otherwise print a warning.
+
+    ``ctx`` belongs to the command's group, and ``args`` begins with the command's name as typed.
+    """
+    if ctx.resilient_parsing or isinstance(command, click.Group):
+        return
+    word, *arguments = takewhile(lambda word: word != "--", args)
+    if command.name in _READING_COMMANDS or {"-h", "--help"}.intersection(arguments):
+        return
+    guess = _plural(ctx, command, word) or _false_subcommand(command, arguments)
+    if guess is None:
+        return
+    message = f"`everbell {guess.typed}` looks like a request for a list, but it makes a change"
+    hint = f"{_list_hint(ctx, command)}; to make the change, use `everbell {guess.explicit}`"
+    if can_ask():
+        raise UsageError(f"{message}, so it was not run", hint=hint)
+    warn(f"{message}; {hint}")
+
+
+def _plural(ctx: click.Context, command: click.Command, word: str) -> _Guess | None:
+    """Return the guess if the word that names the change is a plural."""
+    is_plural = word == f"{command.name}s"
+    if ctx.parent is None:
+        return _Guess(word, str(command.name)) if is_plural else None
+    group = ctx.command.name
+    # `holds release` has its own verb, like `jobs create`.
+    is_group_the_verb = group in _VERB_GROUPS and (group, command.name) != ("hold", "release")
+    if is_plural or (is_group_the_verb and ctx.info_name == f"{group}s"):
+        return _Guess(f"{ctx.info_name} {word}", f"{group} {word.removesuffix('s')}")
+    return None
+
+
+def _false_subcommand(command: click.Command, arguments: list[str]) -> _Guess | None:
+    """Return the guess if a word such as ``status`` would be taken for a file or a program."""
+    if command.name not in {"backup", "ping"}:
+        return None
+    values = command.make_context(command.name, arguments, resilient_parsing=True).params
+    for word in _READING_WORDS:
+        if values.get("file") == word:
+            return _Guess(f"backup {word}", f"backup ./{word}")
+        if values.get("command") == (word,):
+            return _Guess(f"ping NAME {word}", f"ping NAME -- {word}")
+    return None
+
+
+def _list_hint(ctx: click.Context, command: click.Command) -> str:
+    """Return the advice for a person who wanted to read."""
+    group = ctx.command
+    assert isinstance(group, click.Group)
+    subject = str(group.name if ctx.parent else command.name)
+    if hint := _LISTS.get(f"{subject} {command.name}") or _LISTS.get(subject):
+        return hint
+    if ctx.parent and "list" in group.list_commands(ctx):
+        return f"`everbell {subject} list` shows the list"
+    return "`everbell status` shows an overview"
