@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -230,3 +231,33 @@ def test_invalid_tls_is_refused_without_repeating_it(pem, check):
 
         assert problem.pointer == f"/action/{field}"
         assert "BEGIN" not in repr(problem)
+
+
+async def test_the_certificate_is_sent_after_the_handshake(http, pem, tmp_path):
+    context = server_context(tmp_path)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.post_handshake_auth = True
+
+    def serve(listener):
+        """Request the certificate only after the path is known, as Apache does for a Location."""
+        connection, _ = listener.accept()
+        connection.settimeout(10)
+        with context.wrap_socket(connection, server_side=True) as stream:
+            for chunk in iter(stream.recv, b""):
+                if chunk.endswith(b"text"):  # the body
+                    break
+            assert stream.getpeercert() is None
+            stream.verify_client_post_handshake()
+            stream.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+            stream.recv(1)  # processes the certificate, and returns when the client closes
+            return stream.getpeercert()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(10)
+        url = f"https://localhost:{listener.getsockname()[1]}/"
+        certificate, outcome = await asyncio.gather(
+            asyncio.to_thread(serve, listener), call(http, url, identities(pem)["node"])
+        )
+
+    assert not outcome.error
+    assert certificate["subject"][0][0][1] == "node"

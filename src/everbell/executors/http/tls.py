@@ -52,6 +52,8 @@ def _build_context(tls: Tls) -> ssl.SSLContext:
     context.set_alpn_protocols(["http/1.1"])
     if tls.client is not None:
         _load_client(context, _clean_pem(tls.client), tls_field_name(tls, "client"))
+        # With TLS 1.3, a server that protects only some paths asks after it has read the request.
+        context.post_handshake_auth = True
     if tls.ca is None:
         context.load_default_certs()
         return context
