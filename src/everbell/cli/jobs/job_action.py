@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-from pathlib import Path
 from typing import Any
 
 import click
 
 from everbell.cli.input_files import PART_OF_JOB, read_text
-from everbell.cli.messages import UsageError, note
+from everbell.cli.messages import UsageError
 from everbell.cli.values import DURATION, default_help, read_file, read_pairs
 from everbell.domain.job import ExternalAction, HttpAction
 
@@ -178,46 +176,3 @@ def keep_place(body: dict[str, Any], stored: dict[str, Any], *, leaves: bool) ->
         action["kind"] = "container"
     elif stored["kind"] == "command" and new_kind == "container":
         action.setdefault("argv", stored["argv"])
-
-
-def use_full_paths(body: dict[str, Any], stored: dict[str, Any]) -> None:
-    """Make relative paths of programs and directories absolute: runs start somewhere else.
-
-    Prints a note if an argument names a file of this directory, which the command won't find.
-    ``stored`` is the job that ``body`` changes; it is empty for a new job.
-    """
-    for field in ("action", "check"):
-        action = body.get(field)
-        if not action or action.get("kind") == "container":
-            continue
-        if cwd := action.get("cwd"):
-            action["cwd"] = _full_directory(cwd)
-            continue
-        stored_action = stored.get(field) or {}
-        if stored_action.get("cwd") and stored_action["kind"] != "container":
-            continue  # paths are relative to the directory that the action keeps
-        argv = action.get("argv") or [""]
-        # `Path` would raise an error for a word that is too long for a file name, or that leads
-        # through a directory without permission. `os.path` answers that there is no such file.
-        is_program = os.path.exists(argv[0])  # noqa: PTH110
-        is_shell_line = " " in argv[0] and not is_program  # for a shell: refused as typed
-        if os.sep in argv[0] and not is_shell_line:
-            program = Path(argv[0])
-            argv[0] = str(Path(_full_directory(program.parent), program.name))
-        for word in argv[1:]:
-            if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117
-                note(f"the job runs in an empty directory, without `{word}`; add --cwd .")
-                break
-
-
-def _full_directory(directory: str | Path) -> str:
-    """Return an absolute path that keeps the links through which the shell got here.
-
-    A job that is created in ``current`` then follows that link to the next release.
-    """
-    # Unlike `Path.resolve`, `abspath` keeps the links in its argument.
-    from_cwd = os.path.abspath(directory)  # noqa: PTH100
-    from_pwd = os.path.abspath(Path(os.environ.get("PWD", ""), directory))  # noqa: PTH100
-    # $PWD may be stale, and `..` leads elsewhere from a link than from its target.
-    is_same = os.path.realpath(from_pwd) == os.path.realpath(from_cwd)
-    return from_pwd if is_same else from_cwd

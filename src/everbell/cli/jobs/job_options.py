@@ -22,9 +22,10 @@ from everbell.cli.base import (
 from everbell.cli.connection import connect, get_job, note_if_no_node
 from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
+from everbell.cli.jobs.full_paths import use_full_paths
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
 from everbell.cli.jobs.job import schedule_in_words, show_changed_with_holds, show_urls
-from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place, use_full_paths
+from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
 from everbell.cli.values import (
@@ -311,7 +312,7 @@ def create(
         body["enabled"] = False
     api = connect(state(), changes=True)
     if api.is_local:
-        use_full_paths(body, {})
+        use_full_paths(body, {}, state().load())
     schedule_note = _with_schedule(api, body, project, {})
     answer = api.call("jobs_create", body=body)
     _show_created(api, answer)
@@ -396,7 +397,7 @@ def edit(
             raise UsageError(f"job `{job['name']}` has no start URL", hint="add --start-url")
         body["start_url_number"] = job.get("start_url_number", 1) + 1
     if api.is_local:
-        use_full_paths(body, job)
+        use_full_paths(body, job, state().load())
     schedule_note = _with_schedule(api, body, job["project_id"], job)
     changed = api.call("jobs_change", job["id"], body=body)
     url_options = ("new_ping_url", "external", "new_start_url", "start_url")

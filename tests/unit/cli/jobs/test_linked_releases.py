@@ -1,8 +1,12 @@
 """Relative paths keep a link such as ``current``, so that jobs follow the next release."""
 
+import json
+import os
+
 import pytest
 
-from everbell.cli.jobs.job_action import use_full_paths
+from everbell.cli.jobs.full_paths import use_full_paths
+from everbell.config.loader import load_settings
 
 
 @pytest.mark.parametrize("field", ["action", "check"])
@@ -30,8 +34,54 @@ def test_paths_start_at_pwd_if_they_name_the_same_file(
     with_directory = {"cwd": directory}
     with_program = {"argv": [f"{directory}/task"]}
 
-    use_full_paths({field: with_directory}, {})
-    use_full_paths({field: with_program}, {})
+    use_full_paths({field: with_directory}, {}, load_settings(None, os.environ))
+    use_full_paths({field: with_program}, {}, load_settings(None, os.environ))
 
     assert with_directory["cwd"] == str(tmp_path / expected)
     assert with_program["argv"] == [str(tmp_path / expected / "task")]
+
+
+@pytest.fixture
+def home(ready, tmp_path, monkeypatch):
+    """A directory with the link through which the shell has entered the node's directory."""
+    home = tmp_path / "home"
+    home.mkdir()
+    (home / "app").symlink_to(tmp_path)
+    monkeypatch.setenv("PWD", str(home / "app"))
+    return home
+
+
+@pytest.mark.parametrize("verb", ["create new", "edit old"])
+@pytest.mark.parametrize(("typed", "path"), [("--cwd . -- true", "app"), ("./task", "app/task")])
+def test_a_completed_path_is_printed(ready, home, verb, typed, path):
+    (home / "app/task").symlink_to("/bin/true")
+    ready("job", "create", "old", "--", "true")
+
+    assert ready(*f"job {verb} {typed}".split()) == 0
+
+    assert f"`{home / path}`" in ready.err
+
+
+def test_a_full_directory_keeps_its_link_under_sudo(ready, home, monkeypatch):
+    monkeypatch.delenv("PWD")
+
+    ready("job", "create", "a", "--json", "--cwd", str(home / "app"), "--", "/bin/true")
+
+    assert json.loads(ready.out)["data"]["action"]["cwd"] == str(home / "app")
+    assert "stands for" not in ready.err
+
+
+@pytest.mark.parametrize(("mode", "expected"), [(0o700, "."), (0o711, "home/app")])
+@pytest.mark.parametrize("user_from", ["option", "job", "USER=nobody", "PROJECT_UIDS=60000"])
+def test_a_link_is_kept_only_if_the_user_can_follow_it(
+    home, tmp_path, monkeypatch, mode, expected, user_from
+):
+    home.chmod(mode)
+    action = {"cwd": ".", "user": "nobody"} if user_from == "option" else {"cwd": "."}
+    stored = {"action": {"kind": "command", "user": "nobody"}} if user_from == "job" else {}
+    if "=" in user_from:
+        monkeypatch.setenv(*f"EVERBELL_EXECUTION_{user_from}".split("="))
+
+    use_full_paths({"action": action}, stored, load_settings(None, os.environ))
+
+    assert action["cwd"] == str(tmp_path / expected)

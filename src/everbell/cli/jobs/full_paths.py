@@ -1,0 +1,101 @@
+"""Completes the relative paths of ``job create`` and ``job edit``: runs start somewhere else."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import stat
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from everbell.cli.messages import note
+
+if TYPE_CHECKING:
+    from everbell.config.loader import Loaded
+
+
+def use_full_paths(body: dict[str, Any], stored: dict[str, Any], loaded: Loaded) -> None:
+    """Make relative paths of programs and directories absolute, and print them.
+
+    Prints a note if an argument names a file of this directory, which the command won't find.
+    ``stored`` is the job that ``body`` changes; it is empty for a new job.
+    """
+    for field in ("action", "check"):
+        action = body.get(field)
+        if not action or action.get("kind") == "container":
+            continue
+        stored_action = stored.get(field) or {}
+        account = _account_of(stored_action | action, loaded)
+        if cwd := action.get("cwd"):
+            action["cwd"] = str(_full_directory(Path(cwd), account))
+            _note_completed(cwd, action["cwd"])
+            continue
+        if stored_action.get("cwd") and stored_action["kind"] != "container":
+            continue  # paths are relative to the directory that the action keeps
+        argv = action.get("argv") or [""]
+        typed = argv[0]
+        # `Path` would raise an error for a word that is too long for a file name, or that leads
+        # through a directory without permission. `os.path` answers that there is no such file.
+        is_program = os.path.exists(typed)  # noqa: PTH110
+        is_shell_line = " " in typed and not is_program  # for a shell: refused as typed
+        if os.sep in typed and not is_shell_line:
+            program = Path(typed)
+            argv[0] = str(_full_directory(program.parent, account) / program.name)
+            _note_completed(typed, argv[0])
+        for word in argv[1:]:
+            if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117
+                note(f"the job runs in an empty directory, without `{word}`; add --cwd .")
+                break
+
+
+def _note_completed(typed: str, full: str) -> None:
+    if not Path(typed).is_absolute():
+        note(f"`{typed}` stands for `{full}`")
+
+
+def _account_of(action: dict[str, Any], loaded: Loaded) -> pwd.struct_passwd | None:
+    """Return the account that runs an action; None = a user without one, such as a project's."""
+    execution = loaded.settings.execution
+    try:
+        if name := action.get("user") or execution.user:
+            return pwd.getpwnam(name)
+        if execution.project_uids:
+            return None
+        # Under sudo, the node's user is not the caller, but the owner of the node's directory.
+        return pwd.getpwuid(os.geteuid() or Path(loaded.directory).stat().st_uid)
+    except (KeyError, ValueError, OSError):
+        return None
+
+
+def _full_directory(directory: Path, account: pwd.struct_passwd | None) -> Path:
+    """Return an absolute path with the links through which the shell got here, if they are usable.
+
+    A job that is created in ``current`` then follows that link to the next release.
+    """
+    # Unlike `Path.resolve`, `abspath` keeps the links in its argument.
+    from_cwd = Path(os.path.abspath(directory))  # noqa: PTH100
+    if directory.is_absolute():
+        return from_cwd
+    from_pwd = Path(os.path.abspath(os.environ.get("PWD", "") / directory))  # noqa: PTH100
+    target = Path(os.path.realpath(from_cwd))
+    for path in (from_pwd, from_cwd):
+        # $PWD may be stale, and `..` leads elsewhere from a link than from its target.
+        is_same = Path(os.path.realpath(path)) == target
+        # The job has to enter the target and its parents with or without the link.
+        parents = {Path(os.path.realpath(parent)) for parent in path.parents}
+        detour = parents - {target, *target.parents}
+        if is_same and all(_can_enter(parent, account) for parent in detour):
+            return path
+    return target
+
+
+def _can_enter(directory: Path, account: pwd.struct_passwd | None) -> bool:
+    """Return whether the mode of a directory lets an account in."""
+    try:
+        status = directory.stat()
+    except OSError:  # a later release may create it
+        return True
+    if account and account.pw_uid in {0, status.st_uid}:
+        return True
+    is_member = account and status.st_gid in os.getgrouplist(account.pw_name, account.pw_gid)
+    return bool(status.st_mode & (stat.S_IXGRP if is_member else stat.S_IXOTH))
