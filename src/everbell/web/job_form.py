@@ -56,6 +56,10 @@ _CREATE_JOB = Needs("create jobs", "write", control_of="from")
 _BLANK = Draft(definition=_NEW)
 _SCHEDULE_FIELDS = ("cron", "times", "day")
 """The fields that can show a stored schedule."""
+_PASTED_KEY = (
+    "What you entered had a private key, so it was discarded. Store a client certificate and its"
+    " key in one secret, and write `${secret.NAME}` under Client certificate."
+)
 _CHOICES = (
     edits.Choice(
         "kind",
@@ -274,11 +278,22 @@ def _first_form(visit: Visit, job: Job | None, *, is_new: bool) -> MultiDict:
     return MultiDict([*texts.items(), *(("day", day) for day in days)])
 
 
+def _remove_pasted_keys(visit: Visit, job: Job | None) -> None:
+    """Keep private keys out of a form that is shown again, and say so at their fields."""
+    for name in ("tls_ca", "tls_client"):
+        if "PRIVATE KEY-----" in visit.text(name):
+            # With an empty field, saving again would remove the job's setting.
+            visit.form[name] = _texts(job or _BLANK).get(name, "")
+            visit.errors[name] = _PASTED_KEY
+
+
 async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Response:
     services = visit.services
     actor = visit.actor
     definition = _NEW if job is None else job.definition
-    if not visit.is_post:
+    if visit.is_post:
+        await services.offload.run(_remove_pasted_keys, visit, job)
+    else:
         visit.form = await services.offload.run(_first_form, visit, job, is_new=is_new)
     kinds = settings_words.KINDS
     allowed = {kind.name for kind in KINDS if kind.rights <= actor.rights}

@@ -105,3 +105,20 @@ def test_job_get_lists_the_waits(ways, options, words):
 @pytest.mark.parametrize("value", ["0.5", "nan"])
 def test_an_invalid_multiplier_is_refused(ways, value):
     assert edit(ways, "--retry-multiplier", value) == 2
+
+
+@pytest.mark.parametrize("field", ["tls_ca", "tls_client"])
+@pytest.mark.parametrize(
+    ("button", "others"), [("Save", {}), ("Save", {"timeout": "soon"}), ("Preview", {})]
+)
+def test_a_form_shows_the_stored_value_in_place_of_a_pasted_key(ways, field, button, others):
+    edit(ways, *ALL_OPTIONS)
+    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
+    key = "-----BEGIN RSA PRIVATE KEY-----\n" + "MIIEvQ" * 1000
+
+    page = ways.press(button, **{field: key}, **others)
+    ways.press("Save", timeout="")
+
+    assert "MIIEvQ" not in page.html
+    assert field in page.invalid
+    assert stored_action(ways).tls == Tls(**TLS)
