@@ -290,3 +290,35 @@ async def test_a_job_has_the_tls_of_its_executor_until_it_leaves(memory_world, c
     assert kept["url"] == "https://a.example/2"
     assert kept["tls"] == tls
     assert moved["tls"] == {"ca": "${secret.PEM}"}
+
+
+@pytest.mark.parametrize("removal", [{"tls": None}, {"tls": {"client": None}}, {"template": False}])
+async def test_what_an_executor_loses_leaves_its_jobs(memory_world, client, removal):
+    own = memory_world.local
+    hook = HOOK | {"webhookUrl": "https://a.example/", "webhookMethod": "GET"}
+    executor_id = (await created(await client.post("/executors", hook)))["id"]
+    tls = {"ca": "${secret.PEM}", "client": "${secret.PEM}"}
+    await own.put("/secrets/PEM", {"value": "x"})
+    await own.patch(f"/jobs/{executor_id}", {"action": {"tls": tls, "template": True}})
+    job = {"spec": "@every 1m", "executorId": executor_id}
+    job_id = await created(await client.post("/jobs", [job]))
+
+    executor = (await own.patch(f"/jobs/{executor_id}", {"action": removal})).data
+    await client.put(f"/executors/{executor_id}", hook)
+
+    assert (await own.get(f"/jobs/{job_id}")).data["action"] == executor["action"]
+
+
+async def test_a_job_keeps_what_its_executor_never_had(memory_world, client):
+    own = memory_world.local
+    hook = HOOK | {"webhookUrl": "https://a.example/", "webhookMethod": "GET"}
+    executor_id = (await created(await client.post("/executors", hook)))["id"]
+    job = {"spec": "@every 1m", "executorId": executor_id}
+    job_id = await created(await client.post("/jobs", [job]))
+    await own.put("/secrets/PEM", {"value": "x"})
+    settings = {"tls": {"client": "${secret.PEM}"}, "template": True}
+    action = (await own.patch(f"/jobs/{job_id}", {"action": settings})).data["action"]
+
+    await client.put(f"/executors/{executor_id}", {"webhookMethod": "DELETE"})
+
+    assert (await own.get(f"/jobs/{job_id}")).data["action"] == action | {"method": "DELETE"}

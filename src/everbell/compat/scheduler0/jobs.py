@@ -11,6 +11,7 @@ import contextlib
 import hashlib
 import itertools
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
@@ -34,6 +35,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import US
+from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.times import iso, parse_time
@@ -54,6 +56,8 @@ MAX_HEADERS_TEXT = 131_072
 """More than web servers accept as the headers of a request."""
 _USES = re.compile(rf"{EXECUTOR}=([0-9]{{1,18}})")
 _TASK = re.compile(r"[0-9]{1,18}(-[0-9]{1,18})?(,[0-9]{1,18}(-[0-9]{1,18})?)*")
+_FormerValues = defaultdict[str, list[Any]]
+"""The earlier values of an executor by field, such as ``action.tls.ca``."""
 
 
 def _executor(request: ClientRequest, job: Record) -> Record:
@@ -177,13 +181,47 @@ async def change_executor(request: ClientRequest) -> Record:
     fields["action"] = _replacing(executor["action"], fields["action"])
     response = await request.own("PATCH /jobs/{id}", executor["id"], body=fields)
     changed = response["data"]
+    former = await _former_values(request, changed)
     for _ in range(MAX_PASSES):
-        if not await _update_jobs(request, changed):
+        if not await _update_jobs(request, changed, former):
             break
     return _executor(request, changed)
 
 
-async def _update_jobs(request: ClientRequest, executor: Record) -> int:
+async def _former_values(request: ClientRequest, executor: Record) -> _FormerValues:
+    """Return the values that recent changes of an executor have replaced or removed."""
+    route_name = "GET /jobs/{id}/versions"
+    response = await request.own(route_name, executor["id"], actions="true", limit=KEPT_ACTIONS)
+    former: _FormerValues = defaultdict(list)
+    for version in response["data"]:
+        for change in version["fields"]:
+            if change["field"] == "action.tls":  # added or removed as a whole
+                for part, value in (change["before"] or {}).items():
+                    former[f"action.tls.{part}"].append(value)
+            else:
+                former[change["field"]].append(change["before"])
+    return former
+
+
+def _wanted_action(job: Record, executor: Record, former: _FormerValues) -> Record:
+    """Return the executor's action, with the ``tls`` and ``template`` that are the job's own.
+
+    A value that the executor once had counts as inherited.
+    """
+    action = dict(executor["action"])
+    if job["action"].get("template") and True not in former["action.template"]:
+        action["template"] = True
+    own_tls = {
+        part: value
+        for part, value in job["action"].get("tls", {}).items()
+        if value not in former[f"action.tls.{part}"]
+    }
+    if own_tls:
+        action["tls"] = own_tls | action.get("tls", {})
+    return action
+
+
+async def _update_jobs(request: ClientRequest, executor: Record, former: _FormerValues) -> int:
     """Change the jobs that differ from their executor; return how many.
 
     It misses jobs if others are created or deleted meanwhile, so it is repeated.
@@ -198,12 +236,12 @@ async def _update_jobs(request: ClientRequest, executor: Record) -> int:
             return count
         offset += len(jobs)
         for job in jobs:
-            # A job keeps its own `tls` or `template` if the executor has none.
-            wanted_action = job["action"] | executor["action"]
+            wanted_action = _wanted_action(job, executor, former)
             if job["action"] != wanted_action or job["timeout"] != executor["timeout"]:
                 count += 1
+                patch = _using(executor | {"action": _without_inherited(wanted_action)}, job)
                 with contextlib.suppress(NotFoundError):
-                    await request.own("PATCH /jobs/{id}", job["id"], body=_using(executor, job))
+                    await request.own("PATCH /jobs/{id}", job["id"], body=patch)
 
 
 @route("DELETE /executors/{id}", "write", status=204)
@@ -338,9 +376,9 @@ def _other_tags(job: Record) -> list[str]:
 
 
 def _without_inherited(action: Record) -> Record:
-    """Return an action as a patch that removes the ``tls`` and ``template`` of a former executor.
+    """Return an action as a patch that also removes the ``tls`` and ``template`` that it lacks.
 
-    Otherwise, the job would present that executor's certificate at its new address.
+    Otherwise, a job would present a former executor's certificate at its new address.
     """
     tls = {"ca": None, "client": None} | action.get("tls", {})
     return {"template": None} | action | {"tls": tls}
