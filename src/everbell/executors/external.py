@@ -72,7 +72,9 @@ class ExternalExecutor:
             self._poller = asyncio.get_running_loop().create_task(self._poll())
         self.wake()
         late_us = self._clock.now_us()
-        if not released_us:  # during a hold, no ping was refused
+        # A hold delays the run too, but only an outage makes pings fail.
+        is_only_held = bool(released_us) and work.run.attempt == 1
+        if not is_only_held:
             late_us += int(min(grace_s, LATE_START_S) * US)
         until_us = work.run.key.slot_us + int(grace_s * US)
         started_us: int | None = None
@@ -92,7 +94,8 @@ class ExternalExecutor:
                         if ping.at_us < released_us:
                             # The run ends now. Its duration must not include the rest of the hold.
                             started_us = self._clock.now_us() - int((took_s or 0) * US)
-                        return replace(_outcome(work, ping, started_us), took_s=took_s)
+                        outcome = _outcome(work, ping, started_us, is_only_held=is_only_held)
+                        return replace(outcome, took_s=took_s)
                     if started_us is None:
                         started_us = max(ping.at_us, work.run.key.slot_us)
                         until_us = started_us + int((work.timeout_s - grace_s) * US)
@@ -187,7 +190,9 @@ def _took_s(pings: list[Ping], end: Ping) -> float | None:
     return None
 
 
-def _outcome(work: AttemptRequest, end: Ping, started_us: int | None) -> Outcome:
+def _outcome(
+    work: AttemptRequest, end: Ping, started_us: int | None, *, is_only_held: bool
+) -> Outcome:
     """Return the result of a run. It is never retried: only the other machine can do that."""
     assert isinstance(work.action, ExternalAction)
     if end.kind == "success":
@@ -202,6 +207,7 @@ def _outcome(work: AttemptRequest, end: Ping, started_us: int | None) -> Outcome
         error = f"it reported its start, but no end within {wait}"
         return Outcome(state="timed_out", error=error, retryable=False, started_us=started_us)
     error = f"no ping arrived within {duration_text(work.action.grace_s)}"
-    if work.run.trigger == "catch_up" or work.run.attempt > 1:
+    is_late = work.run.trigger == "catch_up" or work.run.attempt > 1
+    if is_late and not is_only_held:
         error += "; a node was down in that time, so the ping may be lost"
     return Outcome(state="failed", error=error, reason="no_ping", retryable=False)

@@ -12,7 +12,7 @@ from everbell.domain.errors import NotFoundError, StoreError
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.passed_slots import deciding_release
-from everbell.domain.run import UNFINISHED, Run, RunKey
+from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
 from everbell.ports.clock import Clock
 from everbell.ports.store import RunFilter, Store
 
@@ -30,9 +30,12 @@ async def release_of(store: Store, run: Run, now_us: int) -> Release | None:
     if run.trigger == "schedule" and now_us - key.slot_us < ON_TIME_US:
         return None
     try:
-        return deciding_release(key.slot_us, await store.list_releases(key.job_id))
+        release = deciding_release(key.slot_us, await store.list_releases(key.job_id))
     except StoreError:
         return None  # at worst, a missing end raises an alarm
+    if release is not None and run.trigger not in PLANNED and run.due_us >= release.until_us:
+        return None  # it has a held slot, as a retry does, but was requested after the release
+    return release
 
 
 async def wait_for_earlier_runs(store: Store, clock: Clock, key: RunKey, release: Release) -> None:

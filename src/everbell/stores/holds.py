@@ -16,6 +16,7 @@ from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import conditions, rows
+from everbell.stores.dialect import Dialect
 from everbell.stores.failed_work import add_failures
 from everbell.stores.finished import is_one_time
 from everbell.stores.locks import lock_definitions, stop_claims
@@ -140,15 +141,28 @@ async def insert_release(
 async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int) -> None:
     """Skip the queued slots of a hold. Those of one-time jobs become failed work."""
     values = (hold.id, hold.created_us, now_us)
+    # The run of an external job starts no work. Its pings and its deadline decide its result.
+    is_skipped = f"{_CAME_DUE_IN_HOLD} AND NOT {_is_external(sql.dialect)}"
     query = (
-        f"SELECT {rows.KEY} FROM runs WHERE {_CAME_DUE_IN_HOLD}"
+        f"SELECT {rows.KEY} FROM runs WHERE {is_skipped}"
         f" AND (SELECT {is_one_time(sql.dialect)} FROM jobs WHERE jobs.id = runs.job_id)"
     )
     one_time_slots = await sql.rows(query, *values)
     skip = "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = $3"
-    await sql.execute(f"{skip} WHERE {_CAME_DUE_IN_HOLD}", *values)
+    await sql.execute(f"{skip} WHERE {is_skipped}", *values)
     if one_time_slots:
         await add_failures(sql, [(rows.key(slot), "yes") for slot in one_time_slots])
+
+
+def _is_external(dialect: Dialect) -> str:
+    """Return the condition that the job of a run has the action ``external``."""
+    find = "instr" if dialect.is_sqlite else "strpos"
+    # Only the first "action" counts, because the job's data may contain that key too.
+    return f"""(
+        SELECT substr(definition, {find}(definition, '"action":'))
+            LIKE '"action":{{"kind":"external"%'
+        FROM definitions WHERE definitions.job_id = runs.job_id
+    )"""
 
 
 async def _count_holds(sql: Sql, hold: Hold) -> None:

@@ -6,7 +6,7 @@ import asyncio
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, HttpAction, NotifyAction
+from everbell.domain.job import CommandAction, ExternalAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ANY_LANE, Lane
@@ -285,6 +285,18 @@ class QueueContract:
         assert (run.key, run.reason) == (RunKey(NOW + 1, job.id), "held")
         assert run.finished_us == NOW + SEC
         assert len(await store.list_runs(RunFilter(states=("queued",)), 10)) == 8
+
+    async def test_a_release_skips_no_queued_slot_of_an_external_job(self, store: Store) -> None:
+        external = await add_job(store, "backup", action=ExternalAction())
+        ordinary = await add_job(store, "ordinary")
+        marks = (mark(NOW + 1, "queued"),)
+        await store.decide("n1", [decision(job, marks=marks) for job in (external, ordinary)], NOW)
+        held = await store.add_hold(hold())
+
+        await store.release(held.id, "skip", NOW + SEC)
+
+        [run] = await store.take_queued("n1", NOW + SEC, 10)
+        assert run.key.job_id == external.id
 
     async def test_a_release_skips_no_message_that_its_hold_let_through(self, store: Store) -> None:
         alert = await add_job(store, "ops", action=NotifyAction(to=("ops@example.com",)))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
@@ -308,6 +309,8 @@ class Data:
             if run.state != "queued" or run.attempt > 1 or run.trigger != "schedule":
                 continue
             job, slot_us = self.jobs[run.key.job_id], run.key.slot_us
+            if kind_of(job.definition.action).runs_elsewhere:
+                continue
             was_held = any(it.covers(job) and it.created_us <= slot_us for it in overlapping)
             if was_held and slot_us < now_us and hold.covers(job) and not self.held(job):
                 self.put(replace(run, state="skipped", reason="held", finished_us=now_us))

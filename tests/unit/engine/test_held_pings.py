@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from itertools import pairwise, takewhile
+from itertools import pairwise, permutations, takewhile
 from typing import get_args, get_type_hints
 
 import pytest
@@ -12,12 +12,17 @@ from everbell.domain.job import US, Definition, Needs, Then
 from everbell.domain.records import ReleaseChoice
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.ledger import hold_warnings
+from everbell.usecases.ledger.release_warnings import release_warnings
+from everbell.usecases.runs import runs
 from support.effort import EFFORT
 from support.engine_bench import passes
 from support.external_jobs import SLOT_S, equip, make, ping
 from support.small_cluster import on_small_cluster
 
 CHOICES = get_args(ReleaseChoice)
+OVERLAPS = get_args(get_type_hints(Definition)["overlap"])
+DAILY = "30 0 8 * * *"
 STATE_BY_REPORT = {
     (): "skipped",
     ("start",): "skipped",
@@ -33,7 +38,7 @@ async def wait_until(small, at_us):
 
 
 @pytest.mark.parametrize("seed", range(EFFORT))
-@pytest.mark.parametrize("overlap", get_args(get_type_hints(Definition)["overlap"]))
+@pytest.mark.parametrize("overlap", OVERLAPS)
 @pytest.mark.parametrize("choice", CHOICES)
 @on_small_cluster()
 async def test_each_held_slot_gets_its_own_result_at_the_release(small, choice, overlap, seed):
@@ -74,7 +79,7 @@ async def test_each_held_slot_gets_its_own_result_at_the_release(small, choice, 
 
 @on_small_cluster()
 async def test_a_rerun_during_the_hold_ends_the_failure_before_it(small):
-    job = await make(small, schedule="30 0 8 * * *")
+    job = await make(small, schedule=DAILY)
     hold = await holds.add(small.services, LOCAL, "job", job.id)
     for kind in ("fail", "success"):
         await passes(31)
@@ -87,38 +92,114 @@ async def test_a_rerun_during_the_hold_ends_the_failure_before_it(small):
     assert (await small.store.get_job(job.id)).failures == 0
 
 
+@pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("choice", CHOICES)
+@pytest.mark.parametrize("report", STATE_BY_REPORT, ids="+".join)
 @pytest.mark.parametrize(
-    ("during", "after", "is_met"),
-    [
-        ("success", None, True),
-        ("start", "success", True),
-        (None, "success", True),
-        ("start", None, False),
-        (None, None, False),
-    ],
+    "order", list(permutations(("deadline", "release", "report"))), ids="-".join
 )
 @on_small_cluster()
-async def test_a_need_is_met_by_an_end_on_either_side_of_the_release(
-    small, choice, during, after, is_met
+async def test_a_slot_takes_reports_until_both_its_deadline_and_its_hold_have_passed(
+    small, order, report, choice, seed
 ):
-    job = await make(small, schedule="30 0 8 * * *")
-    report = await small.job("report", schedule="31 0 8 * * *", needs=Needs(jobs=("backup",)))
+    chance = random.Random(f"{seed} {order} {report} {choice}")
+    after_s = dict(zip(order, (4, 8, 12), strict=True))
+    overlap = chance.choice(OVERLAPS)
+    job = await make(
+        small, schedule=DAILY, grace_s=after_s["deadline"], timeout_s=10, overlap=overlap
+    )
+    needing = await small.job("report", schedule=DAILY, needs=Needs(jobs=("backup",)))
     hold = await holds.add(small.services, LOCAL, "job", job.id)
-    await passes(32)
-    if during:
-        await ping(small, job, during)
+
+    for event in order:
+        await wait_until(small, job.next_slot_us + after_s[event] * US)
+        if event == "release":
+            await holds.release(small.services, LOCAL, hold.id, choice)
+        elif event == "report":
+            for kind in report:
+                await ping(small, job, kind)
+                await passes(0.1)
+    await passes(13)
+
+    slot, *separate_runs = await small.rows(job)
+    is_too_late = order[-1] == "report"
+    if report and not is_too_late:
+        assert slot.state == ("timed_out" if report == ("start",) else STATE_BY_REPORT[report])
+    elif after_s["deadline"] > after_s["release"]:
+        assert slot.state == "failed"
+        assert slot.error == f"no ping arrived within {after_s['deadline']}s"
+    else:
+        assert (slot.state, slot.reason) == ("skipped", "held")
+    assert bool(separate_runs) == (bool(report) and is_too_late)
+    [needing_run] = await small.rows(needing)
+    assert (needing_run.state == "succeeded") == (slot.state == "succeeded")
+
+
+@pytest.mark.parametrize("overlap", OVERLAPS)
+@pytest.mark.parametrize("choice", CHOICES)
+@on_small_cluster()
+async def test_every_slot_with_a_deadline_after_the_hold_waits(small, choice, overlap):
+    job = await make(small, schedule="10,14,18,22 0 8 * * *", grace_s=13, overlap=overlap)
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await wait_until(small, job.next_slot_us + 14 * US)
+    assert await release_warnings(small.services, hold, choice) == []
 
     await holds.release(small.services, LOCAL, hold.id, choice)
-    await passes(8)
-    if after:
-        await ping(small, job, after)
-    await passes(20)
+    await passes(2)
+    await ping(small, job)
+    await passes(12)
 
-    [run] = await small.rows(report)
-    assert run.state == ("succeeded" if is_met else "queued")
-    has_timed_out = "timed_out" in {row.state for row in await small.rows(job)}
-    assert has_timed_out == (during == "start" and not after)
+    states = [row.state for row in await small.rows(job)]
+    assert states == ["skipped", "failed", "failed", "succeeded"]
+
+
+@pytest.mark.parametrize(("late_s", "slot_index"), [(10, 0), (20, 1)])
+@on_small_cluster()
+async def test_a_late_report_of_a_frequent_job_counts_for_the_nearest_slot(
+    small, late_s, slot_index
+):
+    job = await make(small, grace_s=5)
+    await holds.add(small.services, LOCAL, "job", job.id)
+    await wait_until(small, job.next_slot_us + late_s * US)
+
+    key = await ping(small, job)
+
+    assert key.slot_us == job.next_slot_us + slot_index * SLOT_S * US
+
+
+@pytest.mark.parametrize("has_separate_run", [False, True])
+@on_small_cluster()
+async def test_a_retry_after_the_release_waits_for_a_ping(small, has_separate_run):
+    job = await make(small, schedule=DAILY, grace_s=8)
+    needing = await small.job("report", schedule=DAILY, needs=Needs(jobs=("backup",), wait_s=10))
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await passes(42)
+    await holds.release(small.services, LOCAL, hold.id, "once")
+    [skipped] = await small.ended(job)
+    if has_separate_run:
+        await ping(small, job, "fail")
+
+    await runs.retry_downstream(small.services, LOCAL, skipped.id)
+    await passes(4)
+    await ping(small, job)
+
+    assert [row.state for row in await small.ended(needing, 2)] == ["failed", "succeeded"]
+
+
+@pytest.mark.parametrize("choice", CHOICES)
+@pytest.mark.parametrize("end_s", [-5, 5, 10, 15])
+@on_small_cluster()
+async def test_a_hold_names_the_missing_pings_that_it_will_hide(small, end_s, choice):
+    job = await make(small, schedule=DAILY, grace_s=10)
+    end = holds.End(job.next_slot_us + end_s * US, choice)
+    hold = await holds.add(small.services, LOCAL, "all", end=end)
+
+    text = str(await hold_warnings.of_new_holds(small.services, LOCAL, [hold]))
+    await passes(50)
+
+    [run] = await small.rows(job)
+    assert ("`backup` (" in text) == (run.state == "skipped")
+    assert "--then" not in text
 
 
 @on_small_cluster()

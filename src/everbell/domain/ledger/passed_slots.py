@@ -4,7 +4,8 @@ Holds that overlap are one *period*, and its last release decides its slots. The
 decides the slots outside all periods, unless a later release covers earlier slots too.
 
 Neither a hold nor an outage stops an external job, which runs on another machine. So each of its
-slots with pings gets a run, which records the result, and its other held slots are skipped.
+slots with pings gets a run, which records the result. A held slot whose deadline is after the
+release gets one too, which waits for its ping. The other held slots are skipped.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Definition, Misfire
+from everbell.domain.job import US, Definition, ExternalAction, Misfire
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import EarlierSlots, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX, SlotToRun
@@ -127,6 +128,14 @@ def releases_for(job: Definition, releases: Sequence[Release]) -> Sequence[Relea
     return releases
 
 
+def awaited_slots(period: Release, held: list[int], job: Definition) -> list[int]:
+    """Return the slots of a period that still wait for a ping at its end, which are its newest."""
+    if not isinstance(job.action, ExternalAction):
+        return []
+    grace_us = int(job.action.grace_s * US)
+    return [slot for slot in held[-QUEUE_MAX:] if slot + grace_us > period.until_us]
+
+
 def choose(
     all_stretches: Sequence[Stretch],
     job: Definition,
@@ -140,17 +149,21 @@ def choose(
         slots_by_decider.setdefault(stretch.decider, []).extend(stretch.slots)
 
     to_run: list[SlotToRun] = []
+    external_us: set[int] = set()
     for decider, slots in slots_by_decider.items():
         if isinstance(decider, Release):
             released = released_slots(decider.choice, slots, job)
             to_run += [SlotToRun(slot, "catch_up") for slot in released]
+            external_us.update(awaited_slots(decider, slots, job))
     last_released_us = max((chosen.slot_us for chosen in to_run), default=None)
     unheld = slots_by_decider.get("policy", [])
     to_run += _by_policy(job.misfire, unheld, last_released_us, now_us, grace_us)
 
     if reported_us:
         slots_us = {slot for stretch in all_stretches for slot in stretch.slots}
-        to_run = _with_reported(to_run, slots_us.intersection(reported_us))
+        external_us.update(slots_us.intersection(reported_us))
+    if external_us:
+        to_run = _with_external(to_run, external_us)
 
     chosen_us = {chosen.slot_us for chosen in to_run}
     # A slot that runs splits its stretch, because a range must not contain it.
@@ -163,9 +176,9 @@ def choose(
     return ChosenSlots(sorted(to_run, key=lambda chosen: chosen.slot_us), dropped)
 
 
-def _with_reported(to_run: list[SlotToRun], reported_us: set[int]) -> list[SlotToRun]:
-    """Add the slots with pings. All slots then wait in line, so that no overlap drops a result."""
-    triggers: dict[int, Trigger] = dict.fromkeys(reported_us, "catch_up")
+def _with_external(to_run: list[SlotToRun], external_us: set[int]) -> list[SlotToRun]:
+    """Add reported and awaited slots. All slots then wait in line, so no overlap drops a result."""
+    triggers: dict[int, Trigger] = dict.fromkeys(external_us, "catch_up")
     triggers.update((chosen.slot_us, chosen.trigger) for chosen in to_run)
     return [SlotToRun(slot, trigger, follows_catch_ups=True) for slot, trigger in triggers.items()]
 

@@ -11,6 +11,7 @@ import msgspec
 from everbell.domain.job import US, Record
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import PLANNED, RunKey, Trigger
+from everbell.domain.runs.keys import is_retry
 from everbell.domain.schedule import Schedule
 
 EARLY_US = 60 * US
@@ -101,8 +102,16 @@ def match(ping: Ping, runs: Sequence[ReportedRun], upcoming: ReportedRun | None)
     if key := _repeated(ping, candidates, min(REPEAT_US, near_us)):
         return Match(key, is_repeat=True)
     if upcoming is None or upcoming.pings or upcoming.key.slot_us - ping.at_us > near_us:
-        return Match(None)
+        return Match(_waiting_retry(runs))
     return Match(upcoming.key)
+
+
+def _waiting_retry(runs: Sequence[ReportedRun]) -> RunKey | None:
+    """Return a manual retry without pings. It has an old slot, so later runs may have reports."""
+    for run in runs:
+        if run.is_open and not run.pings and is_retry(run.key):
+            return run.key
+    return None
 
 
 def _was_given_up(rid: str, runs: Sequence[ReportedRun]) -> bool:

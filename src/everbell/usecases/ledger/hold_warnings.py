@@ -12,7 +12,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Release
-from everbell.domain.ledger.passed_slots import periods, released_slots
+from everbell.domain.ledger.passed_slots import awaited_slots, periods, released_slots
 from everbell.domain.ledger.planner import SLOTS_MAX
 from everbell.domain.records import Hold, hold_targets
 from everbell.domain.schedule.base import MAX_US, Schedule
@@ -29,12 +29,13 @@ DAILY_SLOTS = 8
 
 
 class _Loss(NamedTuple):
-    """The slots of a job that won't run."""
+    """The slots of a job that won't run, or whose missing pings won't be noticed."""
 
     name: str
     zone: str
     slots_us: list[int]
     weekly_slots: int
+    is_external: bool
 
 
 async def of_new_holds(
@@ -71,24 +72,28 @@ async def _loss_warnings(
     services: Services, added: Sequence[Hold], all_holds: Sequence[Hold], page_zone: tzinfo | None
 ) -> list[str]:
     hold = added[0]
-    if hold.then == "each":
-        return []
     jobs: list[Job] = []
     for new_hold in added:
         if len(jobs) < CHECKED_MAX:
             jobs += await first_jobs(services.store, new_hold)
     losses = await services.offload.run(_losses, jobs, added, all_holds)
+    skipped = [loss for loss in losses if not loss.is_external]
+    unwatched = [loss for loss in losses if loss.is_external]
+    skips_runs = hold.then != "each"
     warnings = []
-    if losses:
-        named_max = NAMED_MAX if page_zone is None else NAMED_ON_PAGE
-        named = [_loss_text(loss, page_zone) for loss in losses[:named_max]]
-        if len(losses) > named_max:
-            named.append(f"and {len(losses) - named_max} more")
-        warnings.append(f"the hold will skip runs of daily or rarer jobs: {', '.join(named)}")
-    if losses and page_zone is None:
-        warnings.append("`--then once` runs each job's latest, and `--then each` all of them")
+    if skipped and skips_runs:
+        named = _losses_text(skipped, page_zone)
+        warnings.append(f"the hold will skip runs of daily or rarer jobs: {named}")
+        if page_zone is None:
+            warnings.append("`--then once` runs each job's latest, and `--then each` all of them")
+    if unwatched:
+        warnings.append(
+            "these external jobs won't fail if a ping is missing, because their grace ends during"
+            f" the hold: {_losses_text(unwatched, page_zone)}"
+        )
     # Jobs come in the order of their next slots, so the last one shows whether more may be due.
-    if len(jobs) >= CHECKED_MAX and (jobs[-1].next_slot_us or MAX_US) < _end_us(hold):
+    has_more = len(jobs) >= CHECKED_MAX and (jobs[-1].next_slot_us or MAX_US) < _end_us(hold)
+    if has_more and skips_runs:
         hint = "`everbell job next` lists the runs of a period"
         warnings.append(f"only {len(jobs)} jobs were checked for skipped runs; {hint}")
     return warnings
@@ -97,7 +102,7 @@ async def _loss_warnings(
 def _losses(jobs: Sequence[Job], added: Sequence[Hold], all_holds: Sequence[Hold]) -> list[_Loss]:
     """Return what daily and rarer jobs lose, the rarest first."""
     losses = []
-    for job in filter(_starts_on_schedule, jobs):
+    for job in filter(_is_scheduled, jobs):
         hold = next((hold for hold in added if hold.covers(job)), None)
         schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
         if hold is None or schedule is None:
@@ -107,9 +112,7 @@ def _losses(jobs: Sequence[Job], added: Sequence[Hold], all_holds: Sequence[Hold
     return sorted(losses, key=lambda loss: (loss.weekly_slots, loss.slots_us[0]))
 
 
-def _starts_on_schedule(job: Job) -> bool:
-    if kind_of(job.definition.action).runs_elsewhere:
-        return False  # a hold can't stop another machine
+def _is_scheduled(job: Job) -> bool:
     return job.enabled and not job.parked and job.next_slot_us is not None
 
 
@@ -130,9 +133,21 @@ def _loss(job: Job, schedule: Schedule, period: Release) -> _Loss | None:
     if len(week) > DAILY_SLOTS:
         return None
     held = schedule.slots_us(first_us - 1, SLOTS_MAX, period.until_us - 1)
-    running = released_slots(period.choice, held, job.definition)
+    is_external = kind_of(job.definition.action).runs_elsewhere
+    if is_external:
+        running = awaited_slots(period, held, job.definition)
+    else:
+        running = released_slots(period.choice, held, job.definition)
     skipped = held[: len(held) - len(running)]
-    return _Loss(job.name, schedule.tz, skipped, len(week)) if skipped else None
+    return _Loss(job.name, schedule.tz, skipped, len(week), is_external) if skipped else None
+
+
+def _losses_text(losses: Sequence[_Loss], page_zone: tzinfo | None) -> str:
+    named_max = NAMED_MAX if page_zone is None else NAMED_ON_PAGE
+    named = [_loss_text(loss, page_zone) for loss in losses[:named_max]]
+    if len(losses) > named_max:
+        named.append(f"and {len(losses) - named_max} more")
+    return ", ".join(named)
 
 
 def _loss_text(loss: _Loss, page_zone: tzinfo | None) -> str:

@@ -9,7 +9,12 @@ from zoneinfo import ZoneInfo
 from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.ledger.decision import Release
-from everbell.domain.ledger.passed_slots import earlier_slots, released_slots, stretches
+from everbell.domain.ledger.passed_slots import (
+    earlier_slots,
+    released_slots,
+    releases_for,
+    stretches,
+)
 from everbell.domain.ledger.planner import SLOTS_MAX
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.times import local_text
@@ -75,7 +80,7 @@ def _warning(job: Job, releases: Sequence[Release]) -> str:
         return ""
     slots = schedule.slots_us(job.next_slot_us - 1, SLOTS_MAX, release.until_us)
     missed: list[int] = []
-    for stretch in stretches(slots, releases):
+    for stretch in stretches(slots, releases_for(job.definition, releases)):
         if release.choice == "skip" and stretch.decider == "missed":
             missed += stretch.slots
         elif release.choice == "each" and stretch.fate.reason == "queue_full":

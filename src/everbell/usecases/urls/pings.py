@@ -7,8 +7,7 @@ from contextlib import suppress
 
 from everbell.domain.errors import ConflictError, ScheduleError
 from everbell.domain.job import US, ExternalAction, Job, compile_schedule
-from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.runs.keys import retry_key
+from everbell.domain.run import FINAL, RunKey
 from everbell.domain.runs.run_rules import may_plan
 from everbell.domain.urls.pings import (
     EARLY_US,
@@ -55,9 +54,7 @@ async def receive(
     while True:
         now_us = services.clock.now_us()
         ping = Ping(kind=kind, at_us=now_us, code=code, text=text, rid=rid)
-        where = RunFilter(job_id=job.id, future=False, now_us=now_us)
-        stored_runs = await store.list_runs(where, LATEST)
-        latest, upcoming = await _candidates(services, job, stored_runs, now_us)
+        latest, upcoming = await _candidates(services, job, now_us)
         key, is_repeat = match(ping, latest, upcoming)
         if key is not None and is_repeat:
             return key
@@ -65,7 +62,7 @@ async def receive(
             if kind == "log":
                 hint = "send it between /start and the end of the job"
                 raise ConflictError(f"no run of `{job.name}` waits for output", hint=hint)
-            key = _new_key(services, job, stored_runs, now_us)
+            key = RunKey(now_us, job.id, short_id(services.entropy))
             await runs.trigger(services, job, key, reason="started elsewhere", actor=PINGS)
         # Another ping may have ended the run since it was read: then this one belongs to the next.
         if await store.remember(scope_of(key), name_of(ping), encode_ping(ping), now_us) is None:
@@ -73,22 +70,12 @@ async def receive(
             return key
 
 
-def _new_key(services: Services, job: Job, stored_runs: list[Run], now_us: int) -> RunKey:
-    """Return the key of a run for a ping that no run waits for."""
-    unique = short_id(services.entropy)
-    if stored_runs:
-        last = stored_runs[0]
-        was_held = last.state == "skipped" and last.reason == "held" and last.until_us is None
-        # The hold ended while the job was still working. As a retry, the result counts for `needs`.
-        if was_held and _is_awaited(job, last.key.slot_us, (), now_us):
-            return retry_key(last.key, now_us, unique)
-    return RunKey(now_us, job.id, unique)
-
-
 async def _candidates(
-    services: Services, job: Job, stored_runs: list[Run], now_us: int
+    services: Services, job: Job, now_us: int
 ) -> tuple[list[ReportedRun], ReportedRun | None]:
     """Return the latest runs and undecided slots of the job, newest first, and the next slot."""
+    where = RunFilter(job_id=job.id, future=False, now_us=now_us)
+    stored_runs = await services.store.list_runs(where, LATEST)
     passed, upcoming = _slots_from_cursor(job, now_us)
     keys = [*passed, *(run.key for run in stored_runs)]
     if upcoming is not None:
@@ -98,9 +85,9 @@ async def _candidates(
 
     latest: dict[RunKey, ReportedRun] = {}
     for key in passed:
-        # Until the next slot, a late end can only belong to the start before it.
-        is_last_start = key == passed[0] and bool(pings[key]) and not _is_near(upcoming, now_us)
-        is_open = is_last_start or _is_awaited(job, key.slot_us, pings[key], now_us)
+        # Maintenance often delays the job, so its latest slot stays open after the deadline.
+        is_current = key == passed[0] and not _is_next_slot_near(key, upcoming, now_us)
+        is_open = is_current or _is_awaited(job, key.slot_us, pings[key], now_us)
         latest[key] = ReportedRun(key, "schedule", is_open, pings[key])
     for run in stored_runs:
         latest[run.key] = ReportedRun(run.key, run.trigger, run.state not in FINAL, pings[run.key])
@@ -125,8 +112,11 @@ def _slots_from_cursor(job: Job, now_us: int) -> tuple[list[RunKey], RunKey | No
     return [RunKey(slot_us, job.id) for slot_us in passed_us], upcoming
 
 
-def _is_near(upcoming: RunKey | None, now_us: int) -> bool:
-    return upcoming is not None and upcoming.slot_us - now_us <= EARLY_US
+def _is_next_slot_near(latest: RunKey, upcoming: RunKey | None, now_us: int) -> bool:
+    """Return whether a ping is early for the upcoming slot, rather than late for the latest."""
+    if upcoming is None:
+        return False
+    return upcoming.slot_us - now_us <= min(EARLY_US, now_us - latest.slot_us)
 
 
 def _is_awaited(job: Job, slot_us: int, pings: Sequence[Ping], now_us: int) -> bool:

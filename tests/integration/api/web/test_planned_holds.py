@@ -79,7 +79,7 @@ async def test_a_hold_with_an_end_names_only_the_rare_runs_that_it_stops(world, 
     assert "`bill` (2 runs from" in text
     assert "--then each" in text
     assert "`often`" not in text
-    assert "`watched`" not in text
+    assert ("grace ends during the hold: `watched` (" in text) == (path != "/jobs/1/hold")
 
 
 @pytest.mark.parametrize("selected", ["1", "1,2"])

@@ -221,6 +221,11 @@ class Account:
             holds = (
                 hold for hold in self.record.holds_of(job) if row.slot <= hold.end <= row.closed
             )
+            action = job.at(row.closed)["action"]
+            if action["kind"] == "external":  # under every choice, only its deadline counts
+                # A reported start has its own deadline, and the record has no pings.
+                deadline = row.slot if row.started else row.until + action["grace"]
+                return any(deadline <= hold.end + 1 for hold in holds)
             return any(
                 hold.choice == "skip" or (hold.choice == "once" and not is_latest) for hold in holds
             )
