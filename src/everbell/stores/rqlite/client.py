@@ -225,6 +225,12 @@ class Client:
         self._answering = node
         return self._leader
 
+    def _next_node(self, untried: set[int]) -> int:
+        """Return the node that a call tries next. Other calls may have switched past one."""
+        if untried and self._current not in untried:
+            return min(untried)
+        return self._current
+
     def _switch_from(self, node: int) -> None:
         """Continue with the next node, unless another call has already left this one."""
         if self._current == node:
@@ -319,10 +325,10 @@ class Client:
         until_s = begun_s + (0.0 if self._is_down else self._patience_s)
         pause_s = PAUSE_MIN_S
         may_be_done = False
-        tried = 0
+        untried = set(range(len(self._nodes)))
         while True:
-            tried += 1
-            node = self._current
+            node = self._next_node(untried)
+            untried.discard(node)
             try:
                 results = await self._post_to_leader(node, path, body)
             except _TooLarge as error:
@@ -345,7 +351,7 @@ class Client:
                     self._is_down = False
                 return results
             self._switch_from(node)
-            if self.clock.monotonic() >= until_s and tried >= len(self._nodes):
+            if self.clock.monotonic() >= until_s and not untried:
                 break
             await self.clock.sleep(pause_s)
             pause_s = min(pause_s * 2, PAUSE_MAX_S)
