@@ -184,11 +184,11 @@ async def test_a_target_with_something_in_it_is_refused(source, url):
 async def test_a_target_that_was_only_looked_at_counts_as_empty(source, url):
     store = await PostgresStore.open(url)
     await store.add_project(making.project("default"))
-    await store.meta("secret_check", "another")
+    await store.insert_meta("secret_check", "another")
     await store.close()
     await moved(source, url)
     store = await PostgresStore.open(url)
-    assert await store.meta("secret_check") == "abc"
+    assert await store.read_meta("secret_check") == "abc"
     await store.close()
 
 

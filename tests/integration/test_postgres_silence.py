@@ -65,7 +65,7 @@ async def test_a_heartbeat_notices_in_half_a_lease_and_ends_every_call_that_wait
     store, proxy = way
     await connected(store)
     proxy.mode = mode
-    waiting = asyncio.ensure_future(refused_in(store.meta("key", "value")))
+    waiting = asyncio.ensure_future(refused_in(store.insert_meta("key", "value")))
     await asyncio.sleep(0.01)
     assert await refused_in(store.heartbeat(BEAT), StoreUnknownOutcome) < LEASE_S * 0.75
     assert await waiting < LEASE_S
@@ -81,7 +81,7 @@ async def test_a_connection_attempt_to_a_silent_server_ends_with_the_next_heartb
     proxy.mode = "silent"
     await refused_in(store.heartbeat(BEAT))
     await asyncio.sleep(0.1)
-    waiting = asyncio.ensure_future(refused_in(store.meta("key", "value")))
+    waiting = asyncio.ensure_future(refused_in(store.insert_meta("key", "value")))
     await asyncio.sleep(0.01)
     await refused_in(store.heartbeat(BEAT))
     assert await waiting < LEASE_S

@@ -32,7 +32,7 @@ def nothing(_name: str, _rows: int, _total: int) -> None:
 async def fill(path: Path) -> None:
     """Create a bit of everything, as nodes and users would."""
     store = await SqliteStore.open(path)
-    await store.meta("secret_check", "abc")
+    await store.insert_meta("secret_check", "abc")
     jobs = await making.add_jobs(
         store,
         making.new_job("plain"),
@@ -154,7 +154,7 @@ async def store_contents(store: Store) -> dict[str, object]:
         "audit": await store.list_audit(None, 100),
         # On SQLite, a lease ends with the process that held it. A move compares the column itself.
         "nodes": [replace(node, lease_until_us=0) for node in await store.list_nodes()],
-        "meta": await store.meta("secret_check"),
+        "meta": await store.read_meta("secret_check"),
         "remembered": await store.remember("scope", "key", b"new", NOW),
         "due": await store.due(NOW + DAY, 100),
         "next due": await store.next_due_us(),

@@ -29,6 +29,7 @@ from everbell.config.secrets import (
     save_credentials,
     secrets_path,
 )
+from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import (
     ConfigError,
@@ -258,9 +259,9 @@ async def open_checked(
         raise _lost(error, loaded, secrets) from None
     expected_check = key_check(secrets.key)
     try:
-        stored_check = await store.meta("secret_check")
+        stored_check = await store.read_current_meta(meta_keys.SECRET_CHECK)
         if not stored_check:
-            stored_check = await store.meta("secret_check", expected_check)
+            stored_check = await store.insert_meta(meta_keys.SECRET_CHECK, expected_check)
         if stored_check != expected_check:
             message = "this database was created with another secret key"
             hint = (
@@ -299,7 +300,7 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
 
 async def read_or_create_id(store: Store) -> str:
     """Return the random id of a database; all processes get the same one."""
-    return await store.meta("database_id", SystemEntropy().token_bytes(16).hex())
+    return await store.insert_meta(meta_keys.DATABASE_ID, SystemEntropy().token_bytes(16).hex())
 
 
 async def remember(store: Store, loaded: Loaded) -> bool:
@@ -428,15 +429,15 @@ async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets
     upgrade = log.warning if create else None
     store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
     try:
-        is_used = await store.meta("secret_check")
-        key = await store.meta("secret_key")
+        is_used = await store.read_current_meta(meta_keys.SECRET_CHECK)
+        key = await store.read_current_meta(meta_keys.SECRET_KEY)
         if is_used and not key:
             url = without_password(loaded.settings.database.url)
             message = f"{url} belongs to an Everbell server with its own secret key"
             hint = "set EVERBELL_SECRET_KEY to the secret_key in the .everbell file of that server"
             raise ConfigError(message, hint=hint)
         new_key = new_secret_key(SystemEntropy().token_bytes(32))
-        return Secrets(secret_key=key or await store.meta("secret_key", new_key))
+        return Secrets(secret_key=key or await store.insert_meta(meta_keys.SECRET_KEY, new_key))
     finally:
         await store.close()
 

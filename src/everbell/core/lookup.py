@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterable
 
 from msgspec.structs import replace
 
+from everbell.domain import meta_keys
 from everbell.domain.cluster.formats import Since
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
@@ -76,8 +77,9 @@ async def nodes_without_history_until_us(store: Store, *, keep: bool = False) ->
     may have gaps up to that time. The rows of those nodes show the time. Before the rows of nodes
     are deleted, call this with ``keep``, which stores it.
     """
-    name = "nodes_without_history_until"
-    stored_us = int(await store.meta(name) or 0)
+    key = meta_keys.NODES_WITHOUT_HISTORY_UNTIL
+    read = store.read_current_meta if keep else store.read_meta
+    stored_us = int(await read(key) or 0)
     old_nodes = (
         node
         for node in await store.list_nodes()
@@ -85,5 +87,5 @@ async def nodes_without_history_until_us(store: Store, *, keep: bool = False) ->
     )
     until_us = max([stored_us, *(node.lease_until_us for node in old_nodes)])
     if keep and until_us > stored_us:
-        await store.meta(name, str(until_us), overwrite=True)
+        await store.overwrite_meta(key, str(until_us))
     return until_us

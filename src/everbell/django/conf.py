@@ -52,11 +52,6 @@ class Named(Record, frozen=True):
         """The program that the jobs of tasks belong to. They are stored when first needed."""
         return f"{self.app}:tasks"
 
-    @property
-    def place_key(self) -> str:
-        """The key in ``store.meta`` under which `migrate` records this project; see ``sharing``."""
-        return f"django_place:{self.project}"
-
 
 def read_dict(name: str) -> dict[str, Any]:
     """Return an optional setting of the project. Raises ConfigError if it is not a dict."""
@@ -112,7 +107,7 @@ def load(*, may_connect: bool = True) -> Loaded:
         from everbell.django.pg_service import with_database_in_use
 
         names = named()
-        return with_database_in_use(loaded, names.project, names.place_key)
+        return with_database_in_use(loaded, names.project)
     return loaded
 
 

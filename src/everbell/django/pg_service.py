@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.storage import open_read_only
 from everbell.core.attempts.functions import is_child_of_run
+from everbell.domain import meta_keys
 from everbell.domain.errors import DatabaseMissing, DatabaseOutdated, EverbellError, NotFoundError
 
 if TYPE_CHECKING:
@@ -30,10 +31,10 @@ _urls_in_use: dict[str, str] = {}
 """For the URL of a service: the URL that this process has chosen."""
 
 
-def with_database_in_use(loaded: Loaded, project: str, place_key: str) -> Loaded:
+def with_database_in_use(loaded: Loaded, project: str) -> Loaded:
     """Return the settings with the database that has the project's jobs.
 
-    ``loaded`` names the service's database, and ``place_key`` is what `migrate` records there.
+    ``loaded`` names the service's database.
     Raises ConfigError, and StoreError if the server is unavailable: a guess could start a second,
     empty installation.
     """
@@ -41,14 +42,14 @@ def with_database_in_use(loaded: Loaded, project: str, place_key: str) -> Loaded
     if service_url not in _urls_in_use:
         # In a thread, because the caller may be inside an event loop.
         with ThreadPoolExecutor(1) as pool:
-            choice = pool.submit(asyncio.run, _choose_url(loaded, project, place_key))
+            choice = pool.submit(asyncio.run, _choose_url(loaded, project))
             _urls_in_use[service_url] = choice.result()
     return _with_url(loaded, _urls_in_use[service_url])
 
 
-async def _choose_url(loaded: Loaded, project: str, place_key: str) -> str:
+async def _choose_url(loaded: Loaded, project: str) -> str:
     async def is_recorded(store: Store) -> bool:
-        return bool(await store.meta(place_key))
+        return bool(await store.read_meta(meta_keys.django_place(project)))
 
     async def has_project(store: Store) -> bool:
         try:

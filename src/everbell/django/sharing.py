@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from django.db import connection
 
 from everbell.django import conf, under_test
+from everbell.domain import meta_keys
 from everbell.domain.job import Record
 
 if TYPE_CHECKING:
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_GUEST_JOBS_KEY = "django_guest_jobs"
-"""The key in ``store.meta`` of a JSON list with the names of the guests' jobs."""
 _SEARCH_PATH = re.compile(r"search[_-]path=(\S*)", re.IGNORECASE)
 
 
@@ -48,19 +47,20 @@ async def read_sharing(store: Store) -> Sharing:
     # A project that sets its name has said which jobs are its own. Tests have another file name.
     if "project" in conf.read_dict("EVERBELL") or under_test.is_under_test():
         return Sharing()
-    first_place = await store.meta(conf.named().place_key)
-    guest_jobs = json.loads(await store.meta(_GUEST_JOBS_KEY) or "[]")
+    first_place = await store.read_current_meta(meta_keys.django_place(conf.named().project))
+    guest_jobs = json.loads(await store.read_current_meta(meta_keys.DJANGO_GUEST_JOBS) or "[]")
     is_guest = first_place not in {"", _own_place()}
     return Sharing(is_guest=is_guest, guest_jobs=frozenset(guest_jobs))
 
 
 async def record_sharing(store: Store, job_names: Iterable[str]) -> Sharing:
     """Record this project before it stores its jobs, and warn a guest. Raises StoreError."""
-    first_place = await store.meta(conf.named().place_key, _own_place())
+    place_key = meta_keys.django_place(conf.named().project)
+    first_place = await store.insert_meta(place_key, _own_place())
     sharing = await read_sharing(store)
     if sharing.is_guest:
         guest_jobs = sorted(sharing.guest_jobs.union(job_names))
-        await store.meta(_GUEST_JOBS_KEY, json.dumps(guest_jobs), overwrite=True)
+        await store.overwrite_meta(meta_keys.DJANGO_GUEST_JOBS, json.dumps(guest_jobs))
         log.warning(
             "no scheduled job is disabled, because Everbell's database belongs to a Django project "
             "with %s, and this one has %s; give this project its own name with "

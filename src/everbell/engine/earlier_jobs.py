@@ -11,7 +11,8 @@ mark, because applying the files of these jobs would remove it. The node's cache
 
 from __future__ import annotations
 
-from everbell.compat.earlier.jobs import BEFORE_1_0_KEY, with_earlier_leftovers
+from everbell.compat.earlier.jobs import with_earlier_leftovers
+from everbell.domain import meta_keys
 from everbell.domain.job import Job
 from everbell.ports.store import Store
 
@@ -25,7 +26,7 @@ class EarlierJobs:
 
     async def load(self) -> None:
         """Read which jobs these are; call it before any job runs. Raises StoreError."""
-        self._last_id = int(await self._store.meta(BEFORE_1_0_KEY) or 0)
+        self._last_id = int(await self._store.read_current_meta(meta_keys.JOBS_BEFORE_1_0) or 0)
 
     def as_it_runs(self, job: Job) -> Job:
         """Return a job with the defaults of its release. Never store the result."""

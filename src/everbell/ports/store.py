@@ -33,6 +33,7 @@ from everbell.domain.ledger.decision import (
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.ledger.rewind import AheadJob, Rewind
 from everbell.domain.ledger.sums import RunSums
+from everbell.domain.meta_keys import MetaKey
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import (
     Credential,
@@ -285,8 +286,20 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
         """
         ...
 
-    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
-        """Return a named value. Set it to ``value`` first, if it isn't set or on ``overwrite``."""
+    async def read_meta(self, key: MetaKey) -> str:
+        """Return a lasting value; "" = it isn't set. On a cluster, it may be slightly outdated."""
+        ...
+
+    async def read_current_meta(self, key: MetaKey) -> str:
+        """Return the same for a caller that decides a write by it. This needs a majority."""
+        ...
+
+    async def insert_meta(self, key: MetaKey, value: str) -> str:
+        """Store a lasting value unless the key has one, and return the stored value."""
+        ...
+
+    async def overwrite_meta(self, key: MetaKey, value: str) -> None:
+        """Store a lasting value in place of an earlier one."""
         ...
 
 

@@ -6,10 +6,12 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.domain import meta_keys
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names, UsedInterpreter
 from everbell.stores import conditions, rows
 from everbell.stores.cluster import list_nodes
+from everbell.stores.meta import read_meta
 from everbell.stores.rewind import DECIDED_TOO_EARLY
 from everbell.stores.sql import Sql
 
@@ -88,7 +90,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
     )
     return replace(
         checkup,
-        secret_check=await sql.value("SELECT value FROM meta WHERE key = 'secret_check'") or "",
+        secret_check=await read_meta(sql, meta_keys.SECRET_CHECK),
         nodes=tuple(await list_nodes(sql)),
         orphans=await _names(sql, orphans, now_us),
         parked=await _job_names(sql, "parked <> ''"),
@@ -110,7 +112,10 @@ async def _keys_without_exec(sql: Sql, in_definition: _InDefinition, now_us: int
     query = f"""
         SELECT coalesce(nullif(c.name, ''), c.api_key) FROM credentials c
         WHERE c.project_id IS NOT NULL AND NOT c.archived AND coalesce(c.expires_us > $1, true)
-        AND c.id <= (SELECT CAST(value AS bigint) FROM meta WHERE key = 'credentials_before_exec')
+        AND c.id <= (
+            SELECT CAST(value AS bigint) FROM meta
+            WHERE key = '{meta_keys.CREDENTIALS_BEFORE_EXEC}'
+        )
         AND c.scopes NOT LIKE '%exec%' AND (c.scopes LIKE '%write%' OR c.scopes LIKE '%admin%')
         AND EXISTS (
             SELECT 1 FROM {_JOBS}

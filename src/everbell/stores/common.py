@@ -9,6 +9,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import DatabaseOutdated
+from everbell.domain.meta_keys import MetaKey
 from everbell.domain.remembered import Topic
 from everbell.domain.runs.work import FailedCount
 from everbell.ports.bulk import Remembered
@@ -27,6 +28,7 @@ from everbell.stores import (
     jobs,
     limits,
     links,
+    meta,
     needs,
     output,
     planned_holds,
@@ -86,8 +88,6 @@ class CommonStore(ABC):
 
     _entry: AuditEntry | None = None
     """The audit entry that is stored with each change."""
-    _reads_are_current = True
-    """Whether a read is sure to see every change that was committed before it."""
 
     @abstractmethod
     async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:
@@ -149,14 +149,13 @@ class CommonStore(ABC):
     revise_many = _writes(remembered.revise_many)
     recall = _reads(remembered.recall)
     recall_many = _reads(remembered.recall_many)
-    _read_meta = _reads(remembered.meta)
-    _write_meta = _writes(remembered.meta)
+    read_meta = _reads(meta.read_meta)
+    insert_meta = _writes(meta.insert_meta)
+    overwrite_meta = _writes(meta.overwrite_meta)
 
-    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
-        """See DefinitionStore. A mere read doesn't wait for the writer."""
-        if value is None and self._reads_are_current:
-            return await self._read_meta(key)
-        return await self._write_meta(key, value, overwrite=overwrite)
+    async def read_current_meta(self, key: MetaKey) -> str:
+        """See DefinitionStore. A database whose reads can be outdated overrides this."""
+        return await self.read_meta(key)
 
     async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:
         """See DefinitionStore."""

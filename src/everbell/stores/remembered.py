@@ -1,7 +1,6 @@
 """The shared operations (``stores.sql``) on small named values.
 
 A *remembered* value has a scope (``domain.remembered``) and a key, and is deleted with the history.
-A value in ``meta`` has only a key, and stays.
 """
 
 from __future__ import annotations
@@ -122,13 +121,3 @@ async def revise(
         return await sql.change(delete, scope, key, old) > 0
     update = f"UPDATE remembered SET value = $4, at_us = $5 WHERE {is_unchanged}"
     return await sql.change(update, scope, key, old, new, now_us) > 0
-
-
-async def meta(sql: Sql, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
-    """See DefinitionStore.meta."""
-    if value is not None:
-        on_conflict = "UPDATE SET value = excluded.value" if overwrite else "NOTHING"
-        insert = f"INSERT INTO meta VALUES ($1, $2) ON CONFLICT (key) DO {on_conflict}"
-        await sql.execute(insert, key, value)
-    stored_value = await sql.value("SELECT value FROM meta WHERE key = $1", key)
-    return "" if stored_value is None else str(stored_value)

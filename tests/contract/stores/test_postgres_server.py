@@ -223,7 +223,7 @@ async def test_a_connection_that_is_dropped_between_prepare_and_execute_is_just_
     run = await claimed(store, job)
     call = {
         "read": lambda: store.get_run(run.key),
-        "write": lambda: store.meta("a", "b"),
+        "write": lambda: store.insert_meta("a", "b"),
         "single statement": lambda: store.finish([end(run)], NOW),
     }[operation]
     prepare = asyncpg.Connection._get_statement
@@ -339,7 +339,10 @@ async def test_a_standby_is_refused(postgres_server: PostgresServer) -> None:
 async def test_a_primary_that_became_a_standby_is_left(store: PostgresStore) -> None:
     job = await add_job(store)
     await store._days.ensure_partitions([NOW])  # in `decide`, this would meet the standby first
-    for verb in (lambda: store.decide("n1", [decision(job)], NOW), lambda: store.meta("a", "b")):
+    for verb in (
+        lambda: store.decide("n1", [decision(job)], NOW),
+        lambda: store.insert_meta("a", "b"),
+    ):
         con = await store._pool.take()
         await con.execute("SET default_transaction_read_only = on")
         store._pool.release(con)

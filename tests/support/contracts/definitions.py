@@ -179,12 +179,12 @@ class DefinitionsContract:
         assert await store.remember("s", "new", b"2", NOW) == b"1"
 
     async def test_a_named_value_is_set_only_if_none_is_there(self, store: Store) -> None:
-        assert await store.meta("k") == ""
-        assert await store.meta("k", "1") == "1"
-        assert await store.meta("k", "2") == "1"
-        assert await store.meta("k") == "1"
-        assert await store.meta("k", "3", overwrite=True) == "3"
-        assert await store.meta("k", overwrite=True) == "3"
+        assert await store.read_meta("k") == ""
+        assert await store.insert_meta("k", "1") == "1"
+        assert await store.insert_meta("k", "2") == "1"
+        assert await store.read_meta("k") == "1"
+        await store.overwrite_meta("k", "3")
+        assert await store.read_current_meta("k") == "3"
 
     async def test_close_may_be_called_twice(self, store: Store) -> None:
         await store.close()

@@ -398,7 +398,7 @@ class Model(RuleBasedStateMachine):
     @rule(key=few)
     def remember(self, key: int) -> None:
         self.both("remember", "s", str(key), str(self.now).encode(), self.now)
-        self.both("meta", str(key), str(self.now))
+        self.both("insert_meta", str(key), str(self.now))
 
     @rule(
         states=st.lists(st.sampled_from(["queued", "claimed", "failed"]), max_size=2),

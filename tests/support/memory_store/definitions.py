@@ -450,11 +450,19 @@ class MemoryDefinitions(
             if scope in scopes and at_us >= since_us and key in {None, name}
         )
 
-    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
+    async def read_meta(self, key: str) -> str:
         """See DefinitionStore."""
-        if value is not None and (overwrite or key not in self._data.named):
-            self._data.named[key] = value
         return self._data.named.get(key, "")
+
+    read_current_meta = read_meta
+
+    async def insert_meta(self, key: str, value: str) -> str:
+        """See DefinitionStore."""
+        return self._data.named.setdefault(key, value)
+
+    async def overwrite_meta(self, key: str, value: str) -> None:
+        """See DefinitionStore."""
+        self._data.named[key] = value
 
 
 def _check_unchanged(project: Project, expected_us: int | None) -> None:

@@ -16,7 +16,9 @@ async def test_the_next_start_retries_a_job_that_could_not_be_corrected(monkeypa
     async def meta(key, value=None):
         return named_values.setdefault(key, value) if value else named_values.get(key)
 
-    store = SimpleNamespace(meta=meta, list_nodes=AsyncMock(return_value=[]))
+    store = SimpleNamespace(
+        read_current_meta=meta, insert_meta=meta, list_nodes=AsyncMock(return_value=[])
+    )
     clock = SimpleNamespace(now_us=lambda: 0)
     correct = AsyncMock(side_effect=[LimitError("too many slots"), None])
     monkeypatch.setattr(upgrade, "all_jobs", one_job)

@@ -21,6 +21,7 @@ from everbell.config.secrets import (
     secrets_path,
     write_secrets_file,
 )
+from everbell.domain import meta_keys
 from everbell.domain.errors import ConfigError
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
@@ -97,6 +98,8 @@ async def _stored_check(loaded: Loaded, new: str | None = None) -> str:
     """Return the value by which the database knows its secret key, after storing ``new``."""
     store = await open_store(loaded.settings, loaded.directory)
     try:
-        return await store.meta("secret_check", new, overwrite=True)
+        if new is not None:
+            await store.overwrite_meta(meta_keys.SECRET_CHECK, new)
+        return await store.read_current_meta(meta_keys.SECRET_CHECK)
     finally:
         await store.close()

@@ -8,15 +8,6 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Action, CommandAction, Definition, Job, ScriptAction
 
-JOBS_KEY = "first_release_jobs"
-DONE_KEY = "first_release_done"
-"""Named values of a database that was in that release's format: the id of its last job, which a
-migration stores, and whether a node has converted the jobs up to that id."""
-
-BEFORE_1_0_KEY = "jobs_before_1_0"
-"""The id of the last job of a database that version 1.0 has never opened. The first migration of
-that version stores it, so a database that 1.0 itself has migrated has none."""
-
 
 def with_earlier_leftovers(job: Job) -> Job:
     """Return a job whose processes end as before version 1.0, unless it has chosen otherwise."""

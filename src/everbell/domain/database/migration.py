@@ -22,14 +22,13 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from everbell.domain import meta_keys
 from everbell.domain.errors import Bug, ConfigError, ConflictError, StoreCorrupt
 from everbell.domain.job import Record
 from everbell.domain.run import FINAL
 from everbell.domain.storable import storable_text
 from everbell.domain.times import time_text
 
-MARK = "migration"
-"""The row of ``meta`` that contains a Move; it isn't copied."""
 UNIT = "\x1f"
 
 
@@ -162,7 +161,7 @@ PARTS = (
     _part("nodes", "id"),
     _part("drains", "name"),
     _part("remembered", "scope, key"),
-    _part("meta", "key", f"key <> '{MARK}'"),
+    _part("meta", "key", f"key <> '{meta_keys.MIGRATION}'"),
     _part("audit", "id"),
 )
 

@@ -13,8 +13,8 @@ from typing import Any, Self
 
 import asyncpg
 
+from everbell.domain import meta_keys
 from everbell.domain.database.migration import (
-    MARK,
     Digest,
     Move,
     Shape,
@@ -149,7 +149,7 @@ class MigrationSession:
         await self._con.execute(
             f"INSERT INTO {SCHEMA}.meta (key, value) VALUES ($1, $2)"
             " ON CONFLICT (key) DO UPDATE SET value = excluded.value",
-            MARK,
+            meta_keys.MIGRATION,
             encode_move(move),
         )
 
@@ -166,4 +166,6 @@ class MigrationSession:
 
 async def read_mark(con: Any) -> Move | None:
     """Return the mark of a migration, in any state."""
-    return decode_move(await con.fetchval(f"SELECT value FROM {SCHEMA}.meta WHERE key = $1", MARK))
+    return decode_move(
+        await con.fetchval(f"SELECT value FROM {SCHEMA}.meta WHERE key = $1", meta_keys.MIGRATION)
+    )

@@ -13,6 +13,7 @@ from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.database.upgrade import Announce, unannounced
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.ledger.decision import Decision
+from everbell.domain.meta_keys import MetaKey
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
@@ -26,6 +27,7 @@ from everbell.ports.store import (
     RunFilter,
 )
 from everbell.stores.cluster import dead_node_name, prune_nodes
+from everbell.stores.meta import read_meta
 from everbell.stores.rqlite import heartbeats, queued
 from everbell.stores.rqlite import ledger as batched_ledger
 from everbell.stores.rqlite.batches import Changed
@@ -70,7 +72,6 @@ class RqliteStore(SqlStore):
 
     unseen_s = 0.0
     sees_deaths = False
-    _reads_are_current = False
 
     def __init__(self, client: Client, *, has_members: bool) -> None:
         super().__init__(writer=Replay(client, counts=True), reader=Replay(client))
@@ -115,6 +116,10 @@ class RqliteStore(SqlStore):
         same = copy.copy(self)
         same._reader = Replay(self._client, level="none")  # noqa: SLF001  (a copy of this store)
         return same
+
+    async def read_current_meta(self, key: MetaKey) -> str:
+        """See DefinitionStore."""
+        return await self._strong.call(lambda sql: run_shared(sql, read_meta, key))
 
     # --- runs ---
 

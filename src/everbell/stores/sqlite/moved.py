@@ -6,13 +6,14 @@ import contextlib
 
 import apsw
 
-from everbell.domain.database.migration import MARK, Move, decode_move, encode_move, refuse_marked
+from everbell.domain import meta_keys
+from everbell.domain.database.migration import Move, decode_move, encode_move, refuse_marked
 from everbell.domain.errors import ConfigError
 
 MOVED = 1_000_000
 """Added to the schema version, so that older versions of Everbell refuse the file too."""
-READ_MARK = f"SELECT value FROM meta WHERE key = '{MARK}'"
-WRITE_MARK = f"REPLACE INTO meta (key, value) VALUES ('{MARK}', ?)"
+READ_MARK = f"SELECT value FROM meta WHERE key = '{meta_keys.MIGRATION}'"
+WRITE_MARK = f"REPLACE INTO meta (key, value) VALUES ('{meta_keys.MIGRATION}', ?)"
 
 
 def schema_of(version: int) -> int:

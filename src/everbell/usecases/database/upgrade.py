@@ -7,8 +7,9 @@ import logging
 
 from msgspec.structs import replace
 
-from everbell.compat.earlier.jobs import DONE_KEY, JOBS_KEY, with_directory
+from everbell.compat.earlier.jobs import with_directory
 from everbell.core.lookup import all_jobs
+from everbell.domain import meta_keys
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import LimitError, NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job
@@ -21,9 +22,6 @@ from everbell.usecases.jobs.replanning import read_past
 
 log = logging.getLogger(__name__)
 
-PHRASES_KEY = "weekday_phrases_done"
-"""A named value of the database: ``correct_phrases`` has nothing more to do."""
-
 
 async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None:
     """Keep the jobs of the first release doing what they did; call it before any job runs.
@@ -32,8 +30,8 @@ async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None
     once for a database, and is safe to repeat after a crash, or on several nodes at the same time.
     Raises StoreError.
     """
-    last_job_id = await store.meta(JOBS_KEY)
-    if not last_job_id or await store.meta(DONE_KEY):
+    last_job_id = await store.read_current_meta(meta_keys.FIRST_RELEASE_JOBS)
+    if not last_job_id or await store.read_current_meta(meta_keys.FIRST_RELEASE_DONE):
         return
     count = 0
     async for job in all_jobs(store, JobFilter()):
@@ -42,7 +40,7 @@ async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None
         with contextlib.suppress(NotFoundError):
             if await _convert(store, clock, job, directory):
                 count += 1
-    await store.meta(DONE_KEY, "1")
+    await store.insert_meta(meta_keys.FIRST_RELEASE_DONE, "1")
     if count:
         log.warning("upgraded jobs of the first release: %d; commands run in %s", count, directory)
 
@@ -72,7 +70,7 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
     Each gets a new version, as after an edit, so no month's run is repeated or lost. It is safe to
     repeat after a crash, or on several nodes at the same time. Raises StoreError.
     """
-    if await store.meta(PHRASES_KEY):
+    if await store.read_current_meta(meta_keys.WEEKDAY_PHRASES_DONE):
         return
     has_failed = False
     async for job in all_jobs(store, JobFilter()):
@@ -84,7 +82,7 @@ async def correct_phrases(store: Store, clock: Clock, history_days: float) -> No
             log.warning("can't correct the schedule of job `%s`: %s", job.name, error.message)
             has_failed = True  # the next start tries again
     if not has_failed:
-        await store.meta(PHRASES_KEY, "1")
+        await store.insert_meta(meta_keys.WEEKDAY_PHRASES_DONE, "1")
 
 
 async def _correct_phrase(store: Store, clock: Clock, history_days: float, job: Job) -> None:

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from everbell.core.ledger import deleted_until_us
+from everbell.core.ledger import current_deleted_until_us
 from everbell.core.runs import with_replacements
 from everbell.domain.amounts import count
 from everbell.domain.errors import (
@@ -268,7 +268,7 @@ def _check_range(services: Services, request: BackfillRequest) -> None:
 
 async def _check_history(services: Services, job: Job, request: BackfillRequest) -> None:
     """Raise ValidationError if runs of the range may have been deleted under an earlier setting."""
-    deleted_us = await deleted_until_us(services.store)
+    deleted_us = await current_deleted_until_us(services.store)
     has_lost_runs = job.created_us < deleted_us
     if has_lost_runs and request.from_us < deleted_us:
         message = f"is before {time_text(deleted_us)}, up to which runs have been deleted"

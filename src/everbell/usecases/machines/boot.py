@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from everbell.core.lookup import all_jobs
+from everbell.domain import meta_keys
 from everbell.domain.agents.agents import Agent, agent_runs
 from everbell.domain.errors import UserError
 from everbell.domain.job import US, Job
@@ -85,14 +86,15 @@ async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s
     """Queue the jobs for a boot of an agent's machine, once. Raises StoreError."""
     store = services.store
     now_us = services.clock.now_us()
-    name = f"boot of agent {agent.name}"
+    key = meta_keys.agent_boot(agent.name)
     reported_us = max(now_us - int(ago_s * US), 0)
     new_record = msgspec.json.encode((boot_id, reported_us, now_us)).decode()
-    stored_id, at_us, seen_us = msgspec.json.decode(await store.meta(name, new_record))
+    stored_id, at_us, seen_us = msgspec.json.decode(await store.insert_meta(key, new_record))
     if stored_id != boot_id:
         if 0 <= now_us - seen_us < BOOT_GAP_US:
             return
-        _, at_us, _ = msgspec.json.decode(await store.meta(name, new_record, overwrite=True))
+        await store.overwrite_meta(key, new_record)
+        at_us = reported_us
     labels = agent.node_labels
     own_jobs = await _own_jobs(
         services, lambda job: agent_runs(labels, job.definition, job.project_id)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from everbell.compat.container_labels import Labeled, Problem, Refused, read_labels
 from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
+from everbell.domain import meta_keys
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
 from everbell.domain.job import US, ContainerAction, Job
 from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
@@ -51,17 +52,16 @@ class Report(msgspec.Struct, frozen=True):
     missing: dict[int, int] = {}
 
 
-def _key(host: str) -> str:
-    return f"container labels {host}"
-
-
-async def _report(store: Store, host: str) -> Report:
-    return msgspec.json.decode(await store.meta(_key(host)) or "{}", type=Report)
+def _decode_report(stored: str) -> Report:
+    return msgspec.json.decode(stored or "{}", type=Report)
 
 
 async def reports(store: Store, hosts: Iterable[str], now_us: int) -> dict[str, Report]:
     """Return the recent reports of these machines."""
-    reports_by_host = {host: await _report(store, host) for host in sorted(set(hosts))}
+    reports_by_host = {
+        host: _decode_report(await store.read_meta(meta_keys.container_labels(host)))
+        for host in sorted(set(hosts))
+    }
     return {
         host: report for host, report in reports_by_host.items() if now_us - report.at_us < FRESH_US
     }
@@ -73,7 +73,8 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
     ``project``: an id, or a name, which is created; "" = the default project. Nothing in ``listed``
     can choose the project, the machine or the owner of a job.
     """
-    before = await _report(services.store, host)
+    key = meta_keys.container_labels(host)
+    before = _decode_report(await services.store.read_current_meta(key))
     now_us = services.clock.now_us()
     report = replace(before, at_us=now_us)
     try:
@@ -89,7 +90,7 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
         if problem not in before.problems:
             text, hint = problem
             log.warning("containers on %s: %s%s", host, text, f"; {hint}" if hint else "")
-    await services.store.meta(_key(host), msgspec.json.encode(report).decode(), overwrite=True)
+    await services.store.overwrite_meta(key, msgspec.json.encode(report).decode())
 
 
 def _printable(text: str) -> str:

@@ -6,6 +6,7 @@ import contextlib
 
 import msgspec
 
+from everbell.domain import meta_keys
 from everbell.domain.errors import (
     ConflictError,
     ForbiddenError,
@@ -26,7 +27,6 @@ from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
 
 _ABOUT_DEFAULT = "Jobs that name no project"
-_DEFAULT_CREATED_KEY = "default_project"
 TRIES = 5
 """How many times to try a change that conflicts with other requests."""
 
@@ -190,7 +190,7 @@ async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
 
     Several processes can do this at the same time.
     """
-    if await store.meta(_DEFAULT_CREATED_KEY):
+    if await store.read_current_meta(meta_keys.DEFAULT_PROJECT):
         return
     now_us = clock.now_us()
     new = Project(
@@ -203,7 +203,7 @@ async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
     )
     with contextlib.suppress(ConflictError):
         await store.add_project(new)
-    await store.meta(_DEFAULT_CREATED_KEY, "yes")
+    await store.insert_meta(meta_keys.DEFAULT_PROJECT, "yes")
 
 
 async def named_or_default(services: Services, actor: Actor, key: int | str | None) -> Project:

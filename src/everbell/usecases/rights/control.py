@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from everbell.core.lookup import jobs_by_name
 from everbell.core.rights import LOOKUPS_MAX, Chains
+from everbell.domain import meta_keys
 from everbell.domain.errors import ForbiddenError
 from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.kinds import kind_of
@@ -93,12 +94,12 @@ async def record_rises(services: Services, jobs: Sequence[Job]) -> None:
     """Store that users lose control of these jobs now. Raises StoreError."""
     for job in jobs:
         now_us = services.clock.now_us()
-        await services.store.meta(_raised_key(job), str(now_us), overwrite=True)
+        await services.store.overwrite_meta(meta_keys.rights_raised(job.uuid), str(now_us))
 
 
 async def raised_us(store: Store, job: Job) -> int | None:
     """Return when some user last lost control of a job, because its rights rose; None = never."""
-    stored = await store.meta(_raised_key(job))
+    stored = await store.read_current_meta(meta_keys.rights_raised(job.uuid))
     return int(stored) if stored else None
 
 
@@ -106,11 +107,6 @@ def may_predate(key: RunKey, at_us: int | None) -> bool:
     """Return whether a run may have got its input before a time."""
     # The slot of a run that was requested for a time doesn't say when it got its input.
     return at_us is not None and (comes_from_later(key) or key.slot_us <= at_us)
-
-
-def _raised_key(job: Job) -> str:
-    """Return the name under which the store has the time (us) when a job's rights last rose."""
-    return f"rights_raised/{job.uuid}"
 
 
 def require_rights(actor: Actor, definition: Definition, needed: Rights) -> None:

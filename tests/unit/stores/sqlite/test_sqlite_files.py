@@ -383,7 +383,7 @@ async def test_opening_an_existing_file_waits_for_a_lock(sqlite_file) -> None:
 async def test_the_checkup_reads_kinds_and_labels_exactly(live_store, sqlite_file) -> None:
     await add_job(live_store, "alert", action=NotifyAction(to=("ops@example.com",)))
     await live_store.add_credential(credential(project_id=1, scopes=("write",)))
-    await live_store.meta("credentials_before_exec", "1", overwrite=True)
+    await live_store.overwrite_meta("credentials_before_exec", "1")
     assert check_up(sqlite_file, NOW).without_exec.count == 0
     await add_job(live_store, cursor=None, schedule="@at 2020-01-01T00:00:00Z", run_on="each_db=a")
     checkup = check_up(sqlite_file, NOW)
