@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from types import FrameType
 
 AFTER_S = 2.0
 """Commands that take less show nothing."""
@@ -53,9 +54,25 @@ def progress(activity: str) -> Iterator[Callable[[str], None]]:
 @contextlib.contextmanager
 def interruptible() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C, so that a long command cleans up, and says what is left."""
+    is_stopping = False
+
+    def interrupt(_number: int, _frame: FrameType | None) -> None:
+        nonlocal is_stopping
+        # `timeout` signals the process and then its group. A second Ctrl-C would skip the clean-up.
+        if is_stopping:
+            return
+        is_stopping = True
+        # asyncio handles SIGINT by cancelling its main task. A KeyboardInterrupt from here would
+        # hit any task, and be raised again while the database closes, whose threads then never end.
+        signal.raise_signal(signal.SIGINT)
+
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(ValueError):  # not the main thread
-            earlier_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+            # A script starts its background commands with SIGINT ignored.
+            if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+                signal.signal(signal.SIGINT, signal.default_int_handler)
+                stack.callback(signal.signal, signal.SIGINT, signal.SIG_IGN)
+            earlier_handler = signal.signal(signal.SIGTERM, interrupt)
             stack.callback(signal.signal, signal.SIGTERM, earlier_handler)
         yield
 
