@@ -341,7 +341,8 @@ class Core {
         : 'is the server running, and the url right?'
       return new Unreachable(`${what}: ${why}`, hint, { cause: error })
     }
-    return new AnswerLost(`${what}: ${why}`, 'check whether the request took effect', { cause: error })
+    const working = error.name === 'TimeoutError' ? 'the server may still be working on it; ' : ''
+    return new AnswerLost(`${what}: ${why}`, `${working}check whether the request took effect`, { cause: error })
   }
 
   /** Send a request, and repeat it if that is safe. Returns the result of `read`. */

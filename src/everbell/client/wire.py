@@ -406,6 +406,14 @@ def decode_event(event: Event, kind: type[T]) -> T:
         raise AnswerUnreadable(f"an event can't be read: {error}") from error
 
 
+def lost_answer_hint(error: Exception) -> str:
+    """Return the hint for a request that was sent, but got no complete response."""
+    hint = "check whether the request took effect"
+    if isinstance(error, TimeoutError):
+        return f"the server may still be working on it; {hint}"
+    return hint
+
+
 def never_sent(request: Request, why: str) -> Unreachable:
     """Return the error for a request that could not connect."""
     server = request.url.partition(PREFIX)[0]

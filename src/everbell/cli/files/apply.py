@@ -125,7 +125,7 @@ def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
 
 def _warn_of_partial_changes(body: dict[str, Any]) -> None:
     if not body.get("plan"):
-        say("some changes may be stored; the same command completes them")
+        say("some changes may be stored; the same command checks them, and does the rest")
 
 
 def _request(

@@ -14,7 +14,7 @@ import aiohttp
 from yarl import URL
 
 from everbell.client.errors import AnswerLost, ClientError
-from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, never_sent
+from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, lost_answer_hint, never_sent
 
 CONNECT_S = 10.0
 _NEVER_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
@@ -162,4 +162,4 @@ def client_error(request: Request, error: Exception) -> ClientError:
     why = str(error) or type(error).__name__
     if isinstance(error, _NEVER_SENT):
         return never_sent(request, why)
-    return AnswerLost(f"{request}: {why}", hint="check whether the request took effect")
+    return AnswerLost(f"{request}: {why}", hint=lost_answer_hint(error))

@@ -16,7 +16,7 @@ from typing import Self
 from urllib.parse import urlsplit
 
 from everbell.client.errors import AnswerLost
-from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, never_sent
+from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, lost_answer_hint, never_sent
 
 CONNECT_S = 10.0
 
@@ -205,7 +205,7 @@ def _reason(error: Exception) -> str:
 
 def answer_lost(request: Request, error: Exception) -> AnswerLost:
     """Return the error for an answer that did not come, or not as a whole."""
-    hint = "check whether the request took effect"
+    hint = lost_answer_hint(error)
     if isinstance(error, ConnectionResetError) and request.url.startswith("http:"):
         hint += "; if the server uses TLS, write https://"
     return AnswerLost(f"{request}: {_reason(error)}", hint=hint)
