@@ -11,7 +11,7 @@ from everbell.bootstrap.storage import open_store
 from everbell.config.loader import load_settings
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import ConfigError, ConflictError, StoreCorrupt, StoreError
-from everbell.ports.store import JobFilter
+from everbell.ports.store import JobFilter, RunFilter
 from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.telemetry.clock import SystemClock
@@ -99,6 +99,21 @@ async def databases(tmp_path, postgres_server):
     yield made
     for cluster in made.clusters:
         cluster.close()
+
+
+async def test_the_remaining_history_of_a_deleted_job_stays_on_postgres(databases):
+    old = databases.new("postgres")
+    new = databases.new("file")
+    await databases.move(FIRST, old)
+    async with databases.store(old) as store:
+        [job] = await store.add_jobs([making.new_job("deleted")], NOW)
+        await store.finish([making.end(await making.claimed(store, job))], NOW)
+        await store.delete_job(job.id, defers_history=True)
+
+    await databases.move(old, new)
+
+    async with databases.store(new) as store:
+        assert await store.list_runs(RunFilter(job_id=job.id), 1) == []
 
 
 async def test_everything_arrives_in_every_direction(databases):

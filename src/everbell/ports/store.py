@@ -228,11 +228,20 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
         """Store definition, enabled, parked, quarantined, failures and cursor of ``job``."""
         ...
 
-    async def delete_job(self, job_id: int, expected_version: int | None = None) -> None:
+    async def delete_job(
+        self, job_id: int, expected_version: int | None = None, *, defers_history: bool = False
+    ) -> bool:
         """Delete a job and everything that belongs to it. Raises NotFoundError.
 
-        A long history may follow the job in further transactions. If one of those fails, the call
-        still succeeds. ``purge`` then deletes the rest, as it does after a crash.
+        With ``defers_history``, this is one quick transaction, which may leave ended runs, attempts
+        and output. Returns whether ``delete_history`` must follow.
+        """
+        ...
+
+    async def delete_history(self, job_id: int) -> None:
+        """Delete what ``delete_job`` has left of a job; for any other job, do nothing.
+
+        If this fails or is never called, ``purge`` deletes the rest.
         """
         ...
 

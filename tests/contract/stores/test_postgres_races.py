@@ -188,7 +188,7 @@ async def test_a_slow_deletion_leaves_no_output_of_its_job(
     deleted, staying = await add_job(store, "deleted"), await add_job(store, "staying")
     runs = [await claimed(store, job) for job in (deleted, staying)]
     async with con.transaction():
-        # The deletion stops here, after it has deleted the output, and before the job itself.
+        # The deletion stops here, after it has stopped new output, and before it deletes the job.
         await con.execute("LOCK TABLE holds IN EXCLUSIVE MODE")
         deletion = asyncio.create_task(store.delete_job(deleted.id))
         await waits(watch)

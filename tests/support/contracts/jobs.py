@@ -18,6 +18,7 @@ from support.contracts.making import (
     claimed,
     decision,
     definition,
+    end,
     new_job,
     new_run,
     project,
@@ -194,6 +195,24 @@ class JobsContract:
         with pytest.raises(NotFoundError):
             await store.enqueue(new_run(job), NOW)
         assert await store.take_queued("n1", NOW, 10) == []
+
+    @pytest.mark.parametrize("is_interrupted", [False, True])
+    async def test_a_deferred_history_is_deleted_later(
+        self, store: Store, is_interrupted: bool
+    ) -> None:
+        job = await add_job(store)
+        other = await add_job(store, "other")
+        await store.finish([end(await claimed(store, job)), end(await claimed(store, other))], NOW)
+
+        await store.delete_job(job.id, defers_history=True)
+        assert await store.get_jobs([job.id]) == []
+        if is_interrupted:
+            await store.purge(0, 10)
+        else:
+            await store.delete_history(job.id)
+        await store.delete_history(other.id)
+
+        assert [run.key.job_id for run in await store.list_runs(RunFilter(), 10)] == [other.id]
 
     async def test_a_job_is_deleted_only_at_the_version_expected(self, store: Store) -> None:
         job = await add_job(store)

@@ -358,7 +358,9 @@ class MemoryDefinitions(
         return changed
 
     @noted
-    async def delete_job(self, job_id: int, expected_version: int | None = None) -> None:
+    async def delete_job(
+        self, job_id: int, expected_version: int | None = None, *, defers_history: bool = False
+    ) -> bool:
         """See DefinitionStore."""
         data = self._data
         data.own_changes += 1
@@ -380,6 +382,10 @@ class MemoryDefinitions(
         data.expired.pop(job_id, None)
         data.earlier.pop(job_id, None)
         _drop_holds(data, "job", job_id)
+        return False
+
+    async def delete_history(self, job_id: int) -> None:
+        """See DefinitionStore. Here, ``delete_job`` leaves nothing."""
 
     async def has_several_projects(self) -> bool:
         """See DefinitionStore."""

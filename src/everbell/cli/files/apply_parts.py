@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.files.job_file.parts import divide
+from everbell.cli.jobs.disabling import disable_before_deleting
 from everbell.cli.messages import say
 from everbell.client.errors import ApiError
 
@@ -46,6 +47,9 @@ def apply_in_parts(
             report(f"stored {done} of {len(parts)} parts")
             applied.add(_call(api, body, part, plan=False))
             done += 1
+        for ids in removals[1:]:
+            report("stopping the removed jobs")
+            disable_before_deleting(api, ids)
         for ids in removals:
             report("removing jobs")
             applied.add(_call(api, body, (), plan=False, remove=ids))
@@ -56,6 +60,8 @@ def apply_in_parts(
             say(f"incomplete: {stopped}; some changes may be stored, but no job was removed")
         else:
             say("incomplete: all parts are stored, but some jobs may not be removed yet")
+            if len(removals) > 1:
+                say("those jobs may already be disabled")
         say("run the same command again to finish")
         raise
     return applied.merged(len(body["jobs"]))

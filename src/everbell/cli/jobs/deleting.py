@@ -10,11 +10,12 @@ import click
 
 from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
+from everbell.cli.jobs.disabling import disable_before_deleting
 from everbell.cli.jobs.job import show_changed, show_urls
 from everbell.cli.messages import confirm, say, show_notes
 from everbell.cli.output import Column, count, print_answer
 from everbell.cli.runs.future_runs import count_future
-from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
+from everbell.client.errors import AnswerLost, ApiError, BadRequest, Invalid, NotFound
 from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
@@ -107,13 +108,40 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
         _warn_of_deleting(api, job, set(jobs_by_id))
     runs = "its runs" if len(jobs_by_id) == 1 else "their runs"
     confirm(f"Delete {', '.join(descriptions.values())} and all {runs}?", yes=yes)
-    for number, job_id in enumerate(_referrers_first(referrers)):
-        try:
-            show_notes(_delete_job(api, job_id, keep=keep))
-        except NotFound:
-            if not number:  # a later one may have gone with an earlier one, as its copy
+    first_id, *later_ids = _referrers_first(referrers)
+    disabled_ids = disable_before_deleting(api, later_ids)
+    done_ids = set()
+    try:
+        for job_id in (first_id, *later_ids):
+            try:
+                show_notes(_delete_job(api, job_id, keep=keep))
+            except AnswerLost:
+                done_ids.add(job_id)
+                say(
+                    f"{descriptions[job_id]} may be deleted; check with `everbell job get {job_id}`"
+                )
                 raise
-        say(f"{descriptions[job_id]} deleted")
+            except NotFound:
+                if job_id == first_id:  # a later one may have gone with an earlier one, as its copy
+                    raise
+            done_ids.add(job_id)
+            say(f"{descriptions[job_id]} deleted")
+    finally:
+        left_jobs = [jobs_by_id[job_id] for job_id in disabled_ids if job_id not in done_ids]
+        _show_left_jobs(left_jobs, keep=keep)
+
+
+def _show_left_jobs(left_jobs: list[dict[str, Any]], *, keep: bool) -> None:
+    """Print the jobs that an incomplete deletion has only disabled, if there are any."""
+    if not left_jobs:
+        return
+    names = ", ".join(f"`{job['name']}`" for job in left_jobs)
+    # An id could be that of another job, if the command is pasted without `--server`.
+    words = [job["uuid"] for job in left_jobs]
+    if not keep:
+        words.append("--forever")
+    say(f"disabled, but not deleted yet: {names}")
+    say(f"to finish, run `everbell job delete {' '.join(words)}`")
 
 
 def _delete_job(api: Api, job_id: int, *, keep: bool) -> dict[str, Any]:

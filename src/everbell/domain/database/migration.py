@@ -182,7 +182,7 @@ RECREATED = frozenset(
 )
 """Tables that nodes fill again after a migration."""
 CLEANUPS_TABLE = "job_cleanups"
-"""SQLite's list of deleted jobs whose history remains. PostgreSQL gets neither of the two."""
+"""The list of deleted jobs whose history remains. Neither the list nor that history is copied."""
 STATISTICS_TABLES = ("sqlite_stat1", "sqlite_stat4")
 """What SQLite's ANALYZE stores for its query planner."""
 UNSET = frozenset(
@@ -244,7 +244,7 @@ def shapes(
             problems += [
                 f"{table}.{name} would be lost" for name in names if (table, name) not in taken
             ]
-    handled = {part.name for part in PARTS} | CARRIED_INTO | RECREATED
+    handled = {part.name for part in PARTS} | CARRIED_INTO | RECREATED | {CLEANUPS_TABLE}
     problems += [f"{name} is neither copied nor refilled" for name in target if name not in handled]
     return part_shapes, problems
 

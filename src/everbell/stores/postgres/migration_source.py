@@ -22,6 +22,7 @@ from everbell.domain.database.migration import (
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
+from everbell.stores.expiry import RUN_TABLES
 from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.errors import MOVED
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
@@ -150,6 +151,15 @@ class PostgresMigrationSource(MigrationSession):
 
 
 def _rows_of(shape: Shape) -> str:
+    """Return what follows FROM to read a part, without the remaining history of deleted jobs."""
+    source = _tables_of(shape)
+    if shape.part.table not in RUN_TABLES:
+        return source
+    is_kept = "job_id NOT IN (SELECT job_id FROM job_cleanups)"
+    return f"(SELECT * FROM {source} WHERE {is_kept}) AS kept"
+
+
+def _tables_of(shape: Shape) -> str:
     """Return where the rows of a part are. A run that has ended may be in either table."""
     if shape.part.table != "runs":
         return shape.part.name

@@ -135,6 +135,13 @@ ALTER TABLE ONLY earlier_actions
 ALTER TABLE ONLY earlier_actions
     ADD CONSTRAINT earlier_actions_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
+-- The deleted jobs that may still have ended runs, attempts or output.
+CREATE TABLE job_cleanups (
+    job_id bigint NOT NULL
+);
+ALTER TABLE ONLY job_cleanups
+    ADD CONSTRAINT job_cleanups_pkey PRIMARY KEY (job_id);
+
 -- The definition of the last deleted job of each name, for `everbell job undelete`.
 CREATE TABLE deleted_jobs (
     job_id bigint NOT NULL,

@@ -3,6 +3,7 @@
 Everything is checked before the first write. Then new jobs are stored, all or none, followed by
 each change and each removal, if the job still has the version of the plan. If the database fails
 in between, or another user changes a job, applying the file again does the rest.
+The histories of removed jobs are deleted last.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from everbell.usecases.files.comparison import changed_by, needed_steps
 from everbell.usecases.files.request import ApplyRequest, FileJob, with_projects
 from everbell.usecases.files.steps import Step, in_order, with_pins, with_run_times
 from everbell.usecases.files.stored_jobs import StoredJobs, read_stored
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import histories, jobs
 from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.jobs.referrers import with_new_name
 from everbell.usecases.pipelines.chains import refuse_cycles, store_without_cycles
@@ -73,6 +74,7 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     """Apply the jobs. Raises the errors of ``plan``, and ConflictError if only some are applied."""
     planned = await _plan_and_create(services, actor, wanted)
     other_steps = [step for step in in_order(planned.steps) if step.what != "add"]
+    changes = [step for step in other_steps if step.what == "change"]
     done_count = len(planned.steps) - len(other_steps)
     renames: list[_Rename] = []
 
@@ -80,16 +82,17 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
         nonlocal done_count
         assert step.job is not None
         job = await _after_renames(services, step.job, renames)
-        await _apply_step(services, actor, job, step.draft)
+        await _apply_step(services, actor, job, step.draft, cleanups)
         if step.name != job.name:
             renames.append(_Rename(job, step.name))
         done_count += 1
 
     try:
-        await store_without_cycles([step for step in other_steps if step.what == "change"], store)
-        for step in other_steps:
-            if step.what == "remove":
-                await store(step)
+        async with histories.deleted_afterwards(services.store) as cleanups:
+            await store_without_cycles(changes, store)
+            for step in other_steps:
+                if step.what == "remove":
+                    await store(step)
     except EverbellError as error:
         if not done_count:
             raise
@@ -148,17 +151,19 @@ async def _after_renames(services: Services, job: Job, renames: Sequence[_Rename
     return current if is_as_expected else job
 
 
-async def _apply_step(services: Services, actor: Actor, job: Job, draft: Draft | None) -> None:
+async def _apply_step(
+    services: Services, actor: Actor, job: Job, draft: Draft | None, cleanups: list[int]
+) -> None:
     """Change a job, or without a draft remove it. The plan has checked its needs and rights."""
     try:
         if draft is None:
-            await jobs.delete(
+            await jobs.remove(
                 services,
                 actor,
                 job.id,
                 job.version,
+                cleanups=cleanups,
                 checks_rights=False,
-                checks_referrers=False,
                 keep=True,
             )
         else:

@@ -18,7 +18,7 @@ from everbell.domain.run import Run
 from everbell.shapes.job import Draft, as_body, to_draft
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.jobs import jobs, referrers
+from everbell.usecases.jobs import histories, jobs, referrers
 from everbell.usecases.runs import runs
 
 Action = Literal["run", "hold", "enable", "disable"]
@@ -112,13 +112,14 @@ async def delete(
     services: Services, actor: Actor, selected: Sequence[Job], *, keep: bool = False
 ) -> list[Result]:
     """Delete jobs as ``jobs.delete`` does. Raises ForbiddenError, StoreError."""
-    deleted = []
+    deleted: list[Job] = []
 
     async def delete_one(job: Job) -> None:
-        await jobs.delete(services, actor, job.id, checks_referrers=False, keep=keep)
+        await jobs.remove(services, actor, job.id, cleanups=cleanups, keep=keep)
         deleted.append(job)
 
-    results = await _each(actor, selected, delete_one)
+    async with histories.deleted_afterwards(services.store) as cleanups:
+        results = await _each(actor, selected, delete_one)
     await referrers.warn_after_deletion(services, deleted)
     return results
 

@@ -9,7 +9,7 @@ from everbell.domain.run import ACTIVE
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.overview import DeletedJobsOut
 from everbell.usecases.context import Actor, Services, VersionMismatch
-from everbell.usecases.jobs import jobs, referrers
+from everbell.usecases.jobs import histories, jobs, referrers
 
 PAGE = Page(limit=100, max_bytes=PAGE_BYTES, most_counted=101)
 
@@ -27,22 +27,23 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
     linked = await referrers.linked_from(store, part)
     deleted = 0
     notes = []
-    for job in part:
-        why = ""
-        try:
-            # It may have got a new run while the others were deleted.
-            requested = RunFilter(job_id=job.id, states=("queued", *ACTIVE), future=None)
-            if job.id in linked:
-                why = f"job {linked[job.id].id} starts or needs it"
-            elif not await store.list_runs(requested, 1):
-                await jobs.delete(services, actor, job.id, job.version, checks_referrers=False)
-                deleted += 1
-        except NotFoundError:
-            continue
-        except (ForbiddenError, VersionMismatch) as error:
-            why = error.message
-        if why:
-            notes.append(f"job {job.id} stays: {why}")
+    async with histories.deleted_afterwards(services.store) as cleanups:
+        for job in part:
+            why = ""
+            try:
+                # It may have got a new run while the others were deleted.
+                requested = RunFilter(job_id=job.id, states=("queued", *ACTIVE), future=None)
+                if job.id in linked:
+                    why = f"job {linked[job.id].id} starts or needs it"
+                elif not await store.list_runs(requested, 1):
+                    await jobs.remove(services, actor, job.id, job.version, cleanups=cleanups)
+                    deleted += 1
+            except NotFoundError:
+                continue
+            except (ForbiddenError, VersionMismatch) as error:
+                why = error.message
+            if why:
+                notes.append(f"job {job.id} stays: {why}")
     cursor = None
     if total > len(part):
         cursor = str(part[-1].id if part else where.after)

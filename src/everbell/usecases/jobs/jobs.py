@@ -38,7 +38,7 @@ from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
-from everbell.usecases.jobs import deletions, kept_definitions, referrers
+from everbell.usecases.jobs import deletions, histories, kept_definitions, referrers
 from everbell.usecases.jobs.change_account import account_for, warn_of
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
@@ -413,6 +413,34 @@ async def delete(
     ``keep``: keep its definition for ``undelete``. ``services.warn`` receives the jobs that refer
     to it; ``checks_referrers`` False: the caller looks for those once for a larger change.
     """
+    async with histories.deleted_afterwards(services.store) as cleanups:
+        job = await remove(
+            services,
+            actor,
+            key,
+            expected,
+            cleanups=cleanups,
+            checks_rights=checks_rights,
+            keep=keep,
+        )
+        if checks_referrers and not job.copy_of:
+            await referrers.warn_after_deletion(services, [job])
+
+
+async def remove(
+    services: Services,
+    actor: Actor,
+    key: int | str,
+    expected: int | None = None,
+    *,
+    cleanups: list[int],
+    checks_rights: bool = True,
+    keep: bool = False,
+) -> Job:
+    """Do the quick part of ``delete``, which stops a job and its copies; return the job.
+
+    ``cleanups`` comes from ``histories.deleted_afterwards``, and gets those whose history remains.
+    """
     actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
@@ -430,22 +458,23 @@ async def delete(
         services, actor, "job.delete", job, target=job.id, project_id=job.project_id
     )
     try:
-        await store.delete_job(job.id, expected)
+        has_history = await store.delete_job(job.id, expected, defers_history=True)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
     except asyncio.CancelledError:
-        # A long history takes seconds after the job is gone. Nodes delete the rest, and its copies.
+        # The transaction may have committed. Nodes then delete the history, and the copies.
         if not await services.store.get_jobs([job.id]):
             await deletions.record(services, actor, job, deleted_us)
         raise
+    if has_history:
+        cleanups.append(job.id)
     await deletions.record(services, actor, job, deleted_us)
     await lingering.warn_after_deletion(services, job)
     services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
         with contextlib.suppress(NotFoundError):
-            await delete(services, MACHINES, copy.id)
-    if checks_referrers and not job.copy_of:
-        await referrers.warn_after_deletion(services, [job])
+            await remove(services, MACHINES, copy.id, cleanups=cleanups)
+    return job
 
 
 async def _project(services: Services, actor: Actor, draft: Draft) -> Project:

@@ -35,7 +35,7 @@ from everbell.ports.store import JobFilter, NewJob, Store
 from everbell.shapes.job import Draft
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import MACHINES, Services
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import histories, jobs
 from everbell.usecases.machines import retiring
 
 log = logging.getLogger(__name__)
@@ -102,15 +102,16 @@ async def update_copies(
                 refused.append((template, definition.name, error))
     machineless = [copy for copy in unmatched.values() if copy.copy_of in templates]
     await _end_runs(services, templates, machineless)
-    for copy in unmatched.values():
-        with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
-            if copy.copy_of not in templates:
-                await jobs.delete(services, MACHINES, copy.id)
-            elif copy.enabled:
-                is_removed = _host_of(copy) not in latest
-                await retiring.retire(
-                    services, templates[copy.copy_of], copy, is_removed=is_removed
-                )
+    async with histories.deleted_afterwards(services.store) as cleanups:
+        for copy in unmatched.values():
+            with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
+                if copy.copy_of not in templates:
+                    await jobs.remove(services, MACHINES, copy.id, cleanups=cleanups)
+                elif copy.enabled:
+                    is_removed = _host_of(copy) not in latest
+                    await retiring.retire(
+                        services, templates[copy.copy_of], copy, is_removed=is_removed
+                    )
     if settled is not None:
         settled.clear()
         settled.update(versions)

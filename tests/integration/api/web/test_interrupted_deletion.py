@@ -29,7 +29,7 @@ async def _cancelled_deletion(world, sqlite_file, monkeypatch):
         db.set_busy_timeout(5000)
         db.execute(history_script(1, BATCH_ROWS + 4, from_us=world.clock.us - 10 * MINUTE_US))
         db.execute("UPDATE runs SET trigger_id = 'm1', cause = 'manual' WHERE due_us / 1e6 % 2")
-    monkeypatch.setattr(SqliteStore, "_clean_up", cancel)
+    monkeypatch.setattr(SqliteStore, "delete_history", cancel)
     with pytest.raises(asyncio.CancelledError):
         await jobs.delete(world.services, LOCAL, 1, keep=True)
 

@@ -14,6 +14,7 @@ from everbell.stores.sqlite.job_cleanups import BATCH_BYTES, BATCH_ROWS
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.stores.sqlite.store import SqliteStore
 from everbell.stores.sqlite.worker import Inline, Transaction
+from everbell.usecases.jobs import histories
 from support.contracts.making import NOW, add_job, claimed, new_run
 from support.long_history import history_script
 
@@ -80,7 +81,9 @@ async def half_deleted(database, monkeypatch):
     await database.store.enqueue(new_run(job), NOW)
     with monkeypatch.context() as patch:
         patch.setattr(job_cleanups, "delete_batch", fail)
-        await database.store.delete_job(job.id)
+        async with histories.deleted_afterwards(database.store) as cleanups:
+            await database.store.delete_job(job.id, defers_history=True)
+            cleanups.append(job.id)
     assert database.rows_of(job) > 0
     return job
 

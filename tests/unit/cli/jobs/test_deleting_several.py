@@ -1,0 +1,93 @@
+"""Whatever removes several jobs stops them all before it deletes a long history."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+
+import apsw
+import pytest
+
+from everbell.cli.api import Api
+from everbell.cli.files import apply_parts
+from everbell.cli.files.job_file import parts
+from everbell.client.errors import AnswerLost
+from everbell.stores.sqlite import job_cleanups
+from support.long_history import history_script
+
+OLD_NAMES = ("a", "b", "c")
+ENABLED_OLD_JOBS = "SELECT count(*) FROM jobs WHERE id <= 3 AND enabled"
+
+
+def apply(cli, names):
+    action = {"kind": "command", "argv": ["true"]}
+    jobs = [{"name": name, "schedule": "* * * * *", "action": action} for name in names]
+    Path("jobs.json").write_text(json.dumps({"owner": "shop", "jobs": jobs}))
+    return cli("apply", "-f", "jobs.json", "--yes")
+
+
+def query(sql):
+    with closing(apsw.Connection("everbell.db")) as db:
+        return db.execute(sql).get
+
+
+@pytest.fixture(autouse=True)
+def _old_jobs(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "3")
+    monkeypatch.setattr(parts, "PART_JOBS", 3)
+    monkeypatch.setattr(apply_parts, "PART_CHANGES", 2)
+    assert apply(ready, OLD_NAMES) == 0
+    for job_id in (1, 2, 3):
+        query(history_script(job_id, job_cleanups.BATCH_ROWS + 1))
+
+
+REMOVALS = {
+    "apply": lambda cli: apply(cli, ["new"]),
+    "apply in parts": lambda cli: apply(cli, ["w", "x", "y", "z"]),
+    "job delete": lambda cli: cli("job", "delete", *OLD_NAMES, "--yes"),
+}
+
+
+@pytest.mark.parametrize("way", REMOVALS)
+def test_no_job_runs_during_a_clean_up(ready, monkeypatch, way):
+    delete_batch = job_cleanups.delete_batch
+    enabled_counts = set()
+
+    def count_and_delete(sql, job_id):
+        enabled_counts.add(sql.execute(ENABLED_OLD_JOBS).get)
+        return delete_batch(sql, job_id)
+
+    monkeypatch.setattr(job_cleanups, "delete_batch", count_and_delete)
+
+    assert REMOVALS[way](ready) == 0
+
+    assert enabled_counts == {0}
+    assert query("SELECT count(*) FROM runs") == 0
+
+
+def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(ready, monkeypatch):
+    call = Api.call
+
+    def time_out(api, operation, *words, **fields):
+        answer = call(api, operation, *words, **fields)
+        if operation == "jobs_delete":
+            raise AnswerLost("timed out")
+        return answer
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Api, "call", time_out)
+        assert REMOVALS["job delete"](ready) != 0
+    check, finish = (text.split("`")[0].split() for text in ready.err.split("`everbell ")[1:])
+
+    assert query(ENABLED_OLD_JOBS) == 0
+    assert ready(*check) != 0
+    assert "it was deleted" in ready.err
+    assert ready(*finish, "--yes") == 0
+    assert query("SELECT count(*) FROM jobs") == 0
+
+
+def test_more_jobs_than_a_batch_holds_are_deleted(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "1")
+
+    assert REMOVALS["job delete"](ready) == 0
+
+    assert query("SELECT count(*) FROM jobs") == 0
