@@ -56,7 +56,7 @@ def interruptible() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C, so that a long command cleans up, and says what is left."""
     is_stopping = False
 
-    def interrupt(_number: int, _frame: FrameType | None) -> None:
+    def interrupt(_number: int, frame: FrameType | None) -> None:
         nonlocal is_stopping
         # `timeout` signals the process and then its group. A second Ctrl-C would skip the clean-up.
         if is_stopping:
@@ -64,12 +64,18 @@ def interruptible() -> Iterator[None]:
         is_stopping = True
         # asyncio handles SIGINT by cancelling its main task. A KeyboardInterrupt from here would
         # hit any task, and be raised again while the database closes, whose threads then never end.
-        signal.raise_signal(signal.SIGINT)
+        on_ctrl_c = signal.getsignal(signal.SIGINT)
+        if not callable(on_ctrl_c):
+            raise KeyboardInterrupt
+        on_ctrl_c(signal.SIGINT, frame)
 
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(ValueError):  # not the main thread
-            # A script starts its background commands with SIGINT ignored.
+            # A script starts its background commands with SIGINT ignored. asyncio only replaces
+            # the default handler, so block the signal instead.
             if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+                mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+                stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
                 signal.signal(signal.SIGINT, signal.default_int_handler)
                 stack.callback(signal.signal, signal.SIGINT, signal.SIG_IGN)
             earlier_handler = signal.signal(signal.SIGTERM, interrupt)

@@ -64,7 +64,7 @@ class ExternalExecutor:
         """Wait for the end of the job, for as long as the action allows."""
         assert isinstance(work.action, ExternalAction)
         grace_s = work.action.grace_s
-        released_us = await self._wait_after_hold(work.run, Deadline(cancel, grace_s))
+        released_us = await self._wait_after_hold(work.run, cancel, grace_s)
         scope = scope_of(work.run.key)
         inbox = _Inbox()
         self._inboxes[scope] = inbox
@@ -112,13 +112,14 @@ class ExternalExecutor:
             del self._inboxes[scope]
         return Outcome(state="cancelled")
 
-    async def _wait_after_hold(self, run: Run, deadline: Deadline) -> int:
+    async def _wait_after_hold(self, run: Run, cancel: asyncio.Event, grace_s: float) -> int:
         """Wait for a held run's turn, and return the end of its hold; 0 = it wasn't held."""
         assert self._store is not None
         release = await release_of(self._store, run, self._clock.now_us())
         if release is None:
             return 0
-        await deadline.run(wait_for_earlier_runs(self._store, self._clock, run.key, release))
+        turn = wait_for_earlier_runs(self._store, self._clock, run.key, release, grace_s)
+        await Deadline(cancel, grace_s).run(turn)
         return release.until_us
 
     async def _close(self, scope: Topic, inbox: _Inbox) -> None:
@@ -207,7 +208,8 @@ def _outcome(
         error = f"it reported its start, but no end within {wait}"
         return Outcome(state="timed_out", error=error, retryable=False, started_us=started_us)
     error = f"no ping arrived within {duration_text(work.action.grace_s)}"
-    is_late = work.run.trigger == "catch_up" or work.run.attempt > 1
-    if is_late and not is_only_held:
+    if is_only_held:
+        error += "; if the nodes were down during the hold, the ping may be lost"
+    elif work.run.trigger == "catch_up" or work.run.attempt > 1:
         error += "; a node was down in that time, so the ping may be lost"
     return Outcome(state="failed", error=error, reason="no_ping", retryable=False)

@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from everbell.domain.errors import NotFoundError, StoreError
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Release
+from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.urls.pings import ENDS, decode_pings, scope_of
 from everbell.ports.clock import Clock
 from everbell.ports.store import RunFilter, Store
 
@@ -38,8 +42,10 @@ async def release_of(store: Store, run: Run, now_us: int) -> Release | None:
     return release
 
 
-async def wait_for_earlier_runs(store: Store, clock: Clock, key: RunKey, release: Release) -> None:
-    """Wait until the job's earlier runs of the same hold have ended, on whichever node."""
+async def wait_for_earlier_runs(
+    store: Store, clock: Clock, key: RunKey, release: Release, grace_s: float
+) -> None:
+    """Wait until the job's earlier runs of the same hold have ended, unless they await a ping."""
     earlier = RunFilter(
         job_id=key.job_id,
         states=UNFINISHED,
@@ -47,12 +53,26 @@ async def wait_for_earlier_runs(store: Store, clock: Clock, key: RunKey, release
         to_us=key.slot_us - 1,
         future=None,
     )
+    within_grace = replace(
+        earlier, from_us=max(release.from_us, release.until_us - int(grace_s * US) + 1)
+    )
     with suppress(StoreError, NotFoundError):  # the result matters more than its order
         for _ in range(CHECKS_MAX):
             cursor_us = (await store.get_job(key.job_id)).next_slot_us
             count = await store.count_unfinished_runs(earlier)
+            count -= await _count_unreported(store, within_grace)
             if cursor_us is not None and cursor_us < key.slot_us:
                 count += 1  # an unplanned run can start before the held slots are decided
-            if not count:
+            if count <= 0:
                 return
             await clock.sleep(count * RESULT_S)
+
+
+async def _count_unreported(store: Store, where: RunFilter) -> int:
+    """Return how many of these runs haven't received their end."""
+    scopes = [scope_of(run.key) for run in await store.list_runs(where, QUEUE_MAX)]
+    pings_by_scope = decode_pings(await store.recall(scopes)) if scopes else {}
+    reported = [
+        pings for pings in pings_by_scope.values() if any(ping.kind in ENDS for ping in pings)
+    ]
+    return len(scopes) - len(reported)

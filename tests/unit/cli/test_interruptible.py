@@ -1,6 +1,7 @@
 """SIGTERM stops a long command, which still closes its database."""
 
 import asyncio
+import contextlib
 import signal
 from contextlib import asynccontextmanager, closing, suppress
 
@@ -44,3 +45,14 @@ def test_a_signal_during_a_local_request_closes_the_database(signal_count):
 def test_a_signal_interrupts_code_without_an_event_loop():
     with pytest.raises(KeyboardInterrupt), interruptible():
         signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize("_ctrl_c", [signal.SIG_IGN], indirect=True)
+def test_a_background_command_still_ignores_ctrl_c():
+    has_finished = False
+
+    with contextlib.suppress(KeyboardInterrupt), interruptible():
+        signal.raise_signal(signal.SIGINT)
+        has_finished = True
+
+    assert has_finished

@@ -127,7 +127,7 @@ async def test_a_slot_takes_reports_until_both_its_deadline_and_its_hold_have_pa
         assert slot.state == ("timed_out" if report == ("start",) else STATE_BY_REPORT[report])
     elif after_s["deadline"] > after_s["release"]:
         assert slot.state == "failed"
-        assert slot.error == f"no ping arrived within {after_s['deadline']}s"
+        assert slot.error.startswith(f"no ping arrived within {after_s['deadline']}s; if the nodes")
     else:
         assert (slot.state, slot.reason) == ("skipped", "held")
     assert bool(separate_runs) == (bool(report) and is_too_late)
@@ -229,3 +229,16 @@ async def test_a_failure_that_is_reported_while_no_node_plans_is_not_missed(smal
 
     rows = await small.ended(job, 3, seconds=20)
     assert [row.state for row in rows] == ["failed", "missed", "succeeded"]
+
+
+@on_small_cluster()
+async def test_slots_that_still_await_their_pings_delay_no_reported_result(small):
+    job = await make(small, grace_s=3600.0)
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await wait_until(small, job.next_slot_us + (10 * SLOT_S + 1) * US)
+    await ping(small, job, "fail")
+
+    await holds.release(small.services, LOCAL, hold.id, "skip")
+    await passes(5)
+
+    assert [run.state for run in await small.rows(job)].count("failed") == 1

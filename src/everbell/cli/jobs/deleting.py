@@ -15,7 +15,15 @@ from everbell.cli.jobs.job import show_changed, show_urls
 from everbell.cli.messages import confirm, say, show_notes
 from everbell.cli.output import Column, count, print_answer
 from everbell.cli.runs.future_runs import count_future
-from everbell.client.errors import AnswerLost, ApiError, BadRequest, Invalid, NotFound
+from everbell.client.errors import (
+    AnswerLost,
+    ApiError,
+    BadRequest,
+    Conflict,
+    Forbidden,
+    Invalid,
+    NotFound,
+)
 from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
@@ -126,6 +134,13 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
                     raise
             done_ids.add(job_id)
             say(f"{descriptions[job_id]} deleted")
+    except (Conflict, Forbidden, Invalid, NotFound):
+        # The server has refused one job, so the remaining ones stay as they were.
+        for job_id in set(disabled_ids) - done_ids:
+            if jobs_by_id[job_id]["enabled"]:
+                api.call("jobs_change_many", body={"action": "enable", "jobs": [job_id]})
+            done_ids.add(job_id)
+        raise
     finally:
         left_jobs = [jobs_by_id[job_id] for job_id in disabled_ids if job_id not in done_ids]
         _show_left_jobs(left_jobs, keep=keep)

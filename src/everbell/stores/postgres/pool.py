@@ -204,6 +204,8 @@ class Pool:
             self._end_pause()
             self._size.on_accepted()
             self._idle.append(login.result())
+            if len(self._idle) + len(self._busy) == self.size:
+                self._growth_error = None  # so that another refusal is logged
         else:
             self._on_login_failed(error)
         self._serve()

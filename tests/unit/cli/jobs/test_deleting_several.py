@@ -10,7 +10,7 @@ import pytest
 from everbell.cli.api import Api
 from everbell.cli.files import apply_parts
 from everbell.cli.files.job_file import parts
-from everbell.client.errors import AnswerLost
+from everbell.client.errors import AnswerLost, Conflict, Problem
 from everbell.stores.sqlite import job_cleanups
 from support.long_history import history_script
 
@@ -91,3 +91,18 @@ def test_more_jobs_than_a_batch_holds_are_deleted(ready, monkeypatch):
     assert REMOVALS["job delete"](ready) == 0
 
     assert query("SELECT count(*) FROM jobs") == 0
+
+
+def test_a_refused_deletion_leaves_the_other_jobs_enabled(ready, monkeypatch):
+    call = Api.call
+    enabled_before = query(ENABLED_OLD_JOBS)
+
+    def refuse(api, operation, *words, **fields):
+        if operation == "jobs_delete":
+            raise Conflict(Problem(status=409, detail="it is a copy"))
+        return call(api, operation, *words, **fields)
+
+    monkeypatch.setattr(Api, "call", refuse)
+
+    assert REMOVALS["job delete"](ready) != 0
+    assert query(ENABLED_OLD_JOBS) == enabled_before
