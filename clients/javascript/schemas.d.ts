@@ -698,7 +698,7 @@ export interface RunRetryIn {
   downstream?: boolean
 }
 
-/** Work that has failed and isn't done. `id` is that of its first run; `run` failed last. `failed_at` is the time of the first failure. After `expires_at`, the run and its input are deleted, and the work can't be retried any more. */
+/** Work that has failed and isn't done. `id` is that of its first run; `run` failed last. `failed_at` is the time of the first failure. After `expires_at`, the run and its input are deleted, and the work can't be retried any more. Only scheduled work has `slot`. */
 export interface FailedWorkOut {
   id: string
   state: "failed" | "retrying"
@@ -707,6 +707,8 @@ export interface FailedWorkOut {
   /** ISO 8601, UTC, ends with Z */
   expires_at: string
   run: RunOut
+  /** ISO 8601, UTC, ends with Z */
+  slot?: string
 }
 
 /** How much work isn't done: `failed` waits for a retry, and `retrying` has got one. `expired` work has left the history; `expired_jobs` names up to 100 of its jobs. */
@@ -724,7 +726,7 @@ export interface ExpiredWorkOut {
   count: number
 }
 
-/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, `old_input` from before the job needed more rights, and one-time jobs that `never_ran`. */
+/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, `old_input` from before the job needed more rights, and work that `never_ran`. `scheduled` adds the slots that jobs owe, for which the times limit the slot. */
 export interface FailedRetryIn {
   project?: number | string | null
   job?: number | string | null
@@ -733,19 +735,33 @@ export interface FailedRetryIn {
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
-  include?: Array<"at_most_once" | "never_ran" | "old_input" | "stopped">
+  include?: Array<"at_most_once" | "never_ran" | "old_input" | "scheduled" | "stopped">
 }
 
-/** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or `cannot_run`. */
+/** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or as `cannot_run`, `unmet_need` or `overlap_replace`. `scheduled`: the slots in these counts, by job, if the request includes them. */
 export interface FailedChangeOut {
   count: number
   retrying: number
   left_out: Record<string, number>
   first_cursor: string
   next: string | null
+  scheduled?: Array<OwedSlotsOut>
 }
 
-/** The failed work to dismiss; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. */
+/** How many slots of a job a request has handled, or left out for the reason `left_out`. */
+export interface OwedSlotsOut {
+  job_id: number
+  job: string
+  project_id: number
+  count: number
+  /** ISO 8601, UTC, ends with Z */
+  first_slot: string
+  /** ISO 8601, UTC, ends with Z */
+  last_slot: string
+  left_out: string | null
+}
+
+/** The failed work to dismiss; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds the `scheduled` slots that jobs owe, for which the times limit the slot. */
 export interface FailedDismissIn {
   project?: number | string | null
   job?: number | string | null
@@ -754,6 +770,7 @@ export interface FailedDismissIn {
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
+  include?: Array<"scheduled">
 }
 
 /** The runs to search, by their planned time. `cursor` is `next` of the last response. */

@@ -19,7 +19,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.failed_work import Cursor, WorkSelection
+from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, on_small_cluster
 

@@ -18,7 +18,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
-from everbell.usecases.runs.failed_work import Cursor, WorkSelection
+from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import DONE, FAILED, run_on_small_cluster
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.runs.expiry import expiry_us
+from everbell.domain.runs.owed import SCHEDULED, OwedSlot
+from everbell.domain.times import DAY_US
 from everbell.shapes.failed_work import (
     FailedChangeOut,
     FailedCountOut,
@@ -14,12 +17,14 @@ from everbell.shapes.failed_work import (
     FailedRetryIn,
     FailedScanIn,
     FailedWorkOut,
+    OwedSlotsOut,
 )
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, iso
 from everbell.usecases import views
+from everbell.usecases.context import Services
 from everbell.usecases.runs import failed_work
-from everbell.usecases.runs.failed_work import CURSOR, Cursor, Handled, WorkSelection
+from everbell.usecases.runs.work_requests import CURSOR, Cursor, Handled, WorkSelection
 
 _TIME = {"type": "string", "format": "date-time"}
 _QUERY = (
@@ -27,6 +32,12 @@ _QUERY = (
     PROJECT,
     Param("from", "Earliest time of the first failure, ISO 8601.", _TIME),
     Param("to", "Latest time of the first failure, ISO 8601.", _TIME),
+)
+_INCLUDE = Param(
+    "include",
+    "scheduled: also the slots that jobs owe, after the other work. For them, from and to limit the"
+    " slot, and a page can be empty or longer than limit.",
+    {"type": "string", "enum": [SCHEDULED]},
 )
 _CURSOR = Param(
     "cursor", "page.next from the previous response.", {"type": "string", "pattern": CURSOR.pattern}
@@ -37,7 +48,7 @@ _CURSOR = Param(
     "GET /failed-work",
     "failed_list",
     "read",
-    query=(*_QUERY, LIMIT, _CURSOR),
+    query=(*_QUERY, _INCLUDE, LIMIT, _CURSOR),
     answer=FailedWorkOut,
     many=True,
     errors=(409, 422),
@@ -47,9 +58,8 @@ async def list_failed(call: Call) -> Response:
     services = call.services
     limit = call.limit()
     cursor = Cursor.parse(call.typed("cursor"), services.clock.now_us())
-    page, next_cursor = await failed_work.list_all(
-        services, call.actor, _query_selection(call), cursor, limit
-    )
+    selection = _query_selection(call)
+    page, next_cursor = await failed_work.list_all(services, call.actor, selection, cursor, limit)
     runs = await views.runs(services, [work.run for work in page])
     shown = [
         FailedWorkOut(
@@ -61,7 +71,29 @@ async def list_failed(call: Call) -> Response:
         )
         for work, run in zip(page, runs, strict=True)
     ]
+    if call.typed("include") and next_cursor is None:
+        room = max(limit - len(shown), 1)
+        slots, next_cursor = await failed_work.list_slots(
+            services, call.actor, selection, cursor, room
+        )
+        shown += await _shown_slots(services, slots)
     return answer(shown, page=PageOut(limit=limit, next=next_cursor.text if next_cursor else None))
+
+
+async def _shown_slots(services: Services, slots: list[OwedSlot]) -> list[FailedWorkOut]:
+    runs = await views.runs(services, [slot.run for slot in slots])
+    history_us = int(services.settings.engine.history_days * DAY_US)
+    return [
+        FailedWorkOut(
+            id=slot.key.id,
+            state="retrying" if slot.is_under_way else "failed",
+            failed_at=iso(slot.run.finished_us or slot.key.slot_us),
+            expires_at=iso(slot.key.slot_us + history_us),
+            run=run,
+            slot=iso(slot.key.slot_us),
+        )
+        for slot, run in zip(slots, runs, strict=True)
+    ]
 
 
 @Endpoint(
@@ -92,7 +124,7 @@ async def retry_failed(call: Call) -> Response:
     handled = await failed_work.retry(
         call.services, call.actor, selection, cursor, include=body.include, dry_run=body.dry_run
     )
-    return _answer(call, handled, cursor)
+    return _answer(call, handled, cursor, body.include)
 
 
 @Endpoint(
@@ -108,9 +140,9 @@ async def dismiss_failed(call: Call) -> Response:
     body = await call.body(FailedDismissIn)
     selection, cursor = _body_selection(call, body, body.ids)
     handled = await failed_work.dismiss(
-        call.services, call.actor, selection, cursor, dry_run=body.dry_run
+        call.services, call.actor, selection, cursor, include=body.include, dry_run=body.dry_run
     )
-    return _answer(call, handled, cursor)
+    return _answer(call, handled, cursor, body.include)
 
 
 @Endpoint(
@@ -149,7 +181,21 @@ def _body_selection(
     return WorkSelection(body.project, body.job, from_us, to_us, ids), cursor
 
 
-def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:
+def _answer(
+    call: Call, handled: Handled, cursor: Cursor, include: tuple[str, ...] = ()
+) -> Response:
+    slots = tuple(
+        OwedSlotsOut(
+            job_id=group.job.id,
+            job=group.job.name,
+            project_id=group.job.project_id,
+            count=group.count,
+            first_slot=iso(group.first_us),
+            last_slot=iso(group.last_us),
+            left_out=group.obstacle,
+        )
+        for group in handled.slots
+    )
     return answer(
         FailedChangeOut(
             count=handled.amount,
@@ -157,6 +203,7 @@ def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:
             left_out=dict(handled.left_out.items()),
             first_cursor=Cursor(cursor.until_us).text,
             next=handled.next.text if handled.next else None,
+            scheduled=slots if SCHEDULED in include else UNSET,
         ),
         **call.notes,
     )

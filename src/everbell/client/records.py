@@ -782,7 +782,7 @@ class FailedWork(Record, frozen=True, kw_only=True):
     last.
 
     ``failed_at`` is the time of the first failure. After ``expires_at``, the run and its input
-    are deleted, and the work can't be retried any more.
+    are deleted, and the work can't be retried any more. Only scheduled work has ``slot``.
     """
 
     id: str
@@ -790,6 +790,7 @@ class FailedWork(Record, frozen=True, kw_only=True):
     failed_at: datetime
     expires_at: datetime
     run: Run
+    slot: datetime | None = None
 
 
 class FailedCount(Record, frozen=True, kw_only=True):
@@ -818,8 +819,9 @@ class FailedChange(Record, frozen=True, kw_only=True):
 
     If ``next`` is set, repeat the request with it as ``cursor``. With ``first_cursor``, a
     request covers the same time as its dry run. ``retrying``: work that already has a retry.
-    ``left_out``: work that wasn't retried, by the value of ``include`` that it needs, or
-    ``cannot_run``.
+    ``left_out``: work that wasn't retried, by the value of ``include`` that it needs, or as
+    ``cannot_run``, ``unmet_need`` or ``overlap_replace``. ``scheduled``: the slots in these
+    counts, by job, if the request includes them.
     """
 
     count: int = 0
@@ -827,6 +829,7 @@ class FailedChange(Record, frozen=True, kw_only=True):
     left_out: dict[str, int] = {}
     first_cursor: str = ""
     next: str | None = None
+    scheduled: tuple[OwedSlots, ...] = ()
 
     def added_to(self, earlier: FailedChange | None) -> FailedChange:
         """Return this page with the numbers of the earlier pages added."""
@@ -838,6 +841,18 @@ class FailedChange(Record, frozen=True, kw_only=True):
             retrying=self.retrying + earlier.retrying,
             left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
         )
+
+
+class OwedSlots(Record, frozen=True, kw_only=True):
+    """How many slots of a job a request has handled, or left out for the reason ``left_out``."""
+
+    job_id: int = 0
+    job: str = ""
+    project_id: int = 0
+    count: int = 0
+    first_slot: datetime
+    last_slot: datetime
+    left_out: str | None = None
 
 
 class Limit(Record, frozen=True, kw_only=True):

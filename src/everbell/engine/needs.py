@@ -95,6 +95,7 @@ class WaitingRuns(Service):
         self._blocked = _BlockedRuns()
         self._ended_slots_us: dict[int, int] = {}
         """By job id, the earliest slot whose run has ended here since the last step."""
+        self._has_retry_ended = False
         self._is_checking = False
         self._page_end: WaitingRun | None = None
         """The run after which the next page begins; None = the next poll begins a round."""
@@ -124,6 +125,7 @@ class WaitingRuns(Service):
             first_run = work_in_key(key) or key  # a retry counts for the slot that it repeats
             earliest_us = self._ended_slots_us.get(job_id, first_run.slot_us)
             self._ended_slots_us[job_id] = min(earliest_us, first_run.slot_us)
+            self._has_retry_ended |= first_run != key
             self.wake()
         self.poll_soon()
 
@@ -157,7 +159,10 @@ class WaitingRuns(Service):
         for job_id, slot_us in self._ended_slots_us.items():
             self._unchecked |= self._blocked.take(job_id, slot_us)
         self._ended_slots_us = {}
-        if not self._unchecked and self.clock.monotonic() >= self._poll_at_s:
+        # Older slots may have been queued with a retry. A known slot must not overtake them.
+        may_overtake = self._has_retry_ended and bool(self._unchecked)
+        self._has_retry_ended = False
+        if may_overtake or (not self._unchecked and self.clock.monotonic() >= self._poll_at_s):
             await self._poll()
         # The newest first: these are the ones that were just queued or unblocked.
         batch = dict(self._unchecked.popitem() for _ in range(min(BATCH, len(self._unchecked))))

@@ -36,6 +36,14 @@ class RunFilter(Record, frozen=True):
     running_at_us: int | None = None
     waiting: bool = False
     with_place: bool = False
+    without_done: bool = False
+    """Leave out the runs that succeeded, or found nothing to do."""
+    oldest_first: bool = False
+
+    @property
+    def is_ascending(self) -> bool:
+        """Whether a list begins with the earliest slot, as that of future runs always does."""
+        return self.oldest_first or bool(self.future)
 
     def only_waiting(self, now_us: int) -> RunFilter:
         """Return this filter for the runs that wait, in the queue or on a node; no future ones."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from everbell.domain.job import Record
 from everbell.domain.run import Listing, NewRun, Run, RunKey
+from everbell.domain.runs.owed import Dismissal
 from everbell.domain.runs.work import FailedCount, FailedWork
 
 STAND_INS_MAX = 5000
@@ -35,6 +36,16 @@ class Place(NamedTuple):
 
     failed_us: int
     key: RunKey
+
+
+class SlotEnd(NamedTuple):
+    """A slot that was left undone at ``ended_us``."""
+
+    job_id: int
+    slot_us: int
+    ended_us: int
+    searched_from_us: int
+    """The earliest slot at which to search for a run that makes it good."""
 
 
 class WorkStore(Protocol):
@@ -117,4 +128,34 @@ class WorkStore(Protocol):
 
         A slot that isn't made good stays, as dismissed, for as long as its job.
         """
+        ...
+
+    # --- owed slots; see ``domain.runs.owed`` ---
+
+    async def runs_at_slots(self, slots: Collection[RunKey]) -> list[Run]:
+        """Return all runs with the job and slot of these keys, except deferred ones; sorted."""
+        ...
+
+    async def jobs_with_later_run(self, ends: Sequence[SlotEnd], now_us: int) -> set[int]:
+        """Return the ids of the jobs with a later run without input that is done or unfinished.
+
+        A run is later if its slot is, or if it hadn't ended at ``ended_us``. Future runs don't
+        count.
+        """
+        ...
+
+    async def retry_slots(self, retries: Sequence[NewRun]) -> int:
+        """Queue and link runs without input, all at once; return how many.
+
+        A run is left out if its key exists, if its job has another version by now, or if a run
+        that is linked to its ``work`` is done or unfinished.
+        """
+        ...
+
+    async def add_dismissals(self, dismissals: Sequence[Dismissal]) -> None:
+        """Store those whose job exists. They expire with the history."""
+        ...
+
+    async def list_dismissals(self, job_ids: Collection[int]) -> list[Dismissal]:
+        """Return the dismissals of jobs, sorted by their fields."""
         ...

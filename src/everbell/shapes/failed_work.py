@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, get_args
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
-from everbell.domain.runs.work import Risk
+from everbell.domain.runs.work import Included
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.reading import Key
 from everbell.shapes.records import RunOut
@@ -19,7 +19,7 @@ class FailedWorkOut(Out, frozen=True, kw_only=True):
     """Work that has failed and isn't done. ``id`` is that of its first run; ``run`` failed last.
 
     ``failed_at`` is the time of the first failure. After ``expires_at``, the run and its input are
-    deleted, and the work can't be retried any more.
+    deleted, and the work can't be retried any more. Only scheduled work has ``slot``.
     """
 
     id: str
@@ -27,6 +27,7 @@ class FailedWorkOut(Out, frozen=True, kw_only=True):
     failed_at: Time
     expires_at: Time
     run: RunOut
+    slot: Time | UnsetType = UNSET
 
 
 class ExpiredWorkOut(Out, frozen=True, kw_only=True):
@@ -59,26 +60,43 @@ class FailedScanIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):
     cursor: _Id | None = None
 
 
-class FailedDismissIn(FailedScanIn, frozen=True, kw_only=True):
-    """The failed work to dismiss; by default all. ``from`` and ``to`` limit its first failure.
-
-    ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
-    """
-
+class _FailedChangeIn(FailedScanIn, frozen=True, kw_only=True):
     ids: Annotated[tuple[_Id, ...], Meta(max_length=IDS_MAX)] | None = None
     dry_run: bool = False
 
 
-class FailedRetryIn(FailedDismissIn, frozen=True, kw_only=True):
+class FailedDismissIn(_FailedChangeIn, frozen=True, kw_only=True):
+    """The failed work to dismiss; by default all. ``from`` and ``to`` limit its first failure.
+
+    ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
+    ``include`` adds the ``scheduled`` slots that jobs owe, for which the times limit the slot.
+    """
+
+    include: Annotated[tuple[Literal["scheduled"], ...], Meta(max_length=1)] = ()
+
+
+class FailedRetryIn(_FailedChangeIn, frozen=True, kw_only=True):
     """The failed work to retry; by default all. ``from`` and ``to`` limit its first failure.
 
     ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
     ``include`` adds runs of ``at_most_once`` jobs that had started, runs of ``stopped`` (disabled
-    or parked) jobs, ``old_input`` from before the job needed more rights, and one-time jobs that
-    ``never_ran``.
+    or parked) jobs, ``old_input`` from before the job needed more rights, and work that
+    ``never_ran``. ``scheduled`` adds the slots that jobs owe, for which the times limit the slot.
     """
 
-    include: Annotated[tuple[Risk, ...], Meta(max_length=len(get_args(Risk)))] = ()
+    include: Annotated[tuple[Included, ...], Meta(max_length=len(get_args(Included)))] = ()
+
+
+class OwedSlotsOut(Out, frozen=True, kw_only=True):
+    """How many slots of a job a request has handled, or left out for the reason ``left_out``."""
+
+    job_id: int
+    job: str
+    project_id: int
+    count: int
+    first_slot: Time
+    last_slot: Time
+    left_out: str | None
 
 
 class FailedChangeOut(Out, frozen=True, kw_only=True):
@@ -86,7 +104,9 @@ class FailedChangeOut(Out, frozen=True, kw_only=True):
 
     If ``next`` is set, repeat the request with it as ``cursor``. With ``first_cursor``, a request
     covers the same time as its dry run. ``retrying``: work that already has a retry. ``left_out``:
-    work that wasn't retried, by the value of ``include`` that it needs, or ``cannot_run``.
+    work that wasn't retried, by the value of ``include`` that it needs, or as ``cannot_run``,
+    ``unmet_need`` or ``overlap_replace``. ``scheduled``: the slots in these counts, by job, if the
+    request includes them.
     """
 
     count: int
@@ -94,3 +114,4 @@ class FailedChangeOut(Out, frozen=True, kw_only=True):
     left_out: dict[str, int]
     first_cursor: str
     next: str | None
+    scheduled: tuple[OwedSlotsOut, ...] | UnsetType = UNSET

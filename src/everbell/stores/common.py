@@ -31,6 +31,7 @@ from everbell.stores import (
     meta,
     needs,
     output,
+    owed_slots,
     planned_holds,
     projects,
     remembered,
@@ -223,6 +224,11 @@ class CommonStore(ABC):
     dismiss_expired = _writes(failed_work.dismiss_expired)
     settled_work = _reads(failed_work.settled_work)
     forget_work = _writes(failed_work.forget_work)
+    runs_at_slots = _reads(owed_slots.runs_at_slots)
+    jobs_with_later_run = _reads(owed_slots.jobs_with_later_run)
+    retry_slots = _writes(owed_slots.retry_slots)
+    add_dismissals = _writes(owed_slots.add_dismissals)
+    list_dismissals = _reads(owed_slots.list_dismissals, without_table=list)
 
     # --- health ---
 

@@ -86,6 +86,7 @@ def rules(dialect: Dialect) -> dict[str, Rule]:
         "request_answers": Rule(key="credential_id, route, key", age="at_us"),
         "releases": Rule(key="id", age="until_us", is_unused=_DECIDES_NO_SLOT),
         "run_links": Rule(key=rows.KEY, age="slot_us", is_unused=run_is_gone),
+        "dismissed_slots": Rule(key="job_id, first_us, last_us, at_us", age="at_us"),
         "audit": Rule(key="id", age="at_us"),
         "deleted_jobs": Rule(key="job_id", age="deleted_us"),
         # An expired API key stays listed until a person deletes it.
@@ -93,7 +94,7 @@ def rules(dialect: Dialect) -> dict[str, Rule]:
     }
 
 
-WITH_HISTORY = ("remembered", "request_answers", "releases", "run_links")
+WITH_HISTORY = ("remembered", "request_answers", "releases", "run_links", "dismissed_slots")
 """The tables of ``rules`` that are kept for as long as runs are."""
 
 _WITH_JOB = "deleted with its job"

@@ -30,6 +30,8 @@ _PLANNED_US = (
     "CASE WHEN due_us <> 0 AND (attempt > 1 OR due_us > slot_us) THEN due_us ELSE slot_us END"
 )
 _IS_LATE = f"(cause = 'schedule' AND coalesce(started_us, 0) - {_PLANNED_US} > {LATE_US})"
+_IS_NOT_DONE = """state <> 'succeeded'
+    AND NOT (state = 'skipped' AND (started_us IS NOT NULL OR reason = 'nothing_to_do'))"""
 
 
 def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = None) -> str:
@@ -54,7 +56,7 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
     if where.future is not None:
         future_or_not = conditions.FUTURE if where.future else conditions.NOT_FUTURE
         terms.append(future_or_not.format(parameters.add(where.now_us)))
-    terms += _waiting_terms(where, parameters)
+    terms += _progress_terms(where, parameters)
     if where.late:
         terms.append(_IS_LATE)
     if where.without_alerts:
@@ -66,8 +68,10 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
     return " AND ".join(terms)
 
 
-def _waiting_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
-    """Yield the conditions of ``run_rules.waits`` and ``run_rules.has_place``, as far as wanted."""
+def _progress_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
+    """Yield the conditions of ``without_done``, ``waiting`` and ``with_place``, if they are set."""
+    if where.without_done:
+        yield _IS_NOT_DONE
     if where.waiting:
         now = parameters.add(where.now_us)
         unmarked_from = parameters.add(where.now_us - UNMARKED_US)
@@ -79,8 +83,8 @@ def _waiting_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
 
 
 def order(where: RunFilter) -> str:
-    """Return the order of ``list_runs``: future runs soonest first, and others newest first."""
-    return rows.KEY if where.future else "slot_us DESC, job_id DESC, trigger_id DESC"
+    """Return the order of ``list_runs``."""
+    return rows.KEY if where.is_ascending else "slot_us DESC, job_id DESC, trigger_id DESC"
 
 
 def _has_state(states: tuple[State, ...], parameters: Parameters) -> str:
@@ -109,7 +113,7 @@ def _ran_during(from_us: int, where: RunFilter, parameters: Parameters) -> str:
 
 
 def _follows(key: RunKey, where: RunFilter, parameters: Parameters) -> str:
-    operator = ">" if where.future else "<"
+    operator = ">" if where.is_ascending else "<"
     condition = f"({rows.KEY}) {operator} ({parameters.add(*astuple(key))})"
     if parameters.dialect.is_sqlite:
         return condition
@@ -163,10 +167,14 @@ def given_jobs(from_us_by_job: Mapping[int, int | None], parameters: Parameters)
     return parameters.dialect.given("job first_slot", parameters.add(jobs_json))
 
 
-def runs_by_job(job_ids: Iterable[int], run_rows: Iterable[Any]) -> dict[int, list[Run]]:
-    """Return the runs in these rows for each job, newest first."""
+def runs_by_job(
+    job_ids: Iterable[int], run_rows: Iterable[Any], where: RunFilter
+) -> dict[int, list[Run]]:
+    """Return the runs in these rows for each job, in the order of the filter."""
     by_job: dict[int, list[Run]] = {job_id: [] for job_id in job_ids}
-    for run in sorted(map(rows.run, run_rows), key=lambda run: run.key, reverse=True):
+    for run in sorted(
+        map(rows.run, run_rows), key=lambda run: run.key, reverse=not where.is_ascending
+    ):
         by_job[run.key.job_id].append(run)
     return by_job
 

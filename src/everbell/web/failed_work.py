@@ -18,7 +18,7 @@ from everbell.shapes.input_previews import MAX_INPUT_BYTES, input_previews
 from everbell.usecases import views
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.failed_work import Cursor, Handled, WorkSelection
+from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
 from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page

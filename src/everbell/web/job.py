@@ -33,6 +33,7 @@ from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
 from everbell.usecases.runs import expired, failed_work, future_runs, output_lines, runs
+from everbell.usecases.runs.work_requests import WorkSelection
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
@@ -122,7 +123,7 @@ async def show_job(visit: Visit) -> Response:
     running = RunFilter(job_id=job.id, states=("running",), future=None)
     is_plain = bool(problems) or not why.slot or (chosen is not None and mark_of(chosen) in _PLAIN)
     bars = visit.choice("bars", BARS, "duration")
-    work_of_job = failed_work.WorkSelection(job=job.id)
+    work_of_job = WorkSelection(job=job.id)
     return await page(
         visit,
         "job.html",

@@ -53,6 +53,7 @@ class Data:
         self.inputs: dict[RunKey, str] = {}
         self.links: dict[RunKey, RunKey] = {}
         self.failed: dict[RunKey, FailedRow] = {}
+        self.dismissals = set()
         self.expired: dict[int, int] = {}
         self.reports: dict[tuple[int, int], PendingReport] = {}
         self.nodes: dict[str, Node] = {}

@@ -17,6 +17,7 @@ from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import has_place, is_between_attempts, may_plan, waits
+from everbell.domain.runs.work import is_done
 from everbell.domain.times import MINUTE_US
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.cluster import NO_END_US
@@ -85,10 +86,10 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind, MemoryBulk):
             for run in self._data.all_runs()
             if _matches(run, where)
             and await self._ran_at(run, where.running_at_us)
-            and (before is None or (run.key > before if where.future else run.key < before))
+            and (before is None or (run.key > before if where.is_ascending else run.key < before))
             if not (where.without_alerts and self._is_message(run))
         ]
-        return sorted(found, key=lambda run: run.key, reverse=not where.future)[:limit]
+        return sorted(found, key=lambda run: run.key, reverse=not where.is_ascending)[:limit]
 
     async def count_future_runs(self, where: RunFilter) -> int:
         """See RunStore."""
@@ -290,6 +291,7 @@ def _matches(run: Run, where: RunFilter) -> bool:
         and (where.from_us is None or run.key.slot_us >= where.from_us)
         and (where.to_us is None or run.key.slot_us <= where.to_us)
         and (not where.nodes or run.node in where.nodes)
+        and not (where.without_done and (is_done(run) or run.reason == "nothing_to_do"))
         and (not where.late or is_late(run))
         and (not where.waiting or waits(run, where.now_us))
         and (not where.with_place or has_place(run))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+import math
 
-from everbell.domain.runs.keys import is_retry
-from everbell.domain.runs.work import FailedCount, FailedWork
+from msgspec.structs import astuple, replace
+
+from everbell.domain.run import FINAL
+from everbell.domain.runs.keys import comes_from_later, is_future, is_retry
+from everbell.domain.runs.work import FailedCount, FailedWork, is_done
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.failures import (
@@ -109,6 +112,46 @@ class MemoryWork(MemoryNeeds):
     @noted
     async def dismiss_expired(self, where):
         return sum(self._data.expired.pop(job) for job, _ in await self.list_expired(where, None))
+
+    async def runs_at_slots(self, slots):
+        wanted = {(key.slot_us, key.job_id) for key in slots}
+        runs = sorted(self._data.all_runs(), key=lambda run: run.key)
+        at_slots = [run for run in runs if (run.key.slot_us, run.key.job_id) in wanted]
+        return [run for run in at_slots if not comes_from_later(run.key)]
+
+    async def jobs_with_later_run(self, ends, now_us):
+        return {
+            end.job_id
+            for end in ends
+            for run in self._data.all_runs()
+            if run.key.job_id == end.job_id and run.key.slot_us >= end.searched_from_us
+            if run.key.slot_us > end.slot_us or (run.finished_us or math.inf) > end.ended_us
+            if not is_future(run.key, now_us) and not self._data.inputs.get(run.key)
+            if is_done(run) or run.state not in FINAL
+        }
+
+    @noted
+    async def retry_slots(self, retries):
+        data = self._data
+        queued = 0
+        for new in retries:
+            job = data.jobs.get(new.key.job_id)
+            linked = [run for _, run in await self.stand_ins([new.work])]
+            is_taken = any(is_done(run) or run.state not in FINAL for run in linked)
+            if job and job.version == new.version and not is_taken and not data.run(new.key):
+                data.enqueue(new)
+                queued += 1
+        return queued
+
+    @noted
+    async def add_dismissals(self, dismissals):
+        self._data.dismissals.update(dismissals)
+
+    async def list_dismissals(self, job_ids):
+        stored_ids = self._data.jobs.keys() & set(job_ids)
+        return sorted(
+            (row for row in self._data.dismissals if row.job_id in stored_ids), key=astuple
+        )
 
     async def settled_work(self, limit, after=None):
         data = self._data

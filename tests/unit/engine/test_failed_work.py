@@ -19,8 +19,8 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, future_runs, runs
-from everbell.usecases.runs.failed_work import Cursor, WorkSelection
 from everbell.usecases.runs.skipping import SkipRequest, skip
+from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.engine_bench import passes
 from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from datetime import datetime
+from datetime import date, datetime
 from itertools import pairwise
 from urllib.parse import parse_qs, urlsplit
 from zoneinfo import ZoneInfo
@@ -34,6 +34,11 @@ ZONES = ("UTC", "Europe/Berlin", "America/Santiago", "Australia/Lord_Howe")
 async def create(small, action=EXPORT, **fields):
     draft = Draft(definition=Definition(name="export", action=action, **fields))
     return (await jobs.create(small.services, LOCAL, [draft]))[0]
+
+
+async def edit(small, job, **fields):
+    draft = Draft(definition=replace(job.definition, **fields))
+    return await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
 
 
 async def move_next_run(small, job):
@@ -83,6 +88,57 @@ async def test_the_periods_of_all_kinds_of_run_adjoin(small, seed):
     assert_adjoin(periods)
     assert len(periods) == len(set(periods)) + 2  # the automatic and the manual retry
 
+    period_by_slot = {work.slot_us: period(work.action) for work in small.given}
+    earlier_runs = [work.run for work in small.given]
+    for schedule in chance.sample(["@every 7s", "*/5 * * * * *", "0 5 1 * *"], 2):
+        await edit(small, job, schedule=schedule, timezone=chance.choice(ZONES))
+        small.given.clear()
+        for run in earlier_runs:
+            await runs.retry(small.services, LOCAL, run.id)
+        await passes(20)
+
+        retries = [work for work in small.given if work.run.trigger == "retry"]
+        assert {work.slot_us: period(work.action) for work in retries} == period_by_slot
+
+
+@on_small_cluster()
+async def test_a_backfill_from_before_the_job_follows_the_edited_schedule(small):
+    job = await edit(small, await create(small, schedule="0 * * * *"), schedule="0 2 * * *")
+    request = BackfillRequest(from_us=job.created_us - DAY_US, to_us=job.created_us)
+
+    await backfill(small.services, LOCAL, job, request)
+    await passes(5)
+
+    [(start, end)] = [period(work.action) for work in small.given]
+    assert (end - start).days == 1
+
+
+@on_small_cluster()
+async def test_an_automatic_retry_after_an_edit_keeps_its_period(small):
+    small.script["export", "check"] = [(0, FAILED), (0, DONE)]
+    job = await create(small, schedule="@every 100s", retry=Retry(max=1, delay_s=60.0))
+    await passes(105)
+
+    await edit(small, job, schedule="0 5 1 * *")
+    await passes(90)
+
+    first, second = small.given
+    assert period(first.action) == period(second.action)
+
+
+@on_small_cluster()
+async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
+    job = await create(small, schedule="@every 20s")
+    await passes(25)
+    await edit(small, job, schedule="0 5 1 * *")
+    del small.store._data.versions[job.id][0]
+
+    retry = await runs.retry(small.services, LOCAL, small.given[0].run.id)
+    await passes(5)
+
+    assert len(small.given) == 1
+    assert "period is unknown" in (await small.store.get_run(retry.key)).error
+
 
 @pytest.mark.parametrize("seed", range(3 * EFFORT))
 @pytest.mark.parametrize(
@@ -97,7 +153,7 @@ async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holid
     start_us = small.clock.now_us() + chance.randrange(300 * DAY_US)
     job = await create(
         small,
-        replace(EXPORT, body="${run.slot:date} ${run.slot:unix}"),
+        replace(EXPORT, body="${run.slot:date} ${run.slot:unix} ${run.slot:day_before}"),
         schedule=text,
         timezone=chance.choice(ZONES),
         jitter_s=chance.choice([0.0, 600.0]),
@@ -111,7 +167,8 @@ async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holid
     assert_adjoin([period(action) for action in actions])
     for action in actions:
         slot = period(action)[1].astimezone(ZoneInfo(job.definition.timezone))
-        assert action.body == f"{slot.date()} {int(slot.timestamp())}"
+        day_before = date.fromordinal(slot.toordinal() - 1)
+        assert action.body == f"{slot.date()} {int(slot.timestamp())} {day_before}"
 
 
 @on_small_cluster()

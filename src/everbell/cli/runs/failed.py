@@ -21,7 +21,7 @@ from everbell.cli.output import (
 )
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
-from everbell.domain.runs.work import OBSTACLES, FailedCount, Risk
+from everbell.domain.runs.work import OBSTACLES, FailedCount, Included, Risk
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -138,7 +138,7 @@ def summary_lines(counts: dict[str, Any], most_jobs: int | None = None) -> list[
 @_selection("First failed")
 @click.option(
     "--include",
-    type=click.Choice(get_args(Risk)),
+    type=click.Choice(get_args(Included)),
     multiple=True,
     help="Also retry work that is left out for this reason. Repeatable.",
 )

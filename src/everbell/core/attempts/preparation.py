@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.core.attempts.outcomes import refused
+from everbell.core.attempts.periods import fill_run_values, may_predate_schedule
 from everbell.core.pipelines.chains import first_work, receive
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.rights import Chains
@@ -27,7 +28,7 @@ from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError, ScheduleError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.jobs.run_values import is_template, with_run_values
+from everbell.domain.jobs.run_values import is_template
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
@@ -73,6 +74,7 @@ def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
         or bool(job.copy_of)
         or definition.needs is not None
         or run.trigger not in PLANNED
+        or may_predate_schedule(job, run, run.key.slot_us)
         or kind_of(definition.action).sends_messages
     )
 
@@ -117,8 +119,8 @@ class Preparation:
         if is_template(definition.action) or is_template(definition.check):
             try:
                 slot_us = (counted or run.key).slot_us
-                definition = with_run_values(job, slot_us, (work or run.key).id)
-            except ScheduleError as error:
+                definition = await fill_run_values(self._store, job, run, work or run.key, slot_us)
+            except (RefusedError, ScheduleError) as error:
                 return Prepared(definition.action, timeout_s, refusal=refused(error.message))
         # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.

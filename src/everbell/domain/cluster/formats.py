@@ -17,6 +17,7 @@ import msgspec
 
 from everbell.domain import job
 from everbell.domain.job import Definition, Record
+from everbell.domain.jobs.run_values import DAY_BEFORE, filled_names
 from everbell.domain.records import LIVING, Node
 
 R = TypeVar("R", bound=Record)
@@ -122,6 +123,9 @@ class Since:
     STORED_STARTS: Final = 5
     """They store the start of every run that has had a crash."""
 
+    DAY_BEFORE: Final = 9
+    """They fill in ``${run.slot:day_before}``."""
+
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))
 """Two releases have format 0, and only the second knows these."""
@@ -192,6 +196,8 @@ def stored_form(value: Any) -> Any:
 def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
     """Yield each field, kind and value of a definition that the format ``known`` doesn't have."""
     yield from _new_fields(definition, fields_of(Definition), "", known)
+    if known < Since.DAY_BEFORE and DAY_BEFORE in filled_names(definition):
+        yield f"the reference `${{run.{DAY_BEFORE}}}`"
 
 
 def new_for_agent(definition: Definition, known: int) -> str:

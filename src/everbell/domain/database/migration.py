@@ -156,6 +156,7 @@ PARTS = (
     _part("run_links", _RUN_KEY),
     _part("failed_work", "job_id, slot_us, trigger_id"),
     _part("expired_work", "job_id"),
+    _part("dismissed_slots", "job_id, first_us, last_us, at_us"),
     _part("run_summaries", "job_id, slot_us, trigger_id"),
     _part("pending_reports", "alert_id, job_id"),
     _part("nodes", "id"),

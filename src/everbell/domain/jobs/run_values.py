@@ -1,6 +1,6 @@
 """``${run.slot}`` and the other values that a callback with ``template`` can refer to. Pure.
 
-They depend only on the slot of the work and on the schedule, never on the clock or the history. So
+They depend only on the slot of the work and on the schedule that it comes from. So
 a retry or a backfill names the same period as the planned run.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from datetime import timedelta
 from typing import TypeGuard
 from urllib.parse import quote
 from zoneinfo import ZoneInfo
@@ -21,7 +22,8 @@ from everbell.domain.schedule.zones import get_zone
 from everbell.domain.times import iso
 
 PREVIOUS_NAMES = ("previous_slot", "previous_slot:date", "previous_slot:unix")
-NAMES = ("slot", "slot:date", "slot:unix", *PREVIOUS_NAMES, "work_id")
+DAY_BEFORE = "slot:day_before"
+NAMES = ("slot", "slot:date", "slot:unix", DAY_BEFORE, *PREVIOUS_NAMES, "work_id")
 
 _REFERENCE = re.compile(r"\$\{run\.(?:!|([a-z_:]{1,20})\})")
 """A reference with its name, or an escape: ``${run.!slot}`` stands for the text ``${run.slot}``."""
@@ -47,7 +49,22 @@ def names_in(action: HttpAction) -> set[str]:
 
 def has_periods(definition: Definition) -> bool:
     """Return whether a job's runs receive their previous slot."""
-    return any(names_in(action).intersection(PREVIOUS_NAMES) for action in templates(definition))
+    return not filled_names(definition).isdisjoint(PREVIOUS_NAMES)
+
+
+def names_a_time(definition: Definition) -> bool:
+    """Return whether a job's runs receive their slot or their previous slot."""
+    return bool(filled_names(definition) - {"work_id"})
+
+
+def depends_on_schedule(definition: Definition) -> bool:
+    """Return whether another schedule or zone could give a slot other values."""
+    return bool(filled_names(definition) - {"work_id", "slot", "slot:unix"})
+
+
+def filled_names(definition: Definition) -> set[str]:
+    """Return the values that are filled in for a job."""
+    return {name for action in templates(definition) for name in names_in(action)}
 
 
 def _texts(action: HttpAction) -> dict[str, str]:
@@ -81,17 +98,24 @@ def _first_unknown(text: str) -> str:
     return ""
 
 
-def with_run_values(job: Job, slot_us: int, work_id: str) -> Definition:
-    """Return a job's definition with the values of one run. Raises ScheduleError."""
+def with_run_values(
+    job: Job, slot_us: int, work_id: str, planned_by: Definition | None = None
+) -> Definition:
+    """Return a job's definition with the values of one run. Raises ScheduleError.
+
+    ``planned_by`` has the schedule and the zone of the slot; None = the job still has them.
+    """
     definition = job.definition
-    schedule = compile_schedule(definition, job.uuid, job.created_us)
-    zone_name = schedule.tz if schedule else definition.timezone
+    planned_by = planned_by or definition
+    schedule = compile_schedule(planned_by, job.uuid, job.created_us)
+    zone_name = schedule.tz if schedule else planned_by.timezone
     get_zone(zone_name, zone_name, 0)  # raises ScheduleError if this machine lacks the zone
     zone = ZoneInfo(zone_name)
     times_us = {"slot": slot_us}
     if schedule is not None:
         times_us["previous_slot"] = _previous_slot_us(schedule, slot_us)
-    values = {"work_id": work_id}
+    day_before = aware(slot_us, zone).date() - timedelta(days=1)
+    values = {"work_id": work_id, DAY_BEFORE: day_before.isoformat()}
     for name, at_us in times_us.items():
         values[name] = iso(at_us)
         values[f"{name}:date"] = aware(at_us, zone).date().isoformat()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from everbell.domain.job import Definition, HttpAction
 from everbell.domain.jobs.edits import reschedules
-from everbell.domain.jobs.run_values import has_periods, names_in, templates
+from everbell.domain.jobs.run_values import has_periods, names_a_time, names_in
 
 
 def template_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -26,11 +26,11 @@ def _remarks(job: Definition) -> Iterator[str]:
         if isinstance(action, HttpAction) and not action.template and (names := names_in(action)):
             switch = "`--template`" if action is job.action else "`check.template` in a file"
             yield f"sends ${{run.{min(names)}}} as plain text; to fill it in, set {switch}"
-    if job.jitter_s and any(names_in(action) - {"work_id"} for action in templates(job)):
+    if job.jitter_s and names_a_time(job):
         yield "has jitter, which ${run.slot} and ${run.previous_slot} include"
     may_drop_slots = job.misfire.policy != "all" or job.overlap in {"skip", "replace"}
     if may_drop_slots and has_periods(job):
         yield (
-            "leaves out the period of a missed or skipped run; to cover every period, set"
+            "leaves out the period of a missed or skipped run; to run those too, set"
             " `--misfire all --overlap queue`"
         )

@@ -17,10 +17,11 @@ isn't waiting, and isn't the latest run of its job, even if it was cancelled.
 
 from __future__ import annotations
 
+import hashlib
 import re
 
 from everbell.domain.job import Rights
-from everbell.domain.run import RunKey
+from everbell.domain.run import Run, RunKey
 
 BACKFILL = "backfill"
 RETRY = "r"
@@ -51,6 +52,12 @@ def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
     """
     origin = "" if is_of_slot(of) else OF_LATER if comes_from_later(of) else "m"
     return RunKey(of.slot_us, of.job_id, f"{RETRY}{now_us:x}{unique}{origin}")
+
+
+def repair_key(run: Run) -> RunKey:
+    """Return the key of the retry that follows a run; simultaneous requests get the same one."""
+    unique = hashlib.blake2b(run.id.encode(), digest_size=2).hexdigest()
+    return retry_key(run.key, run.finished_us or 0, unique)
 
 
 def is_retry(key: RunKey) -> bool:

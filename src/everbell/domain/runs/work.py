@@ -31,13 +31,17 @@ PASSED_OVER = ("held", "overlap", "backlog", "queue_full")
 
 Risk = Literal["at_most_once", "stopped", "old_input", "never_ran"]
 """Why failed work is only retried on request."""
-Obstacle = Literal[Risk, "cannot_run"]
+Included = Literal[Risk, "scheduled"]
+"""What a retry adds on request; for ``scheduled``, see ``domain.runs.owed``."""
+Obstacle = Literal[Risk, "cannot_run", "unmet_need", "overlap_replace"]
 OBSTACLES: dict[Obstacle, str] = {
     "at_most_once": "the job runs at most once, and the run had started",
     "stopped": "the job is disabled or parked",
     "old_input": "the input may be from a user who lacks the rights that the job needs now",
-    "never_ran": "a hold, an outage or another run kept the one-time job from running",
+    "never_ran": "a hold, an outage or another run kept the job from running",
     "cannot_run": "the job is quarantined, runs on each machine, or runs nothing any more",
+    "unmet_need": "the slot needs a run that this can't repeat, such as a cancelled one",
+    "overlap_replace": "the overlap policy `replace` would cancel the retries; set `queue` for now",
 }
 
 
@@ -124,7 +128,7 @@ def may_be_other_work(run: Run) -> bool:
 def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
     """Return why a failed run shouldn't be retried without a look at it."""
     definition = job.definition
-    runs_nothing = definition.on_each or not _does_work(definition)
+    runs_nothing = definition.on_each or not does_work(definition)
     applies: dict[Obstacle, bool] = {
         "cannot_run": bool(job.quarantined) or runs_nothing,
         "old_input": has_old_input,
@@ -147,7 +151,7 @@ def listing_of(run: Run, definition: Definition | None, state: State) -> Listing
         return "yes" if definition is not None and lists_its_slot(definition) else "no"
     if state not in FAILED or run.parent:
         return "no"
-    if definition is not None and not _does_work(definition):
+    if definition is not None and not does_work(definition):
         return "no"
     is_work_of_slot = is_of_slot(run.key) or is_replacement(run.key)
     if not is_work_of_slot:
@@ -161,10 +165,11 @@ def listing_of(run: Run, definition: Definition | None, state: State) -> Listing
 
 def lists_its_slot(definition: Definition) -> bool:
     """Return whether a slot of the job is failed work if it never ran."""
-    return definition.is_one_time and _does_work(definition)
+    return definition.is_one_time and does_work(definition)
 
 
-def _does_work(definition: Definition) -> bool:
+def does_work(definition: Definition) -> bool:
+    """Return whether a retry can do a job's work, unlike that of external jobs and alerts."""
     kind = kind_of(definition.action)
     return not (kind.runs_elsewhere or kind.sends_messages)
 

@@ -445,6 +445,19 @@ ALTER TABLE ONLY expired_work
 ALTER TABLE ONLY expired_work
     ADD CONSTRAINT expired_work_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
+-- The slots of a job, both ends included, that `failed dismiss` has taken off the failed work.
+CREATE TABLE dismissed_slots (
+    job_id bigint NOT NULL,
+    first_us bigint NOT NULL,
+    last_us bigint NOT NULL,
+    at_us bigint NOT NULL  -- a run that ends after this time isn't dismissed
+);
+ALTER TABLE ONLY dismissed_slots
+    ADD CONSTRAINT dismissed_slots_pkey PRIMARY KEY (job_id, first_us, last_us, at_us);
+CREATE INDEX dismissed_slots_by_age ON dismissed_slots USING btree (at_us);
+ALTER TABLE ONLY dismissed_slots
+    ADD CONSTRAINT dismissed_slots_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
 -- A problem that an alert has put into a message. The row is deleted when the message arrives.
 CREATE TABLE pending_reports (
     alert_id bigint NOT NULL,  -- the job that sends the message

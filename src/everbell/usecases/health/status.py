@@ -24,6 +24,7 @@ from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.rights import credentials
 from everbell.usecases.runs import failed_work, future_runs, lingering
+from everbell.usecases.runs.work_requests import WorkSelection
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
@@ -76,7 +77,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         ),
         waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
-        failed_work=await failed_work.summary(services, actor, failed_work.WorkSelection()),
+        failed_work=await failed_work.summary(services, actor, WorkSelection()),
         long_runs=await views.long_runs(
             services, await long_runs(store, now_us, project_ids=project_ids)
         ),

@@ -6,107 +6,54 @@ so a caller can repeat a request, or stop at any point.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
-from typing import NamedTuple
+from collections.abc import Collection, Sequence
 
-import msgspec
 from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
-from everbell.core.runs import link_earlier_runs, work_key
+from everbell.core.runs import link_earlier_runs
 from everbell.domain.database.stored import fitting, is_readable
-from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import FINAL, NewRun, Run, RunKey
+from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
+from everbell.domain.runs.owed import SCHEDULED, OwedSlot
 from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import Place, WorkFilter
 from everbell.shapes.failed_work import ExpiredWorkOut, FailedCountOut
-from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.job_health import CURRENT_S
 from everbell.usecases.ids import short_id
-from everbell.usecases.jobs import jobs
-from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
+from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.runs import new_retry
-
-PAGE = 500
-PAGE_BYTES = 4_194_304
-"""The most work that one request changes, and the most input that it copies."""
-EXPIRED_JOBS = 100
-NAMED_MAX = 10
-"""How many running retries the warning of one request names."""
-CURSOR = re.compile(
-    r"^([0-9]{1,18})(?:_([0-9]{1,18})_([0-9]{1,18}-[0-9]{1,18}(?:-[0-9A-Za-z-]{1,64})?))?$"
+from everbell.usecases.runs.work_requests import (
+    PAGE,
+    Cursor,
+    Handled,
+    WorkSelection,
+    audited_for,
+    by_project,
+    cancel_waiting_retries,
+    still_running_text,
+    was_edited,
+    work_filter,
 )
 
-
-class Cursor(NamedTuple):
-    """How far a pass over the list has come. It ignores what has failed after ``until_us``."""
-
-    until_us: int
-    after: Place | None = None
-
-    @property
-    def text(self) -> str:
-        """The cursor as callers send it back."""
-        place = "" if self.after is None else f"_{self.after.failed_us}_{self.after.key.id}"
-        return f"{self.until_us}{place}"
-
-    @classmethod
-    def parse(cls, text: str | None, now_us: int) -> Cursor:
-        """Read a cursor; without one, a pass begins now. Raises ValidationError."""
-        if not text:
-            return cls(now_us)
-        match = CURSOR.fullmatch(text)
-        if not match:
-            hint = "send `next` from the last response"
-            raise ValidationError.of(FieldProblem("/cursor", "can't be read", hint=hint))
-        until_us, failed_us, run_id = match.groups()
-        after = Place(int(failed_us), RunKey.parse(run_id)) if failed_us else None
-        return cls(int(until_us), after)
-
-
-class Handled(msgspec.Struct, frozen=True):
-    """How much work a request has changed, or would. ``next`` None = this was the last page.
-
-    ``left_out``: the work that wasn't retried, by its first obstacle. ``retrying``: the work that
-    already has a retry.
-    """
-
-    amount: int
-    next: Cursor | None
-    left_out: Counter[Obstacle] = msgspec.field(default_factory=Counter)
-    retrying: int = 0
-
-
-class WorkSelection(NamedTuple):
-    """Failed work as a caller names it. ``run_ids``: any run of each work; None = all.
-
-    ``job_ids``: several jobs in place of ``job``; empty = all.
-    """
-
-    project: int | str | None = None
-    job: int | str | None = None
-    from_us: int | None = None
-    to_us: int | None = None
-    run_ids: Sequence[str] | None = None
-    job_ids: Sequence[int] = ()
+PAGE_BYTES = 4_194_304
+"""The most input that one request copies."""
+EXPIRED_JOBS = 100
 
 
 async def summary(services: Services, actor: Actor, selection: WorkSelection) -> FailedCountOut:
     """Return the count with the first jobs that have expired work. Raises as ``count``."""
     actor.require("read")
     store = services.store
-    where = await _filter(services, actor, selection)
+    where = await work_filter(services, actor, selection)
     counted = await store.count_failed(where)
     amounts = dict(await store.list_expired(where, EXPIRED_JOBS)) if counted.expired else {}
     stored_jobs = await store.get_jobs(list(amounts)) if amounts else []
@@ -119,7 +66,7 @@ async def summary(services: Services, actor: Actor, selection: WorkSelection) ->
 async def count(services: Services, actor: Actor, selection: WorkSelection) -> FailedCount:
     """Count the work that isn't done. Raises ForbiddenError, NotFoundError, ValidationError."""
     actor.require("read")
-    return await services.store.count_failed(await _filter(services, actor, selection))
+    return await services.store.count_failed(await work_filter(services, actor, selection))
 
 
 async def recent_count(services: Services, actor: Actor) -> FailedCount | None:
@@ -136,7 +83,19 @@ async def list_all(
 ) -> tuple[list[FailedWork], Cursor | None]:
     """Return a page of failed work, oldest first, and the next cursor. Raises as ``count``."""
     actor.require("read")
-    return await _page(services.store, await _filter(services, actor, selection), cursor, limit)
+    return await _page(services.store, await work_filter(services, actor, selection), cursor, limit)
+
+
+async def list_slots(
+    services: Services, actor: Actor, selection: WorkSelection, cursor: Cursor, limit: int
+) -> tuple[list[OwedSlot], Cursor | None]:
+    """Return a page of owed slots, and the next cursor. Raises as ``count``.
+
+    The page can be empty although another follows. Slots that others need can exceed ``limit``.
+    """
+    actor.require("read")
+    where = await work_filter(services, actor, selection)
+    return await scheduled_work.list_page(services, actor, where, cursor, limit)
 
 
 async def retry(
@@ -150,12 +109,30 @@ async def retry(
 ) -> Handled:
     """Retry a page of failed work. ``include``: the risks that the caller accepts.
 
+    If it has ``scheduled``, the owed slots follow the listed work.
     ``services.warn`` receives advice about the status 429. Raises as ``count``.
     """
     actor.require("run")
+    where = await work_filter(services, actor, selection)
+    listed = await _retry_listed(services, actor, where, cursor, include=include, dry_run=dry_run)
+    if listed.next is not None or SCHEDULED not in include:
+        return listed
+    return listed.followed_by(
+        await scheduled_work.retry(services, actor, where, cursor, include=include, dry_run=dry_run)
+    )
+
+
+async def _retry_listed(
+    services: Services,
+    actor: Actor,
+    where: WorkFilter,
+    cursor: Cursor,
+    *,
+    include: Collection[str],
+    dry_run: bool,
+) -> Handled:
     store = services.store
-    where = await _filter(services, actor, selection)
-    if cursor.after is None:
+    if cursor.after is None and cursor.slots_from is None:
         await link_earlier_runs(store)
     page, next_cursor = await _page(store, where, cursor, PAGE, PAGE_BYTES)
 
@@ -179,15 +156,13 @@ async def retry(
         key = retry_key(work.run.key, now_us, f"{unique[:8]}{number:03x}")
         retries[work.run.key] = await new_retry(services, job, work.run, key, work.key)
     queued = 0
-    for audited, runs in _by_project(services, actor, "retry", (work.run for _, work in chosen)):
+    for audited, runs in by_project(services, actor, "retry", (work.run for _, work in chosen)):
         queued += await audited.retry_failed([retries[run.key] for run in runs])
     services.hints.changed(Change())
 
     # 3. The store refuses the retries of a job that was edited meanwhile. Decide on those again.
-    if queued < len(chosen):
-        versions = {job.id: job.version for job, _ in chosen}
-        if any(job.version != versions[job.id] for job in await store.get_jobs(list(versions))):
-            return Handled(queued, cursor)
+    if queued < len(chosen) and await was_edited(store, [job for job, _ in chosen]):
+        return Handled(queued, cursor)
     return Handled(queued, next_cursor, left_out, retrying + len(chosen) - queued)
 
 
@@ -205,31 +180,46 @@ async def dismiss(
     selection: WorkSelection,
     cursor: Cursor,
     *,
+    include: Collection[str] = (),
     dry_run: bool = False,
 ) -> Handled:
     """Take a page of failed work off the list. The runs stay. Raises as ``count``.
 
     Retries that wait are cancelled, and ``services.warn`` receives those that are running.
     Expired work goes with the last page, unless the selection has times or ids.
+    If ``include`` has ``scheduled``, the owed slots follow the listed work.
     """
     actor.require("write")
+    where = await work_filter(services, actor, selection)
+    listed = Handled(0, None)
+    if cursor.slots_from is None:
+        listed = await _dismiss_listed(services, actor, where, cursor, dry_run=dry_run)
+    if listed.next is not None or SCHEDULED not in include:
+        return listed
+    return listed.followed_by(
+        await scheduled_work.dismiss(services, actor, where, cursor, dry_run=dry_run)
+    )
+
+
+async def _dismiss_listed(
+    services: Services, actor: Actor, where: WorkFilter, cursor: Cursor, *, dry_run: bool
+) -> Handled:
     store = services.store
-    where = await _filter(services, actor, selection)
     page, next_cursor = await _page(store, where, cursor, PAGE)
     if dry_run:
         amount = 0 if next_cursor else (await store.count_failed(where)).expired
         return Handled(len(page) + amount, next_cursor)
     await link_earlier_runs(store, [work.run.key for work in page])
     # First, because a request that is interrupted and repeated doesn't find dismissed work again.
-    await _cancel_waiting_retries(services, actor, page)
+    await cancel_waiting_retries(services, actor, page)
     dismissed = 0
     now_us = services.clock.now_us()
     first_runs = (replace(work.run, key=work.key) for work in page)
-    for audited, runs in _by_project(services, actor, "dismiss", first_runs):
+    for audited, runs in by_project(services, actor, "dismiss", first_runs):
         dismissed += await audited.dismiss_failed([run.key for run in runs], now_us)
     # Again, because a retry may have been queued meanwhile.
-    if running := await _cancel_waiting_retries(services, actor, page):
-        services.warn(_still_running(running))
+    if running := await cancel_waiting_retries(services, actor, page):
+        services.warn(still_running_text(running))
     if next_cursor is None:
         dismissed += await _dismiss_expired(services, actor, where)
     return Handled(dismissed, next_cursor)
@@ -241,34 +231,10 @@ async def _dismiss_expired(services: Services, actor: Actor, where: WorkFilter) 
     while expired := await services.store.list_expired(where, 1):
         job_id, _amount = expired[0]
         for job in await services.store.get_jobs([job_id]):
-            audited = _audited(services, actor, "dismiss", job.project_id, ())
+            audited = audited_for(services, actor, "dismiss", job.project_id, ())
             in_project = replace(where, project_ids=(job.project_id,))
             dismissed += await audited.dismiss_expired(in_project)
     return dismissed
-
-
-async def _cancel_waiting_retries(
-    services: Services, actor: Actor, works: Sequence[FailedWork]
-) -> list[Run]:
-    """Cancel the retries of work that haven't started, and return those that are running."""
-    linked = await services.store.stand_ins([work.key for work in works]) if works else []
-    unfinished = [run for _, run in linked if run.state not in FINAL and not run.cancel_requested]
-    waiting = [run.key for run in unfinished if run.started_us is None]
-    for key in waiting:
-        with suppress(NotFoundError):  # its job was deleted
-            store = audited_store(services, actor, "run.cancel")
-            await store.request_cancel(key, services.clock.now_us())
-    if waiting:
-        services.hints.changed(Change(cancelled=tuple(waiting)))
-    return [run for run in unfinished if run.started_us is not None]
-
-
-def _still_running(retries: Sequence[Run]) -> str:
-    ids = ", ".join(run.id for run in retries[:NAMED_MAX])
-    if len(retries) == 1:
-        return f"the retry {ids} is still running; to stop it: `everbell run cancel {ids}`"
-    more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
-    return f"the retries {ids}{more} are still running; `everbell run cancel` stops them"
 
 
 async def scan(
@@ -280,7 +246,7 @@ async def scan(
     """
     actor.require("write")
     store = services.store
-    where = await _filter(services, actor, selection)
+    where = await work_filter(services, actor, selection)
     failed = RunFilter(
         project_ids=where.project_ids,
         job_ids=where.job_ids or (),
@@ -299,44 +265,18 @@ async def scan(
     candidates = [run for run in page if listings[run.key] != "no" and run.key.job_id in job_ids]
     added = 0
     await link_earlier_runs(store, [run.key for run in candidates])
-    for audited, runs in _by_project(services, actor, "scan", candidates):
+    for audited, runs in by_project(services, actor, "scan", candidates):
         added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])
     if len(page) < PAGE:
         return Handled(added, None)
     return Handled(added, cursor._replace(after=Place(0, page[-1].key)))
 
 
-async def _filter(services: Services, actor: Actor, selection: WorkSelection) -> WorkFilter:
-    """Return the filter for what the actor sees of a selection."""
-    project, job_key, from_us, to_us, run_ids, job_ids = selection
-    if from_us is not None and to_us is not None and to_us < from_us:
-        raise ValidationError.of(FieldProblem("/to", "is before `from`"))
-    where = WorkFilter(project_ids=actor.project_ids, from_us=from_us, to_us=to_us)
-    if project is not None:
-        project_ids = await projects.visible_project_ids(services, actor, project)
-        where = replace(where, project_ids=project_ids)
-    if job_key is not None:
-        job = await jobs.find(services, actor, job_key, project)
-        copy_ids = await jobs.ids_of_copies(services, [job])
-        where = replace(where, job_ids=(job.id, *copy_ids))
-    elif job_ids:
-        # `project_ids` keeps out the work of any job that the actor can't see.
-        chosen = await services.store.get_jobs(list(job_ids))
-        copy_ids = await jobs.ids_of_copies(services, chosen)
-        where = replace(where, job_ids=tuple({*job_ids, *copy_ids}))
-    if run_ids is not None:
-        keys = [RunKey.parse(run_id) for run_id in run_ids]
-        for place, key in enumerate(keys):
-            with suppress(NotFoundError):  # the first run may have left the history before a retry
-                run = await services.store.get_run(key)
-                keys[place] = await work_key(services.store, run)
-        where = replace(where, keys=tuple(keys))
-    return where
-
-
 async def _page(
     store: Store, where: WorkFilter, cursor: Cursor, limit: int, max_bytes: int | None = None
 ) -> tuple[list[FailedWork], Cursor | None]:
+    if cursor.slots_from is not None:
+        return [], None
     to_us = cursor.until_us if where.to_us is None else min(where.to_us, cursor.until_us)
     listed = await store.list_failed(replace(where, to_us=to_us), limit + 1, cursor.after)
     page = fitting(listed[:limit], lambda work: work.input_bytes, max_bytes)
@@ -387,29 +327,3 @@ async def _with_old_input(
         return control.may_predate(key, raised_us) and (not is_later(key) or actor.rights < needed)
 
     return set(filter(is_old, keys))
-
-
-def _by_project(
-    services: Services, actor: Actor, verb: str, runs: Iterable[Run]
-) -> list[tuple[Store, list[Run]]]:
-    """Group runs by project, each group with a store that writes one entry of the audit log."""
-    groups: dict[int, list[Run]] = {}
-    for run in runs:
-        groups.setdefault(run.project_id, []).append(run)
-    return [
-        (_audited(services, actor, verb, owner, group), group) for owner, group in groups.items()
-    ]
-
-
-def _audited(
-    services: Services, actor: Actor, verb: str, project_id: int, runs: Sequence[Run]
-) -> Store:
-    """Return a store whose entry names the first run if all are of one job, or else the project."""
-    is_one_job = len({run.key.job_id for run in runs}) == 1
-    if is_one_job:
-        action = f"run.{verb}_failed"
-        target = runs[0].id
-    else:
-        action = f"project.{verb}_failed"
-        target = str(project_id)
-    return audited_store(services, actor, action, target=target, project_id=project_id)

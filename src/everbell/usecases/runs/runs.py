@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
@@ -16,7 +15,7 @@ from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.why import state_text
-from everbell.domain.pipelines.needs import NEEDS, must_wait
+from everbell.domain.pipelines.needs import NEEDS, Need, must_wait
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
@@ -28,7 +27,7 @@ from everbell.domain.run_input import (
     encode_input,
     input_warnings,
 )
-from everbell.domain.runs.keys import is_future, is_of_slot, retry_key
+from everbell.domain.runs.keys import is_future, is_of_slot, repair_key, retry_key
 from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
@@ -149,18 +148,12 @@ async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Rep
     first = work.deciding
     downstream = await downstream_of(services.store, job, work.key)
     if first.state in FINAL and first.state != "succeeded":
-        first = await _retry(services, actor, first, job, _repair_key(first))
+        first = await _retry(services, actor, first, job, repair_key(first))
     started = [
-        await _retry(services, actor, given_up, its_job, _repair_key(given_up))
+        await _retry(services, actor, given_up, its_job, repair_key(given_up))
         for given_up, its_job in downstream.runs
     ]
     return Repaired(first, started, downstream.has_more)
-
-
-def _repair_key(run: Run) -> RunKey:
-    """Return the key of the retry that follows a run; simultaneous requests get the same one."""
-    unique = hashlib.blake2b(run.id.encode(), digest_size=2).hexdigest()
-    return retry_key(run.key, run.finished_us or 0, unique)
 
 
 async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Job]:
@@ -191,26 +184,36 @@ async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunK
 
 async def new_retry(services: Services, job: Job, run: Run, key: RunKey, work: RunKey) -> NewRun:
     """Return the run that retries another one, without its input. It stores nothing."""
-    new = NewRun(
+    return await with_wait(
+        services.store, job, due_retry(job, run, key, work, services.clock.now_us())
+    )
+
+
+def due_retry(job: Job, run: Run, key: RunKey, work: RunKey, now_us: int) -> NewRun:
+    """Return the same run, but due at once, whatever its job needs."""
+    return NewRun(
         key=key,
         project_id=job.project_id,
         version=job.version,
         # A retry waits while its job is disabled or parked; a manual run doesn't.
         trigger="retry" if job.enabled and not job.parked else "manual",
-        due_us=services.clock.now_us(),
+        due_us=now_us,
         reason=f"retry of {run.id}",
         parent=run.parent,
         work=work,
     )
-    return await with_wait(services.store, job, new)
 
 
 async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
     """Return a retry or a backfill that waits, unless the jobs that it needs have ended."""
-    needs = job.definition.needs
-    if needs is None or not must_wait(await needs_of(store, job, new.work or new.key)):
+    return waiting_for(await needs_of(store, job, new.work or new.key), job, new)
+
+
+def waiting_for(needs: Sequence[Need], job: Job, new: NewRun) -> NewRun:
+    """Return the same for a caller that has read the run's needs."""
+    if job.definition.needs is None or not must_wait(needs):
         return new
-    due_us = new.due_us + int(needs.wait_s * US)
+    due_us = new.due_us + int(job.definition.needs.wait_s * US)
     return msgspec.structs.replace(new, due_us=due_us, reason=Reason(NEEDS, new.reason).stored)
 
 

@@ -122,3 +122,12 @@ def test_a_form_shows_the_stored_value_in_place_of_a_pasted_key(ways, field, but
     assert "MIIEvQ" not in page.html
     assert field in page.invalid
     assert stored_action(ways).tls == Tls(**TLS)
+
+
+def test_the_day_before_is_refused_while_a_node_would_send_it_as_text(ways):
+    ways.start_node(format=VERSIONS.index("1.7."))
+
+    assert edit(ways, "--template", "--http=https://shop.example/${run.slot:date}") == 0
+    assert edit(ways, "--http=https://shop.example/${run.slot:day_before}") != 0
+
+    assert "older version" in ways.cli.err

@@ -1,0 +1,6 @@
+"""Reads from the ledger which slots jobs owe, by the rules of ``domain.runs.owed``.
+
+Begin with ``pages``, which joins the steps. ``scope`` says which jobs are read, ``candidates``
+finds their slots that may be undone, ``states`` reads the results of those, and ``needs`` adds what
+they need. Callers check rights; all functions raise StoreError.
+"""

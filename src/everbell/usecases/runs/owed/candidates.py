@@ -1,0 +1,97 @@
+"""Finds the slots whose first run wasn't done. A retry may have done them since."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.slot_versions import schedule_of, version_of_planned
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.owed import is_undone
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Services
+
+ROWS_PER_JOB = 20
+"""How many rows are read of each of several jobs. A job with more continues on its own page."""
+
+
+class Position(NamedTuple):
+    """A slot in the order of pages. With the slot 0, it is the beginning of a job."""
+
+    job_id: int
+    slot_us: int = 0
+
+
+class Candidate(NamedTuple):
+    """A slot, and the row that has led to it, which may be a range."""
+
+    job: Job
+    slot_us: int
+    row: Run
+
+    @property
+    def key(self) -> RunKey:
+        """The key of the slot's planned run."""
+        return RunKey(self.slot_us, self.job.id)
+
+
+class Candidates(NamedTuple):
+    """Slots in the order of pages, and where the search continues; None = it is complete."""
+
+    slots: list[Candidate]
+    next: Position | None
+
+
+async def read_candidates(
+    services: Services, jobs: Sequence[Job], from_us: int, to_us: int, limit: int
+) -> Candidates:
+    """Return up to ``limit`` slots of jobs that are sorted by id, between two inclusive times."""
+    if not jobs:
+        return Candidates([], None)
+    store = services.store
+    where = RunFilter(
+        triggers=("schedule", "catch_up", "chain", "backfill"),
+        to_us=to_us,
+        future=None,
+        without_done=True,
+        oldest_first=True,
+    )
+    rows_max = limit if len(jobs) == 1 else ROWS_PER_JOB
+    rows_by_job = await store.runs_of_jobs({job.id: from_us for job in jobs}, where, rows_max)
+    earlier_rows = await store.slot_runs([(job.id, from_us - 1) for job in jobs])
+
+    found: list[Candidate] = []
+    for job, earlier in zip(jobs, earlier_rows, strict=True):
+        rows = rows_by_job[job.id]
+        is_cut = len(rows) == rows_max
+        last_us = rows[-1].key.slot_us if is_cut else to_us
+        ranges = [row for row in (*earlier, *rows) if row.until_us and is_undone(row)]
+        row_by_slot = {row.key.slot_us: row for row in rows}
+        if ranges:
+            versions = await store.job_versions(job.id)
+            period = range(from_us, last_us + 1)
+            row_by_slot |= await services.offload.run(_expand, job, versions, ranges, period, limit)
+        found += [Candidate(job, slot_us, row_by_slot[slot_us]) for slot_us in sorted(row_by_slot)]
+        if is_cut or len(found) >= limit:
+            del found[limit:]
+            return Candidates(found, Position(job.id, found[-1].slot_us + 1))
+    return Candidates(found, None)
+
+
+def _expand(
+    job: Job, versions: Sequence[JobVersion], ranges: Sequence[Run], period: range, limit: int
+) -> dict[int, Run]:
+    """Return the first ``limit`` slots of ranges within a period, each with its range."""
+    row_by_slot: dict[int, Run] = {}
+    for row in ranges:
+        assert row.until_us is not None
+        version = version_of_planned(versions, row.key.slot_us, row.version)
+        schedule = None if version is None else schedule_of(job, version)
+        if schedule is None or len(row_by_slot) >= limit:
+            continue
+        after_us = max(row.key.slot_us, period.start) - 1
+        until_us = min(row.until_us, period.stop - 1)
+        slots_us = schedule.slots_us(after_us, limit - len(row_by_slot), until_us)
+        row_by_slot.update(dict.fromkeys(slots_us, row))
+    return row_by_slot

@@ -1,0 +1,99 @@
+"""Follows the needs of owed slots to the slots that must run first."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from everbell.core.pipelines.needed import read_needs
+from everbell.domain.pipelines.needs import Need, must_wait
+from everbell.domain.run import RunKey
+from everbell.domain.runs.owed import OwedSlot, is_open
+from everbell.domain.runs.work import Obstacle, does_work, obstacles
+from everbell.ports.store import Store
+from everbell.usecases.runs.owed.scope import Scope
+from everbell.usecases.runs.owed.states import without_dismissed
+
+_NEEDS_NO_RETRY = frozenset({"succeeded", "undecided", "queued", "running"})
+
+
+def _key(need: Need) -> RunKey:
+    return RunKey(need.slot_us or 0, need.job_id)
+
+
+class NeedGraph:
+    """Open slots, and all open slots that they need, directly or through others."""
+
+    def __init__(self, slots: dict[RunKey, OwedSlot], needs: dict[RunKey, list[Need]]) -> None:
+        self._slots = slots
+        self._needs = needs
+
+    @classmethod
+    async def read(cls, store: Store, first_slots: Sequence[OwedSlot]) -> NeedGraph:
+        """Read the needs of slots, one step upstream at a time."""
+        slots: dict[RunKey, OwedSlot] = {}
+        needs_by_slot: dict[RunKey, list[Need]] = {}
+        step = first_slots
+        while step:
+            slots.update((slot.key, slot) for slot in step)
+            answers = await read_needs(store, [(slot.job, slot.key) for slot in step])
+            needs_by_slot.update(zip((slot.key for slot in step), answers, strict=True))
+            new_needs = {_key(need): need for needs in answers for need in needs}
+            step = await _open_slots(store, [new_needs[key] for key in new_needs.keys() - slots])
+        return cls(slots, needs_by_slot)
+
+    def upstream(self, slot: OwedSlot) -> list[OwedSlot]:
+        """Return a slot, followed by the open slots that it would wait for."""
+        found: dict[RunKey, OwedSlot] = {}
+        unvisited = [slot.key]
+        while unvisited:
+            key = unvisited.pop()
+            if key in self._slots and key not in found:
+                found[key] = self._slots[key]
+                unvisited += map(_key, self._awaited(key))
+        return list(found.values())
+
+    def obstacle(self, slot: OwedSlot, include: Collection[str]) -> Obstacle | None:
+        """Return why a slot is left out. Without what it needs, its retry would only give up."""
+        found: list[Obstacle] = []
+        for member in self.upstream(slot):
+            if not member.is_under_way:
+                found += obstacles(member.run, member.job, has_old_input=False)
+            for need in self._awaited(member.key):
+                if need.state not in _NEEDS_NO_RETRY and _key(need) not in self._slots:
+                    return "unmet_need"
+        return next((obstacle for obstacle in found if obstacle not in include), None)
+
+    def follows(self, slot: OwedSlot, scope: Scope) -> bool:
+        """Return whether a slot hasn't started because of a selected slot."""
+        if slot.run.started_us is not None:
+            return False
+        for member in self.upstream(slot):
+            for need in self._needs[member.key]:
+                # An earlier page, or an interrupted command, may have retried the need already.
+                was_retried = need.run is not None and bool(need.run.key.trigger_id)
+                if scope.selects(_key(need)) and (was_retried or _key(need) in self._slots):
+                    return True
+        return False
+
+    def _awaited(self, key: RunKey) -> list[Need]:
+        needs = self._needs[key]
+        return needs if must_wait(needs) else []
+
+
+async def _open_slots(store: Store, needs: Sequence[Need]) -> list[OwedSlot]:
+    """Return the needed slots that are under way, or that a retry can do."""
+    runs = {
+        _key(need): need.run
+        for need in needs
+        if need.run is not None and not need.run.has_expired and is_open(need.run)
+    }
+    if not runs:
+        return []
+    stored_jobs = await store.get_jobs(list({key.job_id for key in runs}))
+    jobs = {job.id: job for job in stored_jobs if does_work(job.definition)}
+    slots = [
+        OwedSlot(job=jobs[key.job_id], key=key, run=run)
+        for key, run in runs.items()
+        if key.job_id in jobs
+    ]
+    return await without_dismissed(store, slots)

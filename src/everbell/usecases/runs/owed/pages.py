@@ -1,0 +1,192 @@
+"""Reads one page of owed slots.
+
+Pages go through the jobs by id, and through the slots of each job from the oldest. The work for a
+page is limited, so a page can be empty although another follows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.job import Job
+from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import is_replacement
+from everbell.domain.runs.owed import OwedSlot
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.usecases.context import Services
+from everbell.usecases.runs.owed.candidates import Position, read_candidates
+from everbell.usecases.runs.owed.needs import NeedGraph
+from everbell.usecases.runs.owed.scope import Debtors, Scope, with_dependents
+from everbell.usecases.runs.owed.states import open_latest_slots, open_slots, without_dismissed
+
+JOBS_MAX = 500
+HISTORIES_MAX = 25
+"""How many jobs one page reads, and of how many it reads the whole history."""
+
+
+class OwedPage(NamedTuple):
+    """Owed slots, oldest first, and where the next page begins; None = this was the last."""
+
+    slots: list[OwedSlot]
+    next: Position | None
+
+
+async def read_page(
+    services: Services, scope: Scope, start: Position, limit: int, include: Collection[str]
+) -> OwedPage:
+    """Return up to ``limit`` owed slots, and also the further slots that those need.
+
+    ``include``: the risks that the caller accepts, which are no obstacles.
+    """
+    store = services.store
+    jobs, end = await _read_jobs(store, scope, start)
+    debtors = await Debtors.read(store, jobs)
+    reader = _PageReader(services, scope, debtors, include)
+    own = await reader.own_slots(list(filter(debtors.can_owe, jobs)), start, limit)
+    slots = await reader.with_needed(await reader.without_restarted(own.slots))
+    slots = _with_replace_refused(slots)
+    return OwedPage(sorted(slots, key=lambda slot: slot.key), own.next or end)
+
+
+async def _read_jobs(
+    store: Store, scope: Scope, start: Position
+) -> tuple[list[Job], Position | None]:
+    """Return the jobs of a page, and the position after them; None = there are no more."""
+    limit = 1 if start.slot_us else JOBS_MAX  # a job with many slots continues alone
+    if scope.job_ids is None:
+        where = JobFilter(project_ids=scope.project_ids, after=max(start.job_id - 1, 0))
+        page = Page(limit=limit, max_bytes=PAGE_BYTES, most_counted=limit + 1)
+        jobs, total = await store.list_jobs(where, page)
+    else:
+        remaining = [
+            job
+            for job in await with_dependents(store, scope.job_ids)
+            if job.id >= start.job_id
+            if scope.project_ids is None or job.project_id in scope.project_ids
+        ]
+        jobs = remaining[:limit]
+        total = len(remaining)
+    return jobs, Position(jobs[-1].id + 1) if total > len(jobs) else None
+
+
+class _PageReader:
+    """The steps of ``read_page``."""
+
+    def __init__(
+        self, services: Services, scope: Scope, debtors: Debtors, include: Collection[str]
+    ) -> None:
+        self._services = services
+        self._store = services.store
+        self._scope = scope
+        self._debtors = debtors
+        self._include = include
+
+    async def own_slots(self, jobs: Sequence[Job], start: Position, limit: int) -> OwedPage:
+        """Return the open slots that jobs owe by their own rule."""
+        scope = self._scope
+        with_each = list(filter(self._debtors.owes_each_slot, jobs))
+        is_continued = bool(jobs) and jobs[0].id == start.job_id
+        from_us = max(scope.from_us, start.slot_us if is_continued else 0)
+        # A slot that waits for a selected one can be later than the selection.
+        has_needs = any(job.definition.needs for job in with_each)
+        to_us = scope.began_us if has_needs else scope.to_us
+        candidates, end = await read_candidates(
+            self._services, with_each[:HISTORIES_MAX], from_us, to_us, limit
+        )
+        if end is None and len(with_each) > HISTORIES_MAX:
+            end = Position(with_each[HISTORIES_MAX].id)
+
+        reached = [job for job in jobs if end is None or job.id < end.job_id]
+        slots = await without_dismissed(self._store, await open_slots(self._store, candidates))
+        slots += await self._latest_slots(reached)
+        positions = sorted(set(map(_position, slots)))
+        if len(positions) > limit:
+            end = positions[limit]
+            slots = [slot for slot in slots if _position(slot) < end]
+        return OwedPage(slots, end)
+
+    async def without_restarted(self, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+        """Leave out a follower's latest slot if a leader's later slot starts the job anyway."""
+        leaders_by_follower = {
+            slot.key: self._debtors.leaders(slot.job)
+            for slot in slots
+            if slot.run.parent and not self._debtors.owes_each_slot(slot.job)
+        }
+        leaders = {job.id: job for jobs in leaders_by_follower.values() for job in jobs}
+        latest = await self._latest_slots(list(filter(self._debtors.can_owe, leaders.values())))
+        graph = await NeedGraph.read(self._store, latest)
+        coming_us = {
+            slot.job.id: slot.key.slot_us
+            for slot in latest
+            if slot.is_under_way or self._scope.selects(slot.key)
+            if graph.obstacle(slot, self._include) is None
+        }
+
+        def is_restarted(key: RunKey) -> bool:
+            its_leaders = leaders_by_follower.get(key, [])
+            return any(coming_us.get(job.id, 0) > key.slot_us for job in its_leaders)
+
+        return [slot for slot in slots if not is_restarted(slot.key)]
+
+    async def with_needed(self, own_slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+        """Return the selected slots, those that wait for them, and those that all of them need."""
+        graph = await NeedGraph.read(self._store, own_slots)
+        slots: dict[RunKey, OwedSlot] = {}
+        needed: dict[RunKey, OwedSlot] = {}
+        for slot in own_slots:
+            if not self._scope.selects(slot.key) and not graph.follows(slot, self._scope):
+                continue
+            obstacle = graph.obstacle(slot, self._include)
+            slots[slot.key] = replace(slot, obstacle=obstacle)
+            # A needed slot only runs for the sake of a slot that runs.
+            for other in graph.upstream(slot)[1:]:
+                if obstacle is None or other.key not in needed:
+                    needed[other.key] = replace(other, obstacle=obstacle)
+
+        further = [slot for slot in needed.values() if slot.key not in slots]
+        further = await self._without_other_pages(further, graph)
+        return [slot for slot in (*slots.values(), *further) if not _is_first_try(slot)]
+
+    async def _without_other_pages(
+        self, needed: Sequence[OwedSlot], graph: NeedGraph
+    ) -> list[OwedSlot]:
+        """Leave out the needed slots that their own job's page has, so that none counts twice."""
+        scope = self._scope
+        selected = [
+            slot for slot in needed if scope.selects(slot.key) or graph.follows(slot, scope)
+        ]
+        jobs = {slot.job.id: slot.job for slot in selected}
+        elsewhere = {slot.key for slot in await self._latest_slots(list(jobs.values()))}
+        elsewhere.update(slot.key for slot in selected if self._debtors.owes_each_slot(slot.job))
+        return [slot for slot in needed if slot.key not in elsewhere]
+
+    async def _latest_slots(self, jobs: Sequence[Job]) -> list[OwedSlot]:
+        """Return the open slots of those jobs that owe only their latest."""
+        with_latest = [job for job in jobs if not self._debtors.owes_each_slot(job)]
+        slots = await open_latest_slots(self._store, with_latest, self._services.clock.now_us())
+        return await without_dismissed(self._store, slots)
+
+
+def _position(slot: OwedSlot) -> Position:
+    return Position(slot.job.id, slot.key.slot_us)
+
+
+def _is_first_try(slot: OwedSlot) -> bool:
+    """Return whether a slot merely hasn't ended yet. Only what it needs can be failed work."""
+    return slot.is_under_way and (slot.run.key == slot.key or is_replacement(slot.run.key))
+
+
+def _with_replace_refused(slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+    """Leave out the slots of a job that owes several, if its next slot would cancel them."""
+    replacing = [slot for slot in slots if slot.job.definition.overlap == "replace"]
+    counts = Counter(slot.job.id for slot in replacing if slot.obstacle is None)
+    return [
+        replace(slot, obstacle=slot.obstacle or "overlap_replace")
+        if counts[slot.job.id] > 1
+        else slot
+        for slot in slots
+    ]

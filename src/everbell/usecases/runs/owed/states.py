@@ -1,0 +1,122 @@
+"""Reads what has happened to the work of slots, including their retries and backfills."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.core.pipelines.repair import blocked_by
+from everbell.core.runs import read_works
+from everbell.domain.job import Job
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_of_slot, slot_in_key
+from everbell.domain.runs.owed import Dismissal, OwedSlot, is_open
+from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
+from everbell.ports.store import RunFilter, Store
+from everbell.ports.work import SlotEnd
+from everbell.usecases.runs.owed.candidates import Candidate
+
+LATEST_ROWS = 5
+"""How many of a job's newest rows are searched for its latest slot."""
+_WITHDRAWN = frozenset({"disabled", "quarantined", "rescheduled"})
+"""The reasons of rows that only record a change of the job. They hide no earlier slot."""
+
+
+async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[OwedSlot]:
+    """Return the scheduled work at these slots that is undone or under way."""
+    if not candidates:
+        return []
+    runs = await store.runs_at_slots([candidate.key for candidate in candidates])
+    moved = await read_works(store, [run for run in runs if replacement_in_note(run)])
+    follower_keys = await _followers_of_slots(store, [run for run in runs if run.parent])
+
+    # The runs that follow the same job at one slot do the same work, even if that job ran twice.
+    own_runs: dict[RunKey, list[Run]] = {}
+    following_runs: dict[RunKey, dict[int, list[Run]]] = {}
+    for run in runs:
+        slot = RunKey(run.key.slot_us, run.key.job_id)
+        if run.key in moved:
+            own_runs.setdefault(slot, []).extend(moved[run.key].runs)
+        elif is_of_slot(run.key):
+            own_runs.setdefault(slot, []).append(run)
+        elif run.key in follower_keys:
+            leader_id = RunKey.parse(run.parent).job_id
+            following_runs.setdefault(slot, {}).setdefault(leader_id, []).append(run)
+
+    slots = []
+    for candidate in candidates:
+        in_range = [candidate.row] if candidate.row.until_us else []
+        runs_by_work = {candidate.key: own_runs.get(candidate.key, in_range)}
+        for following in following_runs.get(candidate.key, {}).values():
+            runs_by_work[following[0].key] = following
+        for key, of_work in runs_by_work.items():
+            if of_work and not any(map(is_done, of_work)):
+                slots.append(OwedSlot(job=candidate.job, key=key, run=deciding_run(of_work)))
+    return [slot for slot in slots if is_open(slot.run)]
+
+
+async def _followers_of_slots(store: Store, followers: Sequence[Run]) -> set[RunKey]:
+    """Return the keys of the runs that follow a slot, with only successes in between."""
+    found = set()
+    ancestors = {run.key: RunKey.parse(run.parent) for run in followers}
+    while ancestors:  # one link of all chains at a time
+        stored = await store.get_runs(set(ancestors.values()))
+        further = {}
+        for key, ancestor_key in ancestors.items():
+            ancestor = stored.get(ancestor_key)
+            if ancestor is None or ancestor.state != "succeeded":
+                continue
+            if ancestor.parent:
+                further[key] = RunKey.parse(ancestor.parent)
+            elif slot_in_key(ancestor.key) is not None:
+                found.add(key)
+        ancestors = further
+    return found
+
+
+async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> list[OwedSlot]:
+    """Return the latest slot of each job, if it is open and no later run makes up for it."""
+    if not jobs:
+        return []
+    where = RunFilter(triggers=("schedule", "catch_up", "chain"), to_us=now_us, future=None)
+    rows_by_job = await store.runs_of_jobs({job.id: None for job in jobs}, where, LATEST_ROWS)
+    candidates = []
+    for job in jobs:
+        rows = [row for row in rows_by_job[job.id] if row.reason not in _WITHDRAWN]
+        if rows and not is_done(rows[0]):
+            candidates.append(Candidate(job, rows[0].until_us or rows[0].key.slot_us, rows[0]))
+    slots = await open_slots(store, candidates)
+
+    ends = [
+        SlotEnd(
+            job_id=slot.job.id,
+            slot_us=slot.key.slot_us,
+            ended_us=slot.run.finished_us or slot.key.slot_us,
+            searched_from_us=rows_by_job[slot.job.id][-1].key.slot_us,
+        )
+        for slot in slots
+        if not slot.is_under_way
+    ]
+    made_good_ids = await store.jobs_with_later_run(ends, now_us) if ends else set()
+    return [
+        slot for slot in slots if slot.job.id not in made_good_ids or await _is_needed(store, slot)
+    ]
+
+
+async def _is_needed(store: Store, slot: OwedSlot) -> bool:
+    """Return whether another job is blocked by a slot. A manual run doesn't count for that job."""
+    blocked = await blocked_by(store, slot.job)
+    return any(other.need.slot_us == slot.key.slot_us for other in blocked)
+
+
+async def without_dismissed(store: Store, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+    """Return the slots that no person has dismissed."""
+    if not slots:
+        return []
+    by_job: dict[int, list[Dismissal]] = {slot.job.id: [] for slot in slots}
+    for dismissal in await store.list_dismissals(list(by_job)):
+        by_job[dismissal.job_id].append(dismissal)
+    return [
+        slot
+        for slot in slots
+        if not any(dismissal.covers(slot) for dismissal in by_job[slot.job.id])
+    ]
