@@ -103,5 +103,9 @@ class TestNeeds(contracts.NeedsContract):
     pass
 
 
+class TestOwedSlots(contracts.OwedSlotsContract):
+    pass
+
+
 class TestWork(contracts.WorkContract):
     """See the contract."""

@@ -18,6 +18,7 @@ from support.contracts.history import HistoryContract
 from support.contracts.jobs import JobsContract
 from support.contracts.ledger import LedgerContract
 from support.contracts.needs import NeedsContract
+from support.contracts.owed_slots import OwedSlotsContract
 from support.contracts.placement import PlacementContract
 from support.contracts.planned_holds import PlannedHoldsContract
 from support.contracts.queue import QueueContract
@@ -46,6 +47,7 @@ __all__ = [
     "JobsContract",
     "LedgerContract",
     "NeedsContract",
+    "OwedSlotsContract",
     "PlacementContract",
     "PlannedHoldsContract",
     "QueueContract",

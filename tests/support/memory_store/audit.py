@@ -33,7 +33,8 @@ def noted(
             return await verb(self, *args, **named)
         known = {run.key: run for run in data.all_runs()}
         answer = await verb(self, *args, **named)
-        if answer is False:  # nothing changed
+        # False means that nothing changed, but for `delete_job` that no history is left.
+        if answer is False and verb.__name__ != "delete_job":
             return answer
         key = getattr(answer, "key", None)
         if key is None or known.get(key) != answer:

@@ -23,6 +23,7 @@ NEEDS = {
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
         job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count
         failed_work.recent_count failed_work.list_all
+        failed_work.list_slots scheduled_work.list_page
         job_details.show status.overdue status.status server.problems
         lost_machines.of_cluster agents.list_all nodes.replication
         runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
@@ -34,7 +35,8 @@ NEEDS = {
         coverage.covered next_runs.in_period shares.of_nodes rhythms.of_next_jobs holds.covering
         planned_holds.list_all undelete.list_all""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
-        lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry""",
+        lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry
+        scheduled_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
@@ -42,7 +44,8 @@ NEEDS = {
         hold_warnings.of_new_holds batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
         versions.undoing versions.undo failed_work.dismiss failed_work.scan
-        undelete.undelete undelete.erase finished.delete patches.change
+        undelete.undelete undelete.erase finished.delete patches.change jobs.remove
+        scheduled_work.dismiss
         batches.plan_holds planned_holds.add planned_holds.cancel""",
     "exec": "crontabs.prepare",
     "admin": """signing.get signing.rotate
@@ -62,6 +65,7 @@ STEPS = """credentials.expiring doctor.check_keys status.expiring_keys
     lingering.list_all earlier_actions.whole_definitions deletions.record deletions.missing_job
     credentials.warn_of_remaining origins.of_actor origins.creator_of
     kept_definitions.read request.with_projects stored_jobs.read_stored
+    work_requests.work_filter work_requests.cancel_waiting_retries
     holds.find_target_id holds.visible_among undelete.find_allowed deletions.deleted_by"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
