@@ -364,7 +364,7 @@ def test_a_recovery_says_how_much_work_is_still_undone():
         await to.run(job, DONE, 5)
         _, title, text = to.received[-1]
         assert title == "remind works again, but 1 failed run is still not done"
-        assert "everbell failed retry --job remind" in text
+        assert "everbell failed retry --include scheduled --job remind" in text
 
     run_on_small_cluster(tell)
 

@@ -122,15 +122,11 @@ def test_a_missed_slot_that_nothing_replaced_must_be_repaired():
 @pytest.mark.parametrize("policy", ["skip", "latest"])
 def test_an_alert_about_missed_slots_repairs_only_the_one_that_is_needed(policy):
     async def tell(small):
-        sync, report = await outage(small, policy, 1200)
-        [run], missed = await small.rows(report), (await small.rows(sync))[0]
-        at = "2027-01-15T08:03:00Z"
-        commands = (
-            f"everbell backfill sync --from {at} --to {at}",
-            f"everbell run retry {run.id} --downstream",
-        )
+        sync, _ = await outage(small, policy, 1200)
+        missed = (await small.rows(sync))[0]
+        command = "everbell failed retry --include scheduled --include never_ran --job sync"
         repair = await repair_after(small.store, sync, missed)
-        assert repair.commands == (commands if policy == "skip" else ())
+        assert repair.line() == (command if policy == "skip" else "")
 
     run_on_small_cluster(tell)
 
@@ -140,7 +136,10 @@ def test_a_failed_replacement_is_repaired_with_the_runs_of_the_slots_that_it_rep
         small.script["sync", "work"] = [(0, FAILED), (0, DONE)]
         sync, report = await outage(small, "latest")
         failed = (await small.rows(sync))[-1]
-        assert failed.id in (await why(small.services, report)).hint
+        assert (
+            "failed retry --include scheduled --job sync"
+            in (await why(small.services, report)).hint
+        )
         await runs.retry_downstream(small.services, LOCAL, failed.id)
         await passes(3)
         assert await states(small, report) == ["failed", "succeeded"]

@@ -170,9 +170,8 @@ def test_slots_that_a_hold_dropped_must_be_repaired_even_within_a_range():
         ]
         await holds.release(small.services, LOCAL, hold.id, "skip")
         await passes(3)
-        at = "2027-01-15T08:00:20Z"
         hint = (await why(small.services, report)).hint
-        assert hint == f"to run that slot: everbell backfill source --from {at} --to {at}"
+        assert hint.endswith("failed retry --include scheduled --include never_ran --job source")
         for second, state in ((19, "queued"), (20, "succeeded")):
             at_us = BASE_US + second * US
             await backfill(small.services, LOCAL, source, BackfillRequest(at_us, at_us))
@@ -259,7 +258,7 @@ def test_downstream_retries_what_gave_up_once_however_often_it_is_requested():
         await passes(1)
         [failed] = await small.rows(a)
         hint = (await why(small.services, d)).hint
-        assert hint == f"to continue: everbell run retry {failed.id} --downstream"
+        assert hint == "to continue: everbell failed retry --include scheduled --job a"
         first = await runs.retry_downstream(small.services, LOCAL, failed.id)
         assert [run.key.job_id for run in first.downstream] == [2, 3, 4]
         for seconds in (0, 1, 10):

@@ -5,8 +5,9 @@ slot that a run waits for. If that slot is broken, for example because it has fa
 until its time is over and then gives up, which means that it fails without a start. The runs that
 wait for it, downstream, do the same.
 
-To repair a pipeline, a person retries or backfills the slots where the problem began. A retry with
-``--downstream`` also retries the runs that gave up because of that slot.
+One `failed retry` repairs a pipeline: it covers what a job's slots need, and the slots that wait
+for them. The search finds where the problem began, and the slots that need another command, such as
+cancelled ones. ``domain.runs.repair_advice`` chooses each command.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
 
+from everbell.core.owed import origin_of
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.core.runs import with_replacements, work_key
 from everbell.domain.job import Job
@@ -22,8 +24,8 @@ from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.repair_advice import Advice, Selection, advise, covering
 from everbell.domain.runs.work import deciding_run
-from everbell.domain.times import iso
 from everbell.ports.store import RunFilter, Store
 
 SEARCHED_MAX = 60
@@ -37,29 +39,31 @@ _BROKEN = frozenset({"failed", "missed", "cancelled", "not_run", "no_run"})
 
 
 class Repair(NamedTuple):
-    """The commands that repair a pipeline, in the order in which to run them.
+    """How to repair a job or a pipeline of ``project``."""
 
-    ``obstacle`` is a job that no command repairs, written as an argument for the command line.
-    ``causes`` are the slots at which the problem began.
-    """
-
+    project: str | None = None
     commands: tuple[str, ...] = ()
+    """The commands for what ``selection`` doesn't cover, oldest slot first."""
+    selection: Selection | None = None
     obstacle: str = ""
+    """A job that no command repairs, written as an argument for the command line."""
     causes: tuple[Need, ...] = ()
+    """The slots at which the problem began."""
 
-    @property
     def line(self) -> str:
-        """The commands as one line for a shell; "" = there are none."""
-        return " && ".join(self.commands[:COMMANDS_MAX])
+        """Return all commands as one line for a shell; "" = there are none."""
+        commands = list(self.commands[:COMMANDS_MAX])
+        # This comes last, because it leaves out a slot whose need is still cancelled or missing.
+        if self.selection is not None:
+            commands.append(self.selection.command(self.project))
+        return " && ".join(commands)
 
     @property
     def hint(self) -> str:
         """The line with its purpose; "" = there is nothing to do."""
-        if not self.commands:
-            return f"for its reason: everbell why {self.obstacle}" if self.obstacle else ""
-        is_one_slot = len(self.commands) == 1 and self.line.startswith("everbell backfill")
-        purpose = "to run that slot" if is_one_slot else "to continue"
-        return f"{purpose}: {self.line}"
+        if line := self.line():
+            return f"to continue: {line}"
+        return f"for its reason: everbell why {self.obstacle}" if self.obstacle else ""
 
 
 class Blocked(NamedTuple):
@@ -101,10 +105,12 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
     if run.state in {"missed", "skipped"}:  # it may stand for many slots, or have been replaced
         blocked = await blocked_by(store, job)
         return await repair_for(store, job, blocked)
-    is_in_pipeline = job.definition.needs is not None or await needing(store, job, 1)
-    if not is_in_pipeline:
+    waiters = await needing(store, job, SEARCHED_MAX)
+    if job.definition.needs is None and not waiters:
         return Repair()
-    return Repair((_retry(run, downstream=True),))
+    search = await _Search.of(store, job, for_later=True)
+    await search.repeat(job, run, run.key.slot_us, waiters, downstream=True)
+    return search.repair
 
 
 async def blocked_by(store: Store, job: Job) -> list[Blocked]:
@@ -144,7 +150,7 @@ async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repa
     search = await _Search.of(store, job, for_later=True)
     for slot in blocked:
         if slot.run is None:
-            await search.fix(slot.need, has_quit=False)
+            await search.fix(slot.job, slot.need, has_quit=False)
         else:
             await search.follow(slot.job, slot.run, has_quit=False)
     return search.repair
@@ -152,15 +158,6 @@ async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repa
 
 def _waits(run: Run) -> bool:
     return run.state in {"queued", "claimed"} and run.started_us is None and has_waited(run)
-
-
-def _is_inside_range(need: Need, run: Run) -> bool:
-    """Return whether a row stands for several slots, and the needed one isn't its first."""
-    return bool(run.until_us) and run.key.slot_us != need.slot_us
-
-
-def _retry(run: Run, *, downstream: bool) -> str:
-    return f"everbell run retry {run.id}{' --downstream' if downstream else ''}"
 
 
 class _Search:
@@ -172,15 +169,16 @@ class _Search:
     Both receive ``has_quit``: some run on the way here has given up, so it needs a retry too. Both
     return whether their commands include that retry, through ``--downstream``.
 
-    For example, ``report`` gave up waiting for ``load``, which failed. ``follow`` visits the run of
-    ``report``, and ``fix`` adds a retry of ``load`` with ``--downstream``, which repairs both.
+    For example, ``report`` gave up waiting for ``load``, which was cancelled. ``follow`` visits the
+    run of ``report``, and ``fix`` adds a retry of ``load`` with ``--downstream``, for both.
     """
 
-    def __init__(self, store: Store, project_option: str, *, for_later: bool) -> None:
+    def __init__(self, store: Store, project: str, *, for_later: bool) -> None:
         self._store = store
-        self._project_option = project_option
+        self._project = project
         self._for_later = for_later
-        self._commands: list[str] = []
+        self._slot_by_command: dict[str, int] = {}
+        self._selections: list[Selection] = []
         self._obstacle = ""
         self._cause_by_job: dict[int, Need] = {}
         # What `follow` has returned, by the run's key and `has_quit`.
@@ -190,15 +188,21 @@ class _Search:
     async def of(cls, store: Store, job: Job, *, for_later: bool) -> _Search:
         """Begin a search in the project of a job."""
         name = (await store.get_project(job.project_id)).name
-        return cls(store, project_flag(name), for_later=for_later)
+        return cls(store, name, for_later=for_later)
 
     @property
     def repair(self) -> Repair:
         """What was found. A retry with ``--downstream`` replaces the same one without it."""
-        commands = [
-            command for command in self._commands if f"{command} --downstream" not in self._commands
-        ]
-        return Repair(tuple(commands), self._obstacle, tuple(self._cause_by_job.values()))
+        by_slot = sorted(self._slot_by_command, key=self._slot_by_command.__getitem__)
+        # Any job reaches the others. The first is a cause, so it also reaches its other waiters.
+        first_job = self._selections[0].job if self._selections else None
+        return Repair(
+            project=self._project,
+            commands=tuple(line for line in by_slot if f"{line} --downstream" not in by_slot),
+            selection=covering(first_job, self._selections),
+            obstacle=self._obstacle,
+            causes=tuple(self._cause_by_job.values()),
+        )
 
     async def follow(self, job: Job, run: Run, *, has_quit: bool) -> bool:
         """Add the commands for a run that waits or gave up."""
@@ -212,43 +216,48 @@ class _Search:
 
         is_retried = False
         for need in await needs_of(self._store, job, run.key):
-            if need.state != "succeeded" and await self.fix(need, has_quit=has_quit):
+            if need.state != "succeeded" and await self.fix(job, need, has_quit=has_quit):
                 is_retried = True
         # No command for its needs retries this run, so it needs its own.
         if has_given_up(run) and not is_retried and not self._obstacle:
-            self._add(_retry(run, downstream=True))
-            is_retried = True
+            advice = await self.repeat(job, run, run.key.slot_us, (), downstream=True)
+            is_retried = advice.has_downstream
         self._followed[visit] = is_retried
         return is_retried
 
-    async def fix(self, need: Need, *, has_quit: bool) -> bool:
-        """Add the commands for a slot that hasn't succeeded."""
+    async def fix(self, waiter: Job, need: Need, *, has_quit: bool) -> bool:
+        """Add the commands for a slot that ``waiter`` needs, and that hasn't succeeded."""
+        jobs = await self._store.get_jobs([need.job_id])
+        if not jobs:
+            return False
         run = need.run
-        has_expired = run is not None and run.has_expired
-        if run is not None and not has_expired and (has_given_up(run) or _waits(run)):
-            jobs = await self._store.get_jobs([need.job_id])
-            return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)
+        if run is not None and not run.has_expired and (has_given_up(run) or _waits(run)):
+            return await self.follow(jobs[0], run, has_quit=has_quit)
 
-        job_argument = quote(need.job) + self._project_option
         if need.state in _BROKEN:
             self._cause_by_job.setdefault(need.job_id, need)
-            if has_expired:  # too old for both a retry and a backfill
-                self._obstacle = self._obstacle or job_argument
-                return False
-            if run is not None and not _is_inside_range(need, run):
-                downstream = has_quit or self._for_later
-                self._add(_retry(run, downstream=downstream))
-                return downstream
-            if need.slot_us is not None:  # the slot has no run of its own to retry
-                slot_time = iso(need.slot_us)
-                self._add(f"everbell backfill {job_argument} --from {slot_time} --to {slot_time}")
-                return False
+        if need.state in _BROKEN and need.slot_us is not None:
+            downstream = has_quit or self._for_later
+            advice = await self.repeat(jobs[0], run, need.slot_us, [waiter], downstream=downstream)
+            if advice.command:
+                return advice.has_downstream
 
         needs_no_person = need.state in {"queued", "running", "skipped"}
-        if need.job_id and not needs_no_person and not self._obstacle:
-            self._obstacle = job_argument
+        if not needs_no_person and not self._obstacle:
+            self._obstacle = quote(need.job) + project_flag(self._project)
         return False
 
-    def _add(self, command: str) -> None:
-        if command not in self._commands:
-            self._commands.append(command)
+    async def repeat(
+        self, job: Job, run: Run | None, slot_us: int, waiters: Sequence[Job], *, downstream: bool
+    ) -> Advice:
+        """Add and return the advice for one slot, which ``waiters`` need."""
+        origin = "single" if run is None else await origin_of(self._store, job, run)
+        # A one-time job owes no slots, so `failed retry` doesn't see what it needs.
+        if origin == "slot" and any(waiter.definition.is_one_time for waiter in waiters):
+            origin = "single"
+        advice = advise(job, run, origin, self._project, needed_us=slot_us, downstream=downstream)
+        if origin == "slot" and advice.selection is not None:
+            self._selections.append(advice.selection)
+        elif advice.command:
+            self._slot_by_command.setdefault(advice.command, slot_us)
+        return advice

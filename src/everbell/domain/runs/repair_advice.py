@@ -1,15 +1,112 @@
-"""Words the one command that repeats undone work, for every message that advises a repair. Pure.
+"""Decides and words how to repeat undone work, for every message that advises a repair. Pure.
 
-The command decides what to run when it is typed, so it is safe to type twice, or a day later.
+``advise`` chooses `failed retry` wherever that helps. It decides what to run when it is typed, so
+it is safe to type twice, or a day later.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from shlex import quote
+from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
+from everbell.domain.job import Job
+from everbell.domain.ledger.why import is_retired
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.run import Run
+from everbell.domain.runs.owed import is_undone
+from everbell.domain.runs.work import does_work, never_ran
 from everbell.domain.schedule.base import aware
+from everbell.domain.times import iso
+
+Origin = Literal["slot", "listed", "single", "manual", "expired"]
+"""What kind of work a run does:
+
+- ``slot``: that of a slot, or of a follower on success in a slot's chain.
+- ``listed``: work with input, deferred work, or that of a one-time job.
+- ``single``: work that only its id or time finds, such as that of a slot which is still ahead.
+- ``manual``: work that any manual run does.
+- ``expired``: work whose run has left the history.
+"""
+
+
+class Selection(NamedTuple):
+    """What `failed retry` is to repeat. ``repair_command`` explains the fields."""
+
+    job: str | None
+    since_us: int | None = None
+    never_ran: bool = False
+
+    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> str:
+        """Return the command that repeats this work."""
+        return repair_command(
+            project, self.job, since_us=self.since_us, zone=zone, never_ran=self.never_ran
+        )
+
+
+class Advice(NamedTuple):
+    """A command that repeats work; "" = none helps. Only `failed retry` has a ``selection``."""
+
+    command: str = ""
+    selection: Selection | None = None
+    has_downstream: bool = False
+    """Whether the command is a `run retry` with ``--downstream``."""
+
+
+def advise(
+    job: Job,
+    run: Run | None,
+    origin: Origin,
+    project: str | None = None,
+    *,
+    needed_us: int | None = None,
+    downstream: bool = False,
+) -> Advice:
+    """Return how to repeat a run that didn't succeed. ``run`` None = its slot has no row.
+
+    ``needed_us``: the slot, if it is part of a pipeline, for which a manual run doesn't count.
+    ``downstream``: the runs that gave up waiting for it must be repeated too.
+    """
+    if not can_repeat(job):
+        return Advice()
+    job_argument = quote(job.name) + project_flag(project)
+    run_now = Advice(f"everbell job run {job_argument}")
+    if origin == "expired":
+        return run_now if needed_us is None else Advice()
+
+    # `failed retry` follows the needs of slots, but not those of listed work.
+    is_found = origin == "slot" or (origin == "listed" and not downstream)
+    if is_found and run is not None and is_undone(run):
+        selection = Selection(job.name, never_ran=never_ran(run))
+        return Advice(selection.command(project), selection)
+
+    if needed_us is not None and (run is None or _is_inside_range(needed_us, run)):
+        slot_time = iso(needed_us)
+        return Advice(f"everbell backfill {job_argument} --from {slot_time} --to {slot_time}")
+    if run is not None and (needed_us is not None or origin == "single"):
+        option = " --downstream" if downstream else ""
+        return Advice(f"everbell run retry {run.id}{option}", has_downstream=downstream)
+    return run_now
+
+
+def can_repeat(job: Job) -> bool:
+    """Return whether any command repeats a job's work. An external job only waits for a ping."""
+    return does_work(job.definition) and not job.quarantined and not is_retired(job)
+
+
+def _is_inside_range(slot_us: int, run: Run) -> bool:
+    """Return whether a row stands for several slots, and this one isn't its first."""
+    return bool(run.until_us) and run.key.slot_us != slot_us
+
+
+def covering(job: str | None, selections: Sequence[Selection]) -> Selection | None:
+    """Return one selection in place of several; None = there are none."""
+    if not selections:
+        return None
+    starts_us = [part.since_us for part in selections if part.since_us is not None]
+    since_us = min(starts_us) if len(starts_us) == len(selections) else None
+    return Selection(job, since_us, never_ran=any(part.never_ran for part in selections))
 
 
 def repair_command(

@@ -19,6 +19,7 @@ from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.repair_advice import Selection
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
 from everbell.executors.notify.action_text import action_text
@@ -78,10 +79,9 @@ class Report(NamedTuple):
     """An event with its run, if that is still stored. ``output``: the end of the run's output.
 
     ``since_us``: the planned time of the first failure in a row. ``mailed``: a longer end of the
-    output, for mail; ``is_whole``: it is all of the stored output. ``needs_retry``: a new run of
-    the job would lack the input or the time of the failed run. ``no_machine``: why no machine can
-    start the job, or why else it is stalled. ``was_taken_over``: an earlier attempt stayed on an
-    agent without contact. ``repair``: how the pipeline of the run continues. ``last_line``: of a
+    output, for mail; ``is_whole``: it is all of the stored output.
+    ``no_machine``: why no machine can start the job, or why else it is stalled.
+    ``was_taken_over``: an earlier attempt stayed on an agent without contact. ``last_line``: of a
     failure's error output. ``comparison``: of a first failure with the last success.
     ``usual_s``: how long the job takes, if the run was short. ``undone``: the failed work of a job
     that works again.
@@ -95,10 +95,15 @@ class Report(NamedTuple):
     machine: str = ""
     mailed: str = ""
     is_whole: bool = False
-    needs_retry: bool = False
     no_machine: str = ""
     was_taken_over: bool = False
     repair: Repair = Repair()
+    """What repeats the undone work of the spell, and lets its pipeline continue."""
+    rerun: str = ""
+    """The command for a run that ``repair`` can't repeat, such as a manual one."""
+    is_parked: bool = False
+    may_owe_slots: bool = False
+    """Whether the job works again, but its success doesn't make up for earlier slots."""
     last_line: str = ""
     comparison: Comparison | None = None
     usual_s: float | None = None
@@ -306,7 +311,6 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
         facts.append(("Result", _result(run, report.definition)))
     elif event.on == "late":
         facts.append(("Result", "not started yet"))
-    is_unheard = event.is_stall and run is not None and run.state == "running"
     time_label = "Stalled since" if event.is_stall else "Time"
     facts.append((time_label, local_text(RunKey.parse(event.run).slot_us, zone)))
     if run is not None and run.started_us:
@@ -321,15 +325,7 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     if report.comparison is not None:
         compared = report.comparison.facts(lambda at_us: local_text(at_us, zone))
         facts += [(name.capitalize(), value) for name, value in compared]
-    project_option = project_flag(project)
-    job = quote(event.job)
-    commands = []
-    if run is not None and run.started_us:
-        commands.append(("All output", f"everbell run logs {run.id}"))
-        if is_unheard:
-            commands.append(("Stop waiting", f"everbell run cancel {run.id}"))
-    commands += [*_remedy(report, f"{job}{project_option}"), *_repairs([report])]
-    commands.append(("More", f"everbell why {job}{project_option}"))
+    commands = _commands(report, project, zone)
     output = "" if event.on == "recovered" else readable(report.output)
     title = _title(report)
     if run is not None and report.last_line:
@@ -338,28 +334,37 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     return message._replace(mailed=readable(report.mailed), is_whole=report.is_whole)
 
 
-def _remedy(report: Report, job: str) -> list[tuple[str, str]]:
-    """Return the command for the job itself, if one helps; ``job`` is its name with the project."""
+def _commands(report: Report, project: str, zone: ZoneInfo) -> list[tuple[str, str]]:
+    """Return the commands for one event, each after its purpose."""
     event = report.event
-    if event.on == "parked" and event.failures:
-        return [("Run it again", f"everbell job resolve {job}")]
+    run = report.run
+    commands = []
+    if run is not None and run.started_us:
+        commands.append(("All output", f"everbell run logs {run.id}"))
+        if event.is_stall and run.state == "running":
+            commands.append(("Stop waiting", f"everbell run cancel {run.id}"))
     if event.on == "long":
-        return [("Stop it", f"everbell run cancel {event.run}")]
-    if report.repair.hint:  # a manual run neither waits for other jobs nor counts for them
-        return []
-    if report.undone.failed:
-        return [("Retry them", f"everbell failed retry --job {job}")]
-    if event.on == "failure" and report.needs_retry:
-        return [("Retry", f"everbell run retry {event.run}")]
-    if event.on in {"failure", "missed"} and not event.is_stall:
-        return [("Run it now", f"everbell job run {job}")]
-    return []
+        commands.append(("Stop it", f"everbell run cancel {event.run}"))
+    commands += _repairs([report], report.repair.selection, project, zone)
+    if report.rerun:
+        commands.append(("Run it now", report.rerun))
+    commands.append(("More", f"everbell why {quote(event.job)}{project_flag(project)}"))
+    return commands
 
 
-def _repairs(reports: Sequence[Report]) -> list[tuple[str, str]]:
-    """Return the commands that let the pipelines of the runs continue, each once."""
-    repairs = [report.repair for report in reports]
-    commands = [("To continue", repair.line) for repair in repairs if repair.line]
+def _repairs(
+    reports: Sequence[Report], selection: Selection | None, project: str, zone: ZoneInfo
+) -> list[tuple[str, str]]:
+    """Return the commands that repeat undone work, each once, in the order to type them."""
+    commands = [
+        ("Unpark it", f"everbell job resolve {quote(report.event.job)}{project_flag(project)}")
+        for report in reports
+        if report.is_parked or (report.event.on == "parked" and report.event.failures)
+    ]
+    repairs = [report.repair._replace(selection=None) for report in reports]
+    commands += [("To continue", repair.line()) for repair in repairs if repair.commands]
+    if selection is not None:
+        commands.append(("Retry", selection.command(project, zone)))
     commands += [
         ("The cause", f"everbell why {repair.obstacle}") for repair in repairs if repair.obstacle
     ]
@@ -370,6 +375,8 @@ def _about(report: Report) -> list[tuple[str, str]]:
     """Return where a job ran, its description, and what it runs."""
     facts = [("Why", report.no_machine) if report.no_machine else ("Machine", report.machine)]
     facts.append(("Failed work", report.undone.text))
+    if report.may_owe_slots:
+        facts.append(("Earlier slots", "this success doesn't make up for failed or missed ones"))
     if report.was_taken_over:
         facts.append(("Earlier attempt", MAY_STILL_RUN))
     if report.definition is not None:
@@ -410,10 +417,12 @@ def several_events(
     project: str,
     zone: ZoneInfo,
     undone: FailedCount | None = None,
+    *,
+    selection: Selection | None = None,
 ) -> Message:
     """Return a summary of ``events``; ``reports`` are about the first of them.
 
-    ``undone``: the failed work of all jobs that work again.
+    ``undone``: the failed work of all jobs that work again. ``selection``: what to retry.
     """
     title = _summary_title(reports, events)
     if undone is not None and undone.total:
@@ -437,7 +446,7 @@ def several_events(
         facts.append(("and", f"{len(events) - len(reports)} more"))
     project_option = project_flag(project)
     commands = [
-        *_repairs(reports),
+        *_repairs(reports, selection, project, zone),
         ("Failing jobs", f"everbell job list --failing{project_option}"),
     ]
     return Message(

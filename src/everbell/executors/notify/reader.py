@@ -14,14 +14,13 @@ from everbell.core.attempts.output import end_of_text
 from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare, read_cause
 from everbell.core.health.health import Examiner
-from everbell.core.pipelines.repair import repair_after
 from everbell.core.runs import work_keys
 from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import (
     FIRST,
     MESSAGES,
+    OF_HEALTH,
     REST,
-    TURNS,
     AlertEvent,
     decode_event,
     first_of,
@@ -30,7 +29,7 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.alerts.message_order import earlier_messages
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.long_run import usual_s
-from everbell.domain.job import Action, NotifyAction
+from everbell.domain.job import Action, Job, NotifyAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.pipelines.chain import FAILED
@@ -38,8 +37,10 @@ from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
-from everbell.domain.runs.work import FailedCount, listing_of
+from everbell.domain.runs.work import FailedCount
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
+from everbell.executors.notify.repairs import Adviser, summary_selection
+from everbell.executors.notify.spell_runs import STREAK_MAX, SpellRuns, end_order, read_spell
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import WorkFilter
@@ -48,10 +49,6 @@ TAIL_BYTES = 4096
 TAIL_LINES = 20
 MAILED_BYTES = 256 * 1024
 """The output in one mail of an alert that reports output."""
-STREAK_MAX = 2000
-"""A message doesn't say since when a job has failed if more runs than this have failed in a row."""
-OVERLAPPING_MAX = 100
-"""How many more failed runs are read: some that began before an event may have ended after it."""
 UNSENT_MAX = 500
 """How many of the newest unfinished messages are kept in order."""
 
@@ -67,11 +64,6 @@ class Backlog(NamedTuple):
     earlier: Sequence[Run] = ()
     has_active: bool = False
     has_newer_active: bool = False
-
-
-def _end_order(run: Run) -> tuple[int, RunKey]:
-    """Return what sorts finished runs by their end. A retry has the slot of an older run."""
-    return run.finished_us or run.key.slot_us, run.key
 
 
 def _events_of(key: RunKey, period: Sequence[AlertEvent], first: Run | None) -> list[AlertEvent]:
@@ -96,6 +88,7 @@ class AlertReader:
         # A retry by hand has its own key. The key of the first run says which message it is.
         self._key = RunKey.parse(work.work_id) if work.work_id else work.run.key
         self._project = work.project_name
+        self._adviser = Adviser(store, work.project_name)
         self._zone = ZoneInfo("UTC")
         self._hosts: dict[str, str] = {}
         self._nodes: list[Node] = []
@@ -135,7 +128,10 @@ class AlertReader:
         reports = [await self._report(event, mailed_bytes) for event in listed]
         if len(reports) > 1:
             undone = await self._undone_work(self.events)
-            return several_events(reports, self.events, self._project, self._zone, undone)
+            selection = summary_selection(reports, self.events)
+            return several_events(
+                reports, self.events, self._project, self._zone, undone, selection=selection
+            )
         return one_event(reports[0], self._project, self._zone)._replace(note=self._note)
 
     async def message_of(self, event: AlertEvent) -> Message:
@@ -219,33 +215,23 @@ class AlertReader:
             return 0
         where = RunFilter(job_id=run.key.job_id, states=(*sorted(FAILED), "succeeded"))
         finished = await self._store.list_runs(where, STREAK_MAX)
-        before = [other for other in finished if _end_order(other) < _end_order(run)]
-        before.sort(key=_end_order, reverse=True)
+        before = [other for other in finished if end_order(other) < end_order(run)]
+        before.sort(key=end_order, reverse=True)
         return len(list(takewhile(lambda earlier: earlier.state in FAILED, before)))
 
     async def _job_name(self, run: Run) -> str:
         jobs = await self._store.get_jobs([run.key.job_id])
         return jobs[0].name if jobs else f"job {run.key.job_id}"
 
-    async def _failing_since_us(self, event: AlertEvent, run: Run) -> int | None:
-        """Return the planned time of the first of an event's failures in a row; None = unknown.
-
-        The message may be sent much later, so failures that ended after the event don't count.
-        """
-        is_streak = event.failures > 1 and event.on != "missed" and run.state != "succeeded"
-        if not (is_streak or event.on == "recovered") or not 0 < event.failures <= STREAK_MAX:
-            return None
-        # The end of a run may be stored with a slightly later time than its event.
-        until_us = event.at_us
-        if event.on in TURNS:
-            until_us = max(until_us, run.finished_us or 0)
-        where = RunFilter(job_id=event.job_id, states=tuple(sorted(FAILED)), to_us=until_us)
-        failed = await self._store.list_runs(where, event.failures + OVERLAPPING_MAX)
-        before_event = [other for other in failed if (other.finished_us or 0) <= until_us]
-        if len(before_event) < event.failures:  # retention has deleted the first ones
-            return None
-        before_event.sort(key=lambda other: other.finished_us or 0)
-        return before_event[-event.failures].key.slot_us
+    async def _with_spell(self, report: Report, job: Job) -> Report:
+        """Return a report with the start of the job's failures, and with their repair."""
+        event = report.event
+        spell = SpellRuns()
+        if event.on in OF_HEALTH and not event.is_stall:
+            spell = await read_spell(self._store, event, report.run)
+        if event.failures > 1 or event.on == "recovered":
+            report = report._replace(since_us=spell.failing_since_us)
+        return await self._adviser.with_repair(report, job, spell)
 
     async def _run(self, run_id: str) -> Run | None:
         try:
@@ -327,18 +313,13 @@ class AlertReader:
             was_taken_over=any(attempt.error == NO_CONTACT for attempt in attempts),
         )
         if run is None or no_machine:
-            return report
+            return await self._with_spell(report, job)
         max_bytes = max(mailed_bytes, TAIL_BYTES)
         chunks = await self._store.read_output(run.key, run.attempt, -max_bytes, max_bytes)
         lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]
-        since_us = await self._failing_since_us(event, run)
-        report = report._replace(output="\n".join(lines).strip("\n"), since_us=since_us)
+        report = report._replace(output="\n".join(lines).strip("\n"))
         report = await self._explained(report)
-        is_listed = listing_of(run, definition, run.state) == "yes"
-        if event.on == "failure" and (is_listed or await self._store.read_input(run.key)):
-            report = report._replace(needs_retry=True)
-        if definition and event.on in {"failure", "parked", "missed", "skipped"}:
-            report = report._replace(repair=await repair_after(self._store, job, run))
+        report = await self._with_spell(report, job)
         # The output of a run that recovers has its own event.
         if not mailed_bytes or event.on == "recovered":
             return report

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.owed import Debtors
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import is_replacement
@@ -20,7 +21,7 @@ from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Services
 from everbell.usecases.runs.owed.candidates import Position, read_candidates
 from everbell.usecases.runs.owed.needs import NeedGraph
-from everbell.usecases.runs.owed.scope import Debtors, Scope, with_dependents
+from everbell.usecases.runs.owed.scope import Scope, with_dependents
 from everbell.usecases.runs.owed.states import open_latest_slots, open_slots, without_dismissed
 
 JOBS_MAX = 500

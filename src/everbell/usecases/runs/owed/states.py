@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from everbell.core.owed import followers_of_slots
 from everbell.core.pipelines.repair import blocked_by
 from everbell.core.runs import read_works
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.keys import is_of_slot, slot_in_key
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import Dismissal, OwedSlot, is_open
 from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.ports.store import RunFilter, Store
@@ -27,7 +28,7 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
         return []
     runs = await store.runs_at_slots([candidate.key for candidate in candidates])
     moved = await read_works(store, [run for run in runs if replacement_in_note(run)])
-    follower_keys = await _followers_of_slots(store, [run for run in runs if run.parent])
+    follower_keys = await followers_of_slots(store, [run for run in runs if run.parent])
 
     # The runs that follow the same job at one slot do the same work, even if that job ran twice.
     own_runs: dict[RunKey, list[Run]] = {}
@@ -52,25 +53,6 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
             if of_work and not any(map(is_done, of_work)):
                 slots.append(OwedSlot(job=candidate.job, key=key, run=deciding_run(of_work)))
     return [slot for slot in slots if is_open(slot.run)]
-
-
-async def _followers_of_slots(store: Store, followers: Sequence[Run]) -> set[RunKey]:
-    """Return the keys of the runs that follow a slot, with only successes in between."""
-    found = set()
-    ancestors = {run.key: RunKey.parse(run.parent) for run in followers}
-    while ancestors:  # one link of all chains at a time
-        stored = await store.get_runs(set(ancestors.values()))
-        further = {}
-        for key, ancestor_key in ancestors.items():
-            ancestor = stored.get(ancestor_key)
-            if ancestor is None or ancestor.state != "succeeded":
-                continue
-            if ancestor.parent:
-                further[key] = RunKey.parse(ancestor.parent)
-            elif slot_in_key(ancestor.key) is not None:
-                found.add(key)
-        ancestors = further
-    return found
 
 
 async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> list[OwedSlot]:

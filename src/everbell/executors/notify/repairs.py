@@ -1,0 +1,94 @@
+"""Widens the advice about one run to the whole spell of an event, or to all events of a summary."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.core.owed import Debtors, origin_of
+from everbell.core.pipelines.repair import Repair, repair_after
+from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
+from everbell.domain.job import Job
+from everbell.domain.run import Run
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.owed import is_undone, owes_each_slot
+from everbell.domain.runs.repair_advice import Selection, advise, can_repeat, covering
+from everbell.domain.runs.work import never_ran
+from everbell.executors.notify.message import Report
+from everbell.executors.notify.spell_runs import SpellRuns
+from everbell.ports.store import Store
+
+
+class Adviser:
+    """Adds the repair to the reports of one message. Methods raise StoreError."""
+
+    def __init__(self, store: Store, project: str) -> None:
+        self._store = store
+        self._project = project
+        self._debtors: Debtors | None = None
+
+    async def with_repair(self, report: Report, job: Job, spell: SpellRuns) -> Report:
+        """Return a report with the commands that repeat its undone work, if it has any."""
+        event = report.event
+        run = report.run
+        if not can_repeat(job) or event.is_stall:  # a node may still run a stalled job's slots
+            return report
+        if event.on == "recovered":
+            return await self._after_recovery(report, job, spell)
+        if event.on == "skipped" and run is not None:
+            return report._replace(repair=await repair_after(self._store, job, run))
+        if event.on not in OF_HEALTH:
+            return report
+        report = report._replace(is_parked=bool(job.parked))
+        if run is None or not is_undone(run):  # a message is queued before the result is stored
+            selection = Selection(job.name, never_ran=event.on == "missed")
+            return report._replace(repair=Repair(self._project, selection=selection))
+        return await self._after_problem(report, job, run, spell)
+
+    async def _after_recovery(self, report: Report, job: Job, spell: SpellRuns) -> Report:
+        if self._debtors is None:  # all jobs of a message have the same project
+            self._debtors = await Debtors.read(self._store, [job])
+        if self._debtors.can_owe(job) and self._debtors.owes_each_slot(job):
+            selection = Selection(job.name, spell.first_slot_us, any(map(never_ran, spell.undone)))
+            report = report._replace(may_owe_slots=True)
+        elif report.undone.failed:  # this count includes the work of earlier spells
+            selection = Selection(job.name)
+        else:
+            return report
+        return report._replace(repair=Repair(self._project, selection=selection))
+
+    async def _after_problem(self, report: Report, job: Job, run: Run, spell: SpellRuns) -> Report:
+        pipeline = await repair_after(self._store, job, run)
+        owes_each = owes_each_slot(job.definition)
+        is_replaced = never_ran(run) and not owes_each and spell.latest_tried_us > run.key.slot_us
+        has_other_remedy = pipeline.hint and pipeline.selection is None and not owes_each
+        if is_replaced or has_other_remedy:
+            return report._replace(repair=pipeline)
+
+        origin = await origin_of(self._store, job, run)
+        slot_runs = [other for other in spell.undone if is_of_slot(other.key)]
+        if origin == "manual" and slot_runs:  # a person's attempt to make up for them has failed
+            run = slot_runs[0]
+            origin = await origin_of(self._store, job, run)
+        advice = advise(job, run, origin, self._project)
+        if advice.selection is None:
+            return report._replace(repair=pipeline, rerun="" if pipeline.hint else advice.command)
+
+        needs_missed = pipeline.selection is not None and pipeline.selection.never_ran
+        owes_missed = owes_each and any(map(never_ran, spell.undone))
+        selection = advice.selection._replace(
+            since_us=spell.first_slot_us,
+            never_ran=advice.selection.never_ran or needs_missed or owes_missed,
+        )
+        return report._replace(repair=pipeline._replace(project=self._project, selection=selection))
+
+
+def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -> Selection | None:
+    """Return one selection for the project. ``reports`` are about the first of ``events``."""
+    selections = [report.repair.selection for report in reports if report.repair.selection]
+    # The spells of the other events aren't read, so their first slots are unknown.
+    selections += [
+        Selection(event.job, never_ran=event.on == "missed")
+        for event in events[len(reports) :]
+        if event.on in OF_HEALTH and not event.is_stall
+    ]
+    return covering(None, selections)

@@ -1,0 +1,83 @@
+"""Reads the runs of an event's spell: those that failed or were missed since the job worked."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import dropwhile, takewhile
+from typing import NamedTuple
+
+from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
+from everbell.domain.runs.keys import slot_in_key
+from everbell.domain.runs.owed import is_undone
+from everbell.ports.store import RunFilter, Store
+
+STREAK_MAX = 2000
+"""A message doesn't say since when a job has failed if more runs than this have failed in a row."""
+OTHERS_MAX = 100
+"""How many rows are read besides the failures: missed slots, overlapping runs, and a success."""
+
+
+class SpellRuns(NamedTuple):
+    """What the newest rows of a job say about a spell. A time is None if it is unknown."""
+
+    undone: Sequence[Run] = ()
+    first_slot_us: int | None = None
+    """The earliest slot that failed or was missed."""
+    failing_since_us: int | None = None
+    """The planned time of the first of the event's failures in a row."""
+    latest_tried_us: int = 0
+    """The latest slot that wasn't missed."""
+
+
+def end_order(run: Run) -> tuple[int, RunKey]:
+    """Return what sorts finished runs by their end. A retry has the slot of an older run."""
+    return run.finished_us or run.key.slot_us, run.key
+
+
+async def read_spell(store: Store, event: AlertEvent, run: Run | None) -> SpellRuns:
+    """Read the spell of an event, whose run may not be stored. Raises StoreError.
+
+    The message may be sent much later, so runs that ended after the event don't count.
+    """
+    failures = 0 if event.on == "missed" else event.failures
+    if failures > STREAK_MAX or (run is None and event.on != "recovered"):
+        return SpellRuns()
+    # The end of a run may be stored with a slightly later time than its event.
+    until_us = event.at_us if run is None else max(event.at_us, run.finished_us or 0)
+    where = RunFilter(
+        job_id=event.job_id,
+        states=(*sorted(FAILED), "missed", "succeeded", *UNFINISHED),
+        to_us=until_us,
+        future=None,
+    )
+    limit = failures + OTHERS_MAX
+    rows = await store.list_runs(where, limit)
+    ended = [row for row in rows if row.state in FINAL and (row.finished_us or 0) <= until_us]
+    if run is not None and is_undone(run) and run not in ended:  # such as the retry of an old slot
+        ended.append(run)
+    ended.sort(key=end_order, reverse=True)
+
+    # A job with a backlog succeeds several times before its recovery is reported.
+    before_recovery = list(dropwhile(lambda row: row.state == "succeeded", ended))
+    undone = list(takewhile(is_undone, before_recovery))
+    has_start = len(undone) < len(before_recovery) or len(rows) < limit
+    has_all_failures = sum(row.state in FAILED for row in undone) >= failures
+    first_slot_us = min(map(_earliest_us, undone), default=None)
+
+    failed = [row for row in ended if row.state in FAILED]
+    knows_first_failure = 0 < failures <= len(failed)  # retention may have deleted it
+    tried_us = [slot_in_key(row.key) or 0 for row in rows if row.state != "missed"]
+    return SpellRuns(
+        undone=undone,
+        first_slot_us=first_slot_us if has_start and has_all_failures else None,
+        failing_since_us=failed[failures - 1].key.slot_us if knows_first_failure else None,
+        latest_tried_us=max(tried_us, default=0),
+    )
+
+
+def _earliest_us(run: Run) -> int:
+    """Return a time that is after neither the slot of a run's work, nor its first failure."""
+    own_us = run.key.slot_us
+    return min(own_us, slot_in_key(run.key) or own_us, run.finished_us or own_us)
