@@ -55,7 +55,7 @@ def test_a_diamond_continues_after_a_failed_branch_and_a_killed_node(config, new
         step(log, "report", ["orders", "stock"]),
     ]
     node.make("/jobs", diamond)
-    failed = ended(node, "stock", "failed")
+    ended(node, "stock", "failed")
     ended(node, "orders", "succeeded")
     with closing(node.sibling()) as other:
         other.start()
@@ -66,9 +66,11 @@ def test_a_diamond_continues_after_a_failed_branch_and_a_killed_node(config, new
         answer = json.loads(other.cli("why", "report", "--json"))["data"]
         assert "waits for `stock` of" in answer["detail"]
         assert "which failed: exit code 1" in answer["detail"]
-        assert answer["hint"] == f"to continue: everbell run retry {failed['id']}"
+        assert (
+            answer["hint"] == "to continue: everbell failed retry --include scheduled --job stock"
+        )
         fixed.touch()
-        other.cli("run", "retry", failed["id"])
+        other.cli(*answer["hint"].partition("everbell ")[2].split(), "--yes")
 
         assert ended(other, "report", "succeeded")["id"] == waiting["id"]
         assert [name for name, _ in lines(log)] == ["extract", "orders", "stock", "report"]

@@ -99,7 +99,7 @@ class Pipeline:
         self.fixed.touch()
         [line] = re.findall(r"(?i)to continue:? +(everbell .*)", text)
         for command in line.strip().split(" && "):
-            confirmed = ["--yes"] * ("backfill" in command)  # it asks on a terminal
+            confirmed = [] if "run retry" in command else ["--yes"]  # the others ask on a terminal
             self.run(*shlex.split(command)[1:], *confirmed)
         self.reaches("report", "succeeded")
 

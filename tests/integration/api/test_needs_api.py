@@ -159,7 +159,7 @@ async def test_a_list_of_names_gets_the_fields_of_needs_as_a_hint(world):
 
 async def test_a_repaired_slot_gets_no_advice_to_repair_it(world):
     ids = await failed_diamond(world, gives_up=True)
-    assert "run retry" in (await world.local.get("/jobs/report/why")).data["hint"]
+    assert "failed retry" in (await world.local.get("/jobs/report/why")).data["hint"]
     await world.local.post(f"/runs/{ids['stock']}/retry", {"downstream": True})
     store, now_us = world.store, world.clock.us
     await store.advance([it.key for it in await store.waiting_runs(now_us, 9)], now_us)

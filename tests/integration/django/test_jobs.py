@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -100,9 +99,11 @@ def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
     from everbell.django.client import connect
     from support.shop import tasks
 
-    result = tasks.fail.enqueue("no money")
+    tasks.fail.enqueue("no money")
     text = mail(shop, "support.shop.tasks.fail failed: ValueError: no money").replace("=\n", "")
-    assert re.search(rf"manage.py everbell run retry \d+-{result.id}\n", text)
+    assert (
+        "manage.py everbell failed retry --include scheduled --job support.shop.tasks.fail" in text
+    )
     assert "job run" not in text
     assert text.count("Traceback") == text.count("Content-Type: text/")
     with connect() as client:

@@ -186,7 +186,8 @@ def test_the_result_of_a_moved_run_is_that_of_its_slot(at_s, outcome, has_links)
         deciding = moved.run
         if outcome is FAILED:
             assert [run.state for run in await small.rows(pay)] == ["queued"]
-            assert f"run retry {moved.run.id}" in (await why(small.services, pay)).hint
+            command = "failed retry" if at_s else f"run retry {moved.run.id}"
+            assert command in (await why(small.services, pay)).hint
             deciding = (await runs.retry_downstream(small.services, LOCAL, moved.run.id)).run
             if not has_links:
                 small.store._data.links.clear()
@@ -212,8 +213,8 @@ def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs_atten
         await runs.cancel(
             dataclasses.replace(small.services, warn=warnings.append), LOCAL, manual.id
         )
-        _, slot = await small.ended(job, 2)
-        assert f"everbell run retry {slot.id}" in warnings[0]
+        await small.ended(job, 2)
+        assert "--include scheduled --include never_ran --job monthly`" in warnings[0]
 
         async def problems():
             examiner = Examiner(small.store, small.clock.now_us())

@@ -33,7 +33,8 @@ from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
-from everbell.domain.runs.keys import has_chosen_time, is_of_slot
+from everbell.domain.runs.keys import has_chosen_time, is_of_slot, slot_in_key
+from everbell.domain.runs.repair_advice import Origin, advise
 from everbell.domain.runs.run_rules import awaits_retry
 from everbell.domain.runs.waiting import Lingering
 from everbell.domain.runs.work import gave_way, is_skipped_for_others
@@ -320,7 +321,7 @@ def _failure(facts: Facts) -> Problem | None:
     if last is None:
         return problem
     if last.key in facts.deleted:
-        problem = replace(problem, hint=f"everbell job run {quote(job.name)}")
+        problem = replace(problem, hint=_repeat_hint(facts, last))
     elif any(run.key > last.key for run in facts.results):  # `logs` would show that one
         problem = replace(problem, hint=f"everbell run logs {last.id}")
     if is_counted(last):
@@ -416,7 +417,7 @@ def _undone_work_stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
     displaced = _displaced_slot(facts, replaced, now_us)
     is_being_done = any(run.key not in facts.with_input for run in running)
     if displaced is not None and not is_being_done:
-        yield _displaced_stall(job, displaced)
+        yield _displaced_stall(facts, displaced)
 
     wait_starts_us = _wait_starts_us(facts, replaced)
     if facts.wait_text and wait_starts_us:
@@ -557,13 +558,21 @@ def _displaced_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> 
     return None
 
 
-def _displaced_stall(job: Job, displaced: _SkippedSlot) -> Problem:
+def _displaced_stall(facts: Facts, displaced: _SkippedSlot) -> Problem:
     cause = (
         f"its run for {time_text(displaced.slot.key.slot_us)} was skipped because of run"
         f" {displaced.behind.id}, which had other input"
     )
-    stall = _stall(job, "missed", _end_us(displaced.behind), cause, displaced.slot)
-    return replace(stall, hint=f"everbell job run {quote(job.name)}")
+    stall = _stall(facts.job, "missed", _end_us(displaced.behind), cause, displaced.slot)
+    return replace(stall, hint=_repeat_hint(facts, displaced.slot))
+
+
+def _repeat_hint(facts: Facts, run: Run) -> str:
+    """Return the command that does the work of a dropped or deleted run."""
+    origin: Origin = "manual" if slot_in_key(run.key) is None else "slot"
+    if run.key in facts.deleted or run.key in facts.remembered:
+        origin = "expired"
+    return advise(facts.job, run, origin).command or f"everbell why {quote(facts.job.name)}"
 
 
 def _backlog_stall(
@@ -590,7 +599,7 @@ def _backlog_stall(
         last = dropped[-1]  # only unfinished runs wait, so what is owed here is a dropped run
         cause = f"its latest run was {last.state}: {reason_text(last)}"
         stall = _stall(job, "missed", since_us, cause, last)
-        return replace(stall, hint=f"everbell job run {quote(job.name)}")
+        return replace(stall, hint=_repeat_hint(facts, last))
     since_us = _after_release_us(facts, since_us)
     if running:
         return _stall_behind(job, since_us, running[0])

@@ -11,6 +11,7 @@ from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, response_start, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
+from everbell.core.owed import origin_of
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.results import recent_results
 from everbell.core.runs import read_work
@@ -33,16 +34,18 @@ from everbell.domain.ledger.why import (
     Summary,
     blocked_text,
     delay_of,
-    is_retired,
     no_node_text,
     no_scheduler_text,
     refusal_advice,
     summarize,
 )
+from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import ACTIVE, Run, RunKey, State
 from everbell.domain.runs.keys import is_later, is_replacement
+from everbell.domain.runs.owed import is_undone, owes_each_slot
+from everbell.domain.runs.repair_advice import Advice, advise
 from everbell.domain.runs.run_rules import awaits_retry, waits
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.runs.work import deciding_run
@@ -200,12 +203,17 @@ class _Explainer:
         elif run is not None and is_unstarted(run):
             verdict = self._unstarted_verdict(run, obstacle, wait) or verdict
         facts = [f"now: {obstacle}"] if obstacle not in verdict.detail else []
-        hint = await self._hint(verdict.state, run, retry, is_blocked=bool(blocked))
-        problem_facts, hint = await self._problems(run, blocked, hint)
+        advice = await self._advice(retry or run, after_us)
+        own_hint = await self._hint(verdict.state, run, retry, advice, is_blocked=bool(blocked))
+        problem_facts, hint = await self._problems(run, blocked, own_hint)
         facts += problem_facts
         if run is not None:
             facts += await self._run_facts(run, retry)
         facts += retry_facts
+        # The hint about a failure leads to its output, unless it already repairs a pipeline.
+        has_failed_itself = run is not None and run.state in FAILED and not has_given_up(run)
+        if has_failed_itself and advice.selection is not None and hint == own_hint:
+            facts.append(f"after your fix: {advice.command}")
         facts += await self._job_facts()
         facts += [_active_fact(other) for other in beside[:NAMED_MAX]]
         if version is not None:
@@ -523,8 +531,19 @@ class _Explainer:
             )
         return facts
 
+    async def _advice(self, run: Run | None, next_slot_us: int | None) -> Advice:
+        """Return how to do the work of a run that has failed or didn't start."""
+        if run is None or not (is_undone(run) or run.state == "skipped"):
+            return Advice()
+        origin = await origin_of(self._store, self._job, run)
+        has_later_slot = next_slot_us is not None and next_slot_us <= self._now_us
+        if origin == "slot" and has_later_slot and not owes_each_slot(self._job.definition):
+            return Advice()  # the later slot does the same work
+        project = await self._store.get_project(self._job.project_id)
+        return advise(self._job, run, origin, project.name)
+
     async def _hint(
-        self, state: str, run: Run | None, retry: Run | None, *, is_blocked: bool
+        self, state: str, run: Run | None, retry: Run | None, repeat: Advice, *, is_blocked: bool
     ) -> str:
         """Return the command that helps most; "" = none does."""
         if run is not None and run.has_expired:
@@ -549,8 +568,7 @@ class _Explainer:
             return f"see what is planned: everbell job next {name}"
         if state == "skipped" and run.reason == "overlap":
             return f"to queue such runs instead: everbell job edit {name} --overlap queue"
-        can_catch_up = state in {"missed", "skipped"} and not is_retired(self._job)
-        return f"to run it now: everbell job run {name}" if can_catch_up else ""
+        return f"to run it now: {repeat.command}" if repeat.command else ""
 
 
 def _run_name(run: Run) -> str:

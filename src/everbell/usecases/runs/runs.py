@@ -28,6 +28,7 @@ from everbell.domain.run_input import (
     input_warnings,
 )
 from everbell.domain.runs.keys import is_future, is_of_slot, repair_key, retry_key
+from everbell.domain.runs.repair_advice import advise, repair_command
 from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
@@ -92,6 +93,7 @@ async def _warn_of_overlapping_period(services: Services, job: Job) -> None:
         project = await services.store.get_project(job.project_id)
         services.warn(
             "this run's period overlaps that of the next scheduled run; to fill a gap, use"
+            f" `{repair_command(project.name, job.name)}`, or for times that you choose,"
             f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project.name)}`"
         )
 
@@ -281,10 +283,14 @@ async def _name_skipped_slot(services: Services, cancelled: Run) -> None:
         to_us=services.clock.now_us(),
     )
     for slot in await services.store.list_runs(where, 1):
-        if gave_way(slot, cancelled):
+        if not gave_way(slot, cancelled):
+            continue
+        job = await services.store.get_job(slot.key.job_id)
+        project = await services.store.get_project(job.project_id)
+        if command := advise(job, slot, "slot", project.name).command:
             services.warn(
                 f"the run planned for {time_text(slot.key.slot_us)} was skipped because of this"
-                f" one; to run it now: `everbell run retry {slot.id}`"
+                f" one; to run it now: `{command}`"
             )
 
 

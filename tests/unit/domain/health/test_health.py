@@ -151,6 +151,7 @@ def test_the_hint_shows_the_run_that_failed_also_if_a_later_one_ended_first():
     assert problem.hint == f"everbell run logs {failed.id}"
 
 
+RUN_MISSED = "failed retry --include scheduled --include never_ran --job a"
 MISSED = [run(0, "missed", reason="misfire"), run(5, "missed", reason="misfire", until_us=at(15))]
 FAILED = [run(0, "failed", 0, 1), run(5, "timed_out", 5, 6, error="timed out")]
 QUEUED = [run(5, "queued"), run(0, "queued")]
@@ -212,9 +213,9 @@ EXPLAINED = [
         {},
         *("hanging", 5, 0, 0, "run cancel {0}", "run {0} has been running since {t0}"),
     ),
-    (MISSED, {}, "missed", 0, 5, None, "job run a", "its latest run was missed: "),
-    (MISSED, {"is_cut": True}, "missed", -100, 5, None, "job run a", "its latest run was missed"),
-    ([good(-9), *MISSED], {"is_cut": True}, "missed", -8, 5, None, "job run a", "its latest run"),
+    (MISSED, {}, "missed", 0, 5, None, RUN_MISSED, "its latest run was missed: "),
+    (MISSED, {"is_cut": True}, "missed", -100, 5, None, RUN_MISSED, "its latest run was missed"),
+    ([good(-9), *MISSED], {"is_cut": True}, "missed", -8, 5, None, RUN_MISSED, "its latest run"),
     (
         [],
         {"action": ContainerAction(container="db", argv=("a",)), **GONE},

@@ -1,0 +1,202 @@
+"""Whole nodes on virtual time: what runs when a person types the advice about undone work."""
+
+import re
+from datetime import datetime
+
+import pytest
+
+from everbell.core.health.health import Examiner
+from everbell.domain.job import US, Misfire, Needs, OnFailure, Then
+from everbell.domain.run_input import RunInput
+from everbell.executors.notify import reader
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.runs import failed_work, runs
+from everbell.usecases.runs.skipping import SkipRequest, skip
+from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from support.alert_receivers import A, Receivers, edit_alert
+from support.engine_bench import BASE_US, passes
+from support.small_cluster import FAILED, on_small_cluster
+
+LATEST = {"schedule": "* * * * *"}
+EACH = {**LATEST, "misfire": Misfire(policy="all", window_s=100.0)}
+
+
+async def alerted(small, **options):
+    receivers = Receivers(small)
+    await receivers.alert(A, per_hour=3600, **options)
+    return receivers
+
+
+async def fail_until(small, minute, *names):
+    small.script = {(name, "work"): [(0, FAILED)] for name in names}
+    await passes((BASE_US - small.clock.now_us()) / US + minute * 60 + 15)
+    small.script = {}
+
+
+async def down_until(small, minute, receivers):
+    small.cluster.crash(small.cluster.lives[0], "test")
+    await fail_until(small, minute)
+    receivers.connect(small.boot())
+
+
+async def type_twice(small, text):
+    """Type the one command of a text. Return the minutes that each job has received."""
+    [command] = re.findall(r"everbell (?:failed retry|run retry|job run|backfill) [^&\n]*", text)
+    assert command.startswith("everbell failed retry")
+    options = dict(re.findall(r"--(\w+) (\S+)", command))
+    since = options.get("since")
+    from_us = since and int(datetime.fromisoformat(since).timestamp()) * US
+    selection = WorkSelection(job=options.get("job"), from_us=from_us)
+    include = re.findall(r"--include (\S+)", command)
+    small.given.clear()
+    for _ in range(2):
+        cursor = Cursor(small.clock.now_us())
+        await failed_work.retry(small.services, LOCAL, selection, cursor, include=include)
+        await passes(8)
+    received = {}
+    for work in small.given:
+        received.setdefault(work.job_name, []).append((work.slot_us - BASE_US) // (60 * US))
+    return received
+
+
+@pytest.mark.parametrize("name", ["export", "mail"])
+@pytest.mark.parametrize("on", ["failure", "recovered"])
+@on_small_cluster()
+async def test_an_alert_repairs_its_whole_spell_and_no_earlier_one(small, on, name):
+    receivers = await alerted(small, after=2, on=(on,))
+    await edit_alert(small, timezone="Asia/Tokyo")
+    await small.job("mail")
+    await small.job("export", **EACH, then=(Then(job="mail"),))
+    await fail_until(small, 1, name)
+    await fail_until(small, 2)
+    await fail_until(small, 5, name)
+    await fail_until(small, 6)
+
+    [text] = receivers.texts(A)
+    assert "T17:03:00+09:00" in text
+    assert "never_ran" not in text
+    assert await type_twice(small, text) == {name: [3, 4, 5], "mail": [3, 4, 5]}
+
+
+@pytest.mark.parametrize("minutes", [5, 20], ids=["single rows", "a range"])
+@pytest.mark.parametrize("on", ["missed", "failure", "recovered"])
+@on_small_cluster()
+async def test_a_spell_can_begin_with_missed_slots(small, on, minutes):
+    receivers = await alerted(small, on=(on,))
+    await small.job("export", **EACH)
+    await fail_until(small, 1)
+    await down_until(small, minutes, receivers)
+    await fail_until(small, minutes + 1, "export")
+    await fail_until(small, minutes + 2)
+
+    assert await type_twice(small, receivers.texts(A)[0]) == {"export": [*range(2, minutes + 2)]}
+
+
+@on_small_cluster()
+async def test_a_job_that_catches_up_gets_no_advice(small):
+    receivers = await alerted(small, on=("missed",))
+    await small.job("sync", **LATEST)
+    await down_until(small, 6, receivers)
+    await passes(20)
+
+    [text] = receivers.texts(A)
+    assert re.findall(r"everbell \w+", text) == ["everbell why"]
+
+
+@pytest.mark.parametrize("listed", [2, 20])
+@on_small_cluster()
+async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, listed):
+    monkeypatch.setattr(reader, "LISTED", listed)
+    receivers = await alerted(small, quiet="07:00-08:04", on=("recovered",))
+    for name in "abc":
+        await small.job(name, **EACH)
+    await fail_until(small, 1, "c")
+    await fail_until(small, 2, *"abc")
+    await fail_until(small, 4)
+
+    [text] = receivers.texts(A)
+    assert await type_twice(small, text) == {"a": [2], "b": [2], "c": [1, 2]}
+
+
+@on_small_cluster()
+async def test_a_parked_job_is_resolved_first(small):
+    receivers = await alerted(small, on=("parked",))
+    await small.job("export", **EACH, on_failure=OnFailure(park_after=2))
+    await fail_until(small, 2, "export")
+
+    _, rest = receivers.texts(A)[0].split("everbell job resolve export")
+    await jobs.resolve(small.services, LOCAL, "export")
+
+    assert await type_twice(small, rest) == {"export": [1, 2]}
+
+
+@on_small_cluster()
+async def test_work_with_input_is_sent_once(small):
+    receivers = await alerted(small)
+    await runs.trigger(small.services, await small.job("remind"), given=RunInput(data=1))
+    await fail_until(small, 0, "remind")
+
+    assert await type_twice(small, receivers.texts(A)[0]) == {"remind": [0]}
+
+
+@on_small_cluster()
+async def test_a_follower_on_failure_is_run_manually(small):
+    receivers = await alerted(small, jobs=("cleanup",))
+    await small.job("cleanup")
+    await small.job("export", **EACH, then=(Then(job="cleanup", on="failure"),))
+    await fail_until(small, 1, "export", "cleanup")
+
+    assert "everbell job run cleanup" in receivers.texts(A)[0]
+
+
+@on_small_cluster()
+async def test_a_moved_run_is_retried_by_its_id_before_its_slot(small):
+    receivers = await alerted(small)
+    await skip(small.services, LOCAL, await small.job("export", **EACH), SkipRequest(instead=True))
+    await fail_until(small, 0, "export")
+
+    assert f"everbell run retry {small.given[0].run.id}" in receivers.texts(A)[0]
+
+
+@pytest.mark.parametrize("source", ["alert", "why"])
+@pytest.mark.parametrize("name", ["orders", "report"])
+@pytest.mark.parametrize("wait_s", [5.0, 50.0])
+@on_small_cluster()
+async def test_one_command_repairs_all_slots_of_a_pipeline(small, source, name, wait_s):
+    receivers = await alerted(small, jobs=(name,))
+    needs = {"orders": None, "stock": None, "report": Needs(("orders", "stock"), wait_s)}
+    steps = {step: await small.job(step, **EACH, needs=needs[step]) for step in needs}
+    await fail_until(small, 3, "orders", "stock")
+
+    answer = await why(small.services, steps[name])
+    text = answer.hint if source == "why" else receivers.texts(A)[0]
+
+    assert await type_twice(small, text) == {step: [1, 2, 3] for step in steps}
+
+
+@on_small_cluster()
+async def test_why_advises_the_repair_of_all_failed_slots(small):
+    job = await small.job("export", **EACH)
+    await fail_until(small, 2, "export")
+
+    answer = await why(small.services, job)
+
+    assert await type_twice(small, "\n".join(answer.facts)) == {"export": [1, 2]}
+
+
+@pytest.mark.parametrize("source", ["alert", "why", "health"])
+@on_small_cluster()
+async def test_the_advice_about_a_missed_slot_runs_that_slot(small, source):
+    receivers = await alerted(small)
+    job = await small.job("invoice", schedule="1 8 * * *", misfire=Misfire(policy="skip"))
+    await down_until(small, 15, receivers)
+    await passes(20)
+
+    job = await small.store.get_job(job.id)
+    [problem] = await Examiner(small.store, small.clock.now_us()).problems(job)
+    answer = await why(small.services, job)
+    texts = {"alert": receivers.texts(A)[0], "why": answer.hint, "health": problem.hint}
+
+    assert await type_twice(small, texts[source]) == {"invoice": [1]}
