@@ -104,7 +104,7 @@ class TestNeeds(contracts.NeedsContract):
 
 
 class TestOwedSlots(contracts.OwedSlotsContract):
-    pass
+    """See the contract."""
 
 
 class TestWork(contracts.WorkContract):

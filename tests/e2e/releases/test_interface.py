@@ -207,6 +207,7 @@ API_STILL_WORKS = re.compile(
     "|JobIn/properties/(enabled|timezone)/default is gone"  # the server never had these
     "|(HoldIn|OlderJobIn)/anyOf is gone|success/type is new"  # these allow the same, or more
     '|/jobs/get/parameters lost {"name": "cursor"'  # a string, which may still be a number
+    '|/failed-work/get/parameters lost {"name": "cursor"'  # its pattern allows more
     '|ReleaseIn/required lost "missed"'  # a request, which may omit it for a planned hold
 )
 

@@ -121,6 +121,21 @@ async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, list
 
 
 @on_small_cluster()
+async def test_a_long_summary_of_failures_leaves_earlier_spells_alone(small, monkeypatch):
+    monkeypatch.setattr(reader, "LISTED", 2)
+    for name in "abc":
+        await small.job(name, **EACH)
+    await fail_until(small, 1, "c")
+    await fail_until(small, 2)
+    receivers = await alerted(small, quiet="07:00-08:04", on=("failure",))
+    await fail_until(small, 3, *"abc")
+    await fail_until(small, 4)
+
+    [text] = receivers.texts(A)
+    assert await type_twice(small, text) == {"a": [3], "b": [3], "c": [3]}
+
+
+@on_small_cluster()
 async def test_a_parked_job_is_resolved_first(small):
     receivers = await alerted(small, on=("parked",))
     await small.job("export", **EACH, on_failure=OnFailure(park_after=2))

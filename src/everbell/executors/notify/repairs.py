@@ -8,7 +8,7 @@ from everbell.core.owed import Debtors, origin_of
 from everbell.core.pipelines.repair import Repair, repair_after
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.domain.job import Job
-from everbell.domain.run import Run
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Selection, advise, can_repeat, covering
@@ -85,10 +85,18 @@ class Adviser:
 def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -> Selection | None:
     """Return one selection for the project. ``reports`` are about the first of ``events``."""
     selections = [report.repair.selection for report in reports if report.repair.selection]
-    # The spells of the other events aren't read, so their first slots are unknown.
-    selections += [
-        Selection(event.job, never_ran=event.on == "missed")
-        for event in events[len(reports) :]
-        if event.on in OF_HEALTH and not event.is_stall
-    ]
-    return covering(None, selections)
+    seen_ids = {report.event.job_id for report in reports if report.repair.selection}
+    for event in events[len(reports) :]:
+        if event.on not in OF_HEALTH or event.is_stall:
+            continue
+        # The spells of these events aren't read. Only a first failure or miss shows its start.
+        is_first = event.on != "recovered" and event.failures == 1
+        if is_first or event.job_id not in seen_ids:
+            since_us = min(RunKey.parse(event.run).slot_us, event.at_us) if is_first else None
+            selections.append(Selection(event.job, since_us, never_ran=event.on == "missed"))
+        seen_ids.add(event.job_id)
+    selection = covering(None, selections)
+    if selection is not None and selection.since_us is None:
+        # It would reach the slots of every earlier hold. The command names what it leaves out.
+        return selection._replace(never_ran=False)
+    return selection
