@@ -66,11 +66,28 @@ MORE = {
             """Return this page with the numbers of the earlier pages added."""
             if earlier is None:
                 return self
+            groups: dict[tuple[int, str | None], OwedSlots] = {}
+            for group in (*earlier.scheduled, *self.scheduled):
+                key = (group.job_id, group.left_out)
+                groups[key] = group.added_to(groups.get(key))
             return msgspec.structs.replace(
                 self,
                 count=self.count + earlier.count,
                 retrying=self.retrying + earlier.retrying,
                 left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
+                scheduled=tuple(groups.values()),
+            )
+    ''',
+    "OwedSlots": '''
+        def added_to(self, earlier: OwedSlots | None) -> OwedSlots:
+            """Return these slots together with the same job's slots of the earlier pages."""
+            if earlier is None:
+                return self
+            return msgspec.structs.replace(
+                self,
+                count=self.count + earlier.count,
+                first_slot=min(self.first_slot, earlier.first_slot),
+                last_slot=max(self.last_slot, earlier.last_slot),
             )
     ''',
     "Project": '''

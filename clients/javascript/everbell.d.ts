@@ -204,7 +204,8 @@ export interface FailedProgress { onProgress?: (soFar: schemas.FailedChangeOut) 
 
 /** Changes continue to the last page, and return the sum of all pages. */
 export interface Failed {
-  list (query?: FailedQuery & { limit?: number, cursor?: string }): Pages<schemas.FailedWorkOut>
+  /** `include` adds the slots that jobs owe. A page can then be empty although another follows. */
+  list (query?: FailedQuery & { include?: Array<'scheduled'>, limit?: number, cursor?: string }): Pages<schemas.FailedWorkOut>
   count (query?: FailedQuery): Promise<schemas.FailedCountOut>
   /** Work that is done or under way isn't sent again. */
   retry (body?: schemas.FailedRetryIn, options?: FailedProgress): Promise<schemas.FailedChangeOut>

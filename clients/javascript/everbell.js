@@ -676,11 +676,30 @@ class Jobs extends Group {
   }
 }
 
+/** Return one entry for each job and reason to leave slots out. */
+function mergedSlots (groups) {
+  const merged = new Map()
+  for (const group of groups) {
+    const key = `${group.job_id} ${group.left_out}`
+    const sum = merged.get(key) ?? { ...group, count: 0 }
+    sum.count += group.count
+    if (Date.parse(group.first_slot) < Date.parse(sum.first_slot)) sum.first_slot = group.first_slot
+    if (Date.parse(group.last_slot) > Date.parse(sum.last_slot)) sum.last_slot = group.last_slot
+    merged.set(key, sum)
+  }
+  return [...merged.values()]
+}
+
+/** Servers before 1.8 refuse even an empty `include`. */
+function withoutEmptyInclude ({ include, ...others } = {}) {
+  return include?.length ? { ...others, include } : others
+}
+
 class FailedWork extends Group {
-  list (query) { return this._list('failed_list', query) }
+  list (query) { return this._list('failed_list', withoutEmptyInclude(query)) }
   count (query) { return this._data('failed_count', { query }) }
   retry (body, options) { return this.#change('failed_retry', body, options) }
-  dismiss (body, options) { return this.#change('failed_dismiss', body, options) }
+  dismiss (body, options) { return this.#change('failed_dismiss', withoutEmptyInclude(body), options) }
   scan (body, options) { return this.#change('failed_scan', body, options) }
 
   /** Repeat a request until its last page, and return the sum of all pages. */
@@ -690,6 +709,7 @@ class FailedWork extends Group {
       const page = await this._data(name, { body: { ...body, cursor: total.next } })
       const leftOut = { ...total.left_out }
       for (const why in page.left_out) leftOut[why] = (leftOut[why] ?? 0) + page.left_out[why]
+      if (page.scheduled) page.scheduled = mergedSlots([...(total.scheduled ?? []), ...page.scheduled])
       total = { ...page, count: total.count + page.count, retrying: total.retrying + page.retrying, left_out: leftOut }
       onProgress?.(total)
     } while (total.next)

@@ -122,10 +122,10 @@ const calls = [
   ['runs.retry', c => c.runs.retry('1-2', { downstream: true })],
   ['runs.follow', c => c.runs.follow('1-2', { attempt: 2, after: '2-9' }).next()],
   ['failed.list', c => c.failed.list({ job: 'a', project: 1, from: noon, to: noon, limit: 2,
-    cursor: '1' }).first()],
+    cursor: '1', include: ['scheduled'] }).first()],
   ['failed.count', c => c.failed.count({ job: 'a', project: 1, from: noon, to: noon })],
   ['failed.retry', c => c.failed.retry(full('FailedRetryIn'))],
-  ['failed.dismiss', c => c.failed.dismiss(full('FailedDismissIn'))],
+  ['failed.dismiss', c => c.failed.dismiss({ ...full('FailedDismissIn'), include: ['scheduled'] })],
   ['failed.scan', c => c.failed.scan(full('FailedScanIn'))],
   ['holds.create', c => c.holds.create(full('HoldIn'))],
   ['holds.list', c => c.holds.list({ job: 'a', project: 1, planned: true }).first()],
@@ -598,3 +598,19 @@ const client = new api.Everbell({ url: 'http://127.0.0.1:9', retries: 0, fetch }
 await client.overview.status().catch(error => console.log(error.retryAfterMs))
 """
     assert node_runs(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret") == "2500\n"
+
+
+def test_the_slots_of_a_job_are_added_up_over_pages() -> None:
+    program = """
+const [early, late] = ['2027-03-28T12:00:00Z', '2027-03-28T12:00:00.500000Z']
+const slot = (at, why) => ({ job_id: 1, count: 1, first_slot: at, last_slot: at, left_out: why })
+const pages = [[slot(late, null)], [], [slot(early, null), slot(late, 'never_ran')]]
+const fetch = async () => Response.json({
+  data: { count: 0, retrying: 0, scheduled: pages.shift(), next: pages.length ? '1' : null } })
+const client = new api.Everbell({ url: 'http://127.0.0.1:9', fetch })
+const { scheduled } = await client.failed.retry({ include: ['scheduled'] })
+const [sum] = scheduled
+console.log(scheduled.length, sum.count, sum.first_slot === early, sum.last_slot === late)
+"""
+    printed = node_runs(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret")
+    assert printed == "2 2 true true\n"

@@ -835,11 +835,16 @@ class FailedChange(Record, frozen=True, kw_only=True):
         """Return this page with the numbers of the earlier pages added."""
         if earlier is None:
             return self
+        groups: dict[tuple[int, str | None], OwedSlots] = {}
+        for group in (*earlier.scheduled, *self.scheduled):
+            key = (group.job_id, group.left_out)
+            groups[key] = group.added_to(groups.get(key))
         return msgspec.structs.replace(
             self,
             count=self.count + earlier.count,
             retrying=self.retrying + earlier.retrying,
             left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
+            scheduled=tuple(groups.values()),
         )
 
 
@@ -853,6 +858,17 @@ class OwedSlots(Record, frozen=True, kw_only=True):
     first_slot: datetime
     last_slot: datetime
     left_out: str | None = None
+
+    def added_to(self, earlier: OwedSlots | None) -> OwedSlots:
+        """Return these slots together with the same job's slots of the earlier pages."""
+        if earlier is None:
+            return self
+        return msgspec.structs.replace(
+            self,
+            count=self.count + earlier.count,
+            first_slot=min(self.first_slot, earlier.first_slot),
+            last_slot=max(self.last_slot, earlier.last_slot),
+        )
 
 
 class Limit(Record, frozen=True, kw_only=True):

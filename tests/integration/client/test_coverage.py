@@ -237,10 +237,16 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "runs.output": ("runs_output", lambda c: c.runs.output("1-2", attempt=1, offset=9)),
     "runs.cancel": ("runs_cancel", lambda c: c.runs.cancel("1-2")),
     "runs.retry": ("runs_retry", lambda c: c.runs.retry("1-2", downstream=True)),
-    "failed.list": ("failed_list", lambda c: c.failed.list(**FAILED, limit=1, cursor="1").first()),
+    "failed.list": (
+        "failed_list",
+        lambda c: c.failed.list(**FAILED, include=["scheduled"], limit=1, cursor="1").first(),
+    ),
     "failed.count": ("failed_count", lambda c: c.failed.count(**FAILED)),
     "failed.retry": ("failed_retry", lambda c: c.failed.retry(**FAILED, ids=["1-2"], cursor="1")),
-    "failed.dismiss": ("failed_dismiss", lambda c: c.failed.dismiss(**FAILED, ids=[], cursor="1")),
+    "failed.dismiss": (
+        "failed_dismiss",
+        lambda c: c.failed.dismiss(**FAILED, include=["scheduled"], ids=[], cursor="1"),
+    ),
     "failed.scan": ("failed_scan", lambda c: c.failed.scan(**FAILED, cursor="1")),
     "runs.verify": (
         "verify",

@@ -15,7 +15,10 @@ Progress = Callable[[FailedChange], object]
 
 
 class Selection(TypedDict, total=False):
-    """Which failed work; by default all. ``start`` and ``end`` limit its first failure."""
+    """Which failed work; by default all. ``start`` and ``end`` limit its first failure.
+
+    For scheduled work, they limit its slot.
+    """
 
     job: JobRef | None
     project: ProjectRef | None
@@ -45,14 +48,25 @@ class AsyncFailedWorkList:
         self._core = core
 
     def list(
-        self, *, limit: int | None = None, cursor: str | None = None, **selection: Unpack[Selection]
+        self,
+        *,
+        include: Collection[str] = (),
+        limit: int | None = None,
+        cursor: str | None = None,
+        **selection: Unpack[Selection],
     ) -> AsyncPages[FailedWork]:
-        """List the work that isn't done, oldest first. ``limit`` is the size of a page."""
+        """List the work that isn't done, oldest first. ``limit`` is the size of a page.
+
+        ``include=["scheduled"]`` adds the slots that jobs owe, after the other work. A page can
+        then be empty although another follows.
+        """
         query = _fields(**selection) | {"limit": limit, "cursor": cursor}
+        if include:  # servers before 1.8 refuse even an empty one
+            query["include"] = include
         return AsyncPages(self._core, Ask("failed_list", query=query), FailedWork)
 
     async def count(self, **selection: Unpack[Selection]) -> FailedCount:
-        """Count the work that isn't done."""
+        """Count the work that isn't done, without the slots that jobs owe."""
         return await self._core.data(Ask("failed_count", query=_fields(**selection)), FailedCount)
 
     async def retry(
@@ -68,7 +82,7 @@ class AsyncFailedWorkList:
         """Retry failed work. Work that is done or under way isn't sent again.
 
         ``include``: ``at_most_once``, ``stopped``, ``old_input`` or ``never_ran``, which are left
-        out otherwise.
+        out otherwise. ``scheduled`` adds the slots that jobs owe.
         """
         body = _fields(**selection) | {"ids": ids, "include": include, "dry_run": dry_run}
         return await self._change("failed_retry", body, cursor, progress)
@@ -77,13 +91,19 @@ class AsyncFailedWorkList:
         self,
         *,
         ids: Collection[str] | None = None,
+        include: Collection[str] = (),
         dry_run: bool = False,
         cursor: str | None = None,
         progress: Progress | None = None,
         **selection: Unpack[Selection],
     ) -> FailedChange:
-        """Remove failed work from the list without running it."""
+        """Remove failed work from the list without running it.
+
+        ``include=["scheduled"]`` adds the slots that jobs owe.
+        """
         body = _fields(**selection) | {"ids": ids, "dry_run": dry_run}
+        if include:  # servers before 1.8 refuse even an empty one
+            body["include"] = include
         return await self._change("failed_dismiss", body, cursor, progress)
 
     async def scan(
