@@ -317,7 +317,8 @@ def _show_failing(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any
 def _show_failed_work(summary: dict[str, Any]) -> None:
     if lines := summary_lines(summary, SHOWN):
         total = summary["failed"] + summary["retrying"] + summary["expired"]
-        _show_section("failed work", [*lines, "`everbell failed list` shows them"], total)
+        pointer = "`everbell failed list --include scheduled` shows them, and any owed slots"
+        _show_section("failed work", [*lines, pointer], total)
 
 
 def _show_with_total(

@@ -20,7 +20,15 @@ from everbell.cli.output import (
     wants_document,
 )
 from everbell.cli.progress import interruptible, progress
+from everbell.cli.runs.owed_slots import (
+    SlotReport,
+    explaining_older_servers,
+    scheduled_command,
+    slot_summary,
+    state_text,
+)
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
+from everbell.domain.runs.owed import SCHEDULED
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Included, Risk
 
 if TYPE_CHECKING:
@@ -35,10 +43,19 @@ COLUMNS: list[Column] = [
     ("EXPIRES", "expires_at"),
     ("WHY", "run.why"),
 ]
+COLUMNS_WITH_SLOT: list[Column] = [*COLUMNS[:2], ("SLOT", "slot"), *COLUMNS[2:]]
+COUNTED = 2000
+"""How many items are read to count the slots below a table. An outage can leave millions."""
 PREVIEWS = 50
 """How many rows of a table show their input. Each takes a request."""
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
+_include_scheduled = click.option(
+    "--include",
+    type=click.Choice([SCHEDULED]),
+    multiple=True,
+    help="Also the slots that recurring jobs owe. For them, --since and --until compare the slot.",
+)
 
 
 def _selection(
@@ -67,6 +84,8 @@ def _selection(
 
 def _selected(api: Api, job_key: str | None, **options: Any) -> dict[str, Any]:
     """Return the options as the fields of a request."""
+    if "include" in options:
+        options["include"] = tuple(dict.fromkeys(options["include"]))
     if job_key is not None:
         options |= {"job": get_job(api, job_key, options["project"])["id"], "project": None}
     return {name: value for name, value in options.items() if value not in (None, ())}
@@ -77,36 +96,70 @@ def failed() -> None:
     """List, retry and dismiss work that has failed.
 
     This list has the failed runs that no later run replaces: runs that were given input or a start
-    time, and runs of one-time jobs. Each stays until a retry succeeds, or until you dismiss it. For
-    the past runs of a recurring job, use `everbell backfill`.
+    time, and runs of one-time jobs. Each stays until a retry succeeds, or until you dismiss it.
+    `--include scheduled` adds the failed and missed slots that recurring jobs still owe.
     """
 
 
 @failed.command("list")
 @_selection("First failed", PERIOD_END)
+@_include_scheduled
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(limit: int, **options: Any) -> None:
     """List the work that isn't done, oldest first."""
     api = connect(state(), reads=True)
     query = _selected(api, **options)
-    answer = api.pages("failed_list", query, limit)
-    if state().form != "table":
-        print_answer(answer, COLUMNS)
+    has_slots = SCHEDULED in options["include"]
+    is_table = state().form == "table"
+    columns = COLUMNS_WITH_SLOT if has_slots else COLUMNS
+    read_limit = max(limit, COUNTED) if has_slots and is_table else limit
+    with explaining_older_servers(options["include"]):
+        answer = api.pages("failed_list", query, read_limit)
+    if not is_table:
+        print_answer(answer, columns)
         return
-    if works := answer["data"]:
-        previews = _previews(api, works[:PREVIEWS])
-        rows = [
-            work | {"timezone": work["run"]["timezone"], "input": previews.get(work["id"])}
-            for work in works
-        ]
-        columns = [*COLUMNS, ("INPUT", "input")]
-        spare = ("EXPIRES", "FAILED", "STATE") if any(previews.values()) else ()
-        print_answer(answer | {"data": rows}, columns, spare=spare)
-        if len(works) > PREVIEWS:
-            note(f"only the first {PREVIEWS} rows have their input; see `everbell run get ID`")
-    counts = api.call("failed_count", query=query)["data"]
-    for line in summary_lines(counts) or ["no failed work"]:
+
+    works = answer["data"]
+    is_complete = not answer["page"].get("next")
+    if works:
+        page = {"total": len(works)} if is_complete else answer["page"]
+        _print_table(api, {"data": works[:limit], "page": page}, columns)
+    lines = summary_lines(api.call("failed_count", query=query | {"include": None})["data"])
+    if has_slots:
+        lines += slot_summary(works, options, is_complete=is_complete)
+        lines = lines or ["no failed work, and no job owes a slot"]
+    else:
+        lines = lines or ["no failed requests or one-time jobs"]
+        lines.append(_pointer_to_slots("list", options))
+    for line in lines:
         say(plain(line))
+
+
+def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
+    return f"scheduled runs aren't included; to {verb} them: `{scheduled_command(verb, options)}`"
+
+
+def _print_table(api: Api, answer: dict[str, Any], columns: list[Column]) -> None:
+    works = answer["data"]
+    requests = [work for work in works if "slot" not in work]
+    previews = _previews(api, requests[:PREVIEWS])
+    rows = [
+        {
+            **work,
+            "state": state_text(work),
+            "timezone": work["run"]["timezone"],
+            "input": previews.get(work["id"]),
+        }
+        for work in works
+    ]
+    spare: tuple[str, ...] = ()
+    if len(requests) < len(works):
+        spare = ("FAILED", "EXPIRES")
+    elif any(previews.values()):
+        spare = ("EXPIRES", "FAILED", "STATE")
+    print_answer(answer | {"data": rows}, [*columns, ("INPUT", "input")], spare=spare)
+    if len(requests) > PREVIEWS:
+        note(f"only the first {PREVIEWS} rows have their input; see `everbell run get ID`")
 
 
 def _previews(api: Api, works: list[dict[str, Any]]) -> dict[str, str]:
@@ -140,12 +193,13 @@ def summary_lines(counts: dict[str, Any], most_jobs: int | None = None) -> list[
     "--include",
     type=click.Choice(get_args(Included)),
     multiple=True,
-    help="Also retry work that is left out for this reason. Repeatable.",
+    help="Also retry work that is left out for this reason. `scheduled` adds the slots that"
+    " recurring jobs owe; for them, --since and --until compare the slot. Repeatable.",
 )
 @_dry_run
 @yes_option
 def retry(**options: Any) -> None:
-    """Retry all failed work, or that of the given runs.
+    """Retry the failed work on the list, or that of the given runs.
 
     You can stop and repeat this command: work that is done or under way isn't sent again.
     """
@@ -155,6 +209,7 @@ def retry(**options: Any) -> None:
 @failed.command("dismiss")
 @_ids
 @_selection("First failed")
+@_include_scheduled
 @_dry_run
 @yes_option
 def dismiss(**options: Any) -> None:
@@ -171,7 +226,7 @@ def scan(**options: Any) -> None:
     """Search the history for work that an earlier version didn't list, and add it to the list."""
     api = connect(state(), changes=True)
     change = _send(api, "failed_scan", _selected(api, **options), "added", set())
-    _show(change, "added to the list")
+    _show(api, change, options, "added to the list")
 
 
 def _change(
@@ -184,13 +239,27 @@ def _change(
     if dry_run or not yes:
         preview = _send(api, operation, body | {"dry_run": True}, "counted", shown_notes)
         if dry_run or not preview.count:
-            _show(preview, f"to {verb}")
+            _show(api, preview, options, f"to {verb}")
+            _point_to_slots(verb, preview, options)
             return
-        _show_left_out(preview)
+        report = SlotReport(api, preview.scheduled, options)
+        _show_left_out(preview, report)
+        if lines := report.handled_lines(preview.count):
+            say("\n".join([f"to {verb}:", *lines]))
         confirm(f"{verb.capitalize()} {count(preview.count, 'failed run')}?", yes=False)
         body["cursor"] = preview.first_cursor
     change = _send(api, operation, body, outcome, shown_notes)
-    _show(change, outcome)
+    _show(api, change, options, outcome)
+    _point_to_slots(verb, change, options)
+
+
+def _point_to_slots(verb: str, change: FailedChange, options: dict[str, Any]) -> None:
+    """Name the command for slots, if its user may believe that they were included."""
+    if wants_document() or SCHEDULED in options["include"]:
+        return
+    is_retry_of_all = verb == "retry" and not options["ids"]
+    if is_retry_of_all or not change.count:
+        say(_pointer_to_slots(verb, options))
 
 
 def _send(
@@ -208,7 +277,8 @@ def _send(
         with interruptible(), progress("failed work") as report:
             while total is None or total.next:
                 page_body = body if total is None else body | {"cursor": total.next}
-                answer = api.call(operation, body=page_body)
+                with explaining_older_servers(body.get("include", ())):
+                    answer = api.call(operation, body=page_body)
                 total = msgspec.convert(answer["data"], FailedChange).added_to(total)
                 notes |= dict.fromkeys(answer.get("notes", ()))
                 report(f"{total.count:,} {outcome}")
@@ -224,18 +294,27 @@ def _send(
     return total
 
 
-def _show(change: FailedChange, outcome: str) -> None:
+def _show(api: Api, change: FailedChange, options: dict[str, Any], outcome: str) -> None:
     if wants_document():
-        print_document({"data": msgspec.to_builtins(change)})
+        data = msgspec.to_builtins(change)
+        if SCHEDULED not in options.get("include", ()):
+            del data["scheduled"]  # as in the API
+        print_document({"data": data})
         return
     click.echo(f"{count(change.count, 'failed run')} {outcome}")
-    _show_left_out(change)
+    report = SlotReport(api, change.scheduled, options)
+    for line in report.handled_lines(change.count):
+        click.echo(line)
+    _show_left_out(change, report)
 
 
-def _show_left_out(change: FailedChange) -> None:
+def _show_left_out(change: FailedChange, report: SlotReport) -> None:
     if change.retrying:
         say(f"{change.retrying:,} already being retried")
     for obstacle, why in OBSTACLES.items():
-        if amount := change.left_out.get(obstacle):
+        slots = sum(group.count for group in change.scheduled if group.left_out == obstacle)
+        if amount := change.left_out.get(obstacle, 0) - slots:
             advice = f"; add --include {obstacle}" if obstacle in get_args(Risk) else ""
             say(f"{amount:,} left out: {why}{advice}")
+    for line in report.left_out_lines():
+        say(line)

@@ -1,0 +1,149 @@
+"""What ``everbell failed`` says about the slots that jobs owe."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, NamedTuple, get_args
+
+from everbell.cli.messages import UsageError, plain
+from everbell.cli.output import count, local_time
+from everbell.domain.runs.owed import SCHEDULED
+from everbell.domain.runs.work import OBSTACLES, Risk
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.client.records import OwedSlots
+
+NEVER_RAN = "never ran"
+SINGLE_READS = 20
+"""With more jobs than this, pages of all jobs are read in place of each job."""
+_FLAGS = {"job_key": "--job", "from": "--since", "to": "--until", "project": "--project"}
+
+
+def scheduled_command(verb: str, options: Mapping[str, Any], *risks: str) -> str:
+    """Return the command that has the typed options, and includes slots and these risks."""
+    words = ["everbell", "failed", verb, *options.get("ids", ())]
+    for included in dict.fromkeys((SCHEDULED, *options["include"], *risks)):
+        words += ["--include", included]
+    for name, flag in _FLAGS.items():
+        if options[name] is not None:
+            words += [flag, options[name]]
+    return plain(shlex.join(words))
+
+
+@contextmanager
+def explaining_older_servers(include: Sequence[str]) -> Iterator[None]:
+    """Raise UsageError in place of the error of a server that doesn't know ``scheduled``."""
+    from everbell.client.errors import ApiError
+
+    try:
+        yield
+    except ApiError as error:
+        is_in_body = any(field.pointer.startswith("/include") for field in error.fields)
+        is_in_query = error.problem.code == "unknown_parameter"
+        if SCHEDULED not in include or not (is_in_body or is_in_query):
+            raise
+        message = "this server is too old for --include scheduled"
+        raise UsageError(message, hint="upgrade it to Everbell 1.8 or later") from None
+
+
+def state_text(work: Mapping[str, Any]) -> str:
+    """Return the state of an item of the list, which marks a slot that never ran."""
+    has_not_run = "slot" in work and work["run"]["state"] in {"missed", "skipped"}
+    return NEVER_RAN if has_not_run else str(work["state"])
+
+
+def slot_summary(
+    works: Sequence[Mapping[str, Any]], options: Mapping[str, Any], *, is_complete: bool
+) -> list[str]:
+    """Return lines that count the slots of a list, and say how to run them."""
+    states = Counter(state_text(work) for work in works if "slot" in work)
+    if not states:
+        return [] if is_complete else ["the slots that jobs owe come after these, uncounted"]
+    amount = ("" if is_complete else "at least ") + count(states.total(), "slot")
+    details = ", ".join(f"{number} {state}" for state, number in sorted(states.items()))
+    lines = [f"jobs owe {amount} ({details})"]
+    if states["failed"]:
+        lines.append(f"to retry what has failed: `{scheduled_command('retry', options)}`")
+    if states[NEVER_RAN]:
+        command = scheduled_command("retry", options, "never_ran")
+        lines.append(f"to include what never ran: `{command}`")
+    return lines
+
+
+class _Place(NamedTuple):
+    """The project and the time zone of a job."""
+
+    project: str
+    zone: str
+
+
+class SlotReport:
+    """The slots of a retry or dismissal in words, by job. ``options``: as they were typed."""
+
+    def __init__(self, api: Api, groups: Sequence[OwedSlots], options: Mapping[str, Any]) -> None:
+        self._groups = sorted(groups, key=lambda group: (group.project_id, group.job))
+        self._options = options
+        self._places = _read_places(api, groups)
+        self._has_several_projects = len({group.project_id for group in groups}) > 1
+
+    def handled_lines(self, total: int) -> list[str]:
+        """Return each job with the number and the period of its slots, and the rest of a total."""
+        groups = [group for group in self._groups if group.left_out is None]
+        lines = [f"  {self._text(group)}" for group in groups]
+        others = total - sum(group.count for group in groups)
+        if groups and others > 0:
+            lines.append(f"  requests and one-time jobs: {count(others, 'run')}")
+        return lines
+
+    def left_out_lines(self) -> list[str]:
+        """Return each reason to leave slots out, with its jobs and what to type for them."""
+        lines = []
+        for obstacle, why in OBSTACLES.items():
+            groups = [group for group in self._groups if group.left_out == obstacle]
+            if amount := sum(group.count for group in groups):
+                lines.append(f"{count(amount, 'slot')} left out: {why}")
+            for group in groups:
+                lines.append(f"  {self._text(group)}")
+                lines.append(f"    {self._advice(group, obstacle)}")
+        return lines
+
+    def _text(self, group: OwedSlots) -> str:
+        place = self._places[group.job_id]
+        first = local_time(group.first_slot.isoformat(), place.zone)
+        last = local_time(group.last_slot.isoformat(), place.zone)
+        period = f"at {first}" if first == last else f"from {first} to {last}"
+        project = f" in `{place.project}`" if self._has_several_projects else ""
+        return plain(f"`{group.job}`{project}: {count(group.count, 'slot')}, {period}")
+
+    def _advice(self, group: OwedSlots, obstacle: str) -> str:
+        project = self._places[group.job_id].project  # another may have a job of the same name
+        options = dict(self._options)
+        # A typed job or id also selects slots of the other jobs in its pipeline, so it stays.
+        if options["job_key"] is None and not options["ids"]:
+            options |= {"job_key": group.job, "project": project}
+        job = plain(shlex.join([group.job, "--project", project]))
+        if obstacle in get_args(Risk):
+            return f"to run anyway: `{scheduled_command('retry', options, obstacle)}`"
+        if obstacle == "overlap_replace":
+            retry = scheduled_command("retry", options)
+            return f"first `everbell job edit {job} --overlap queue`, then `{retry}`"
+        if obstacle == "unmet_need":
+            return f"see `everbell why {job} --at {group.first_slot.isoformat()}`"
+        return f"see `everbell job get {job}`"
+
+
+def _read_places(api: Api, groups: Sequence[OwedSlots]) -> dict[int, _Place]:
+    from everbell.client.errors import Forbidden, NotFound
+
+    places = {group.job_id: _Place(str(group.project_id), "UTC") for group in groups}
+    with suppress(Forbidden, NotFound):  # a key that can't read, or a job that was just deleted
+        if len(places) > SINGLE_READS:
+            jobs = api.pages("jobs_list", {})["data"]
+        else:
+            jobs = [api.call("jobs_get", job_id)["data"] for job_id in places]
+        places |= {job["id"]: _Place(job["project"], job["timezone"]) for job in jobs}
+    return places
