@@ -65,6 +65,7 @@ READS_EVERYTHING = {
     "/api/v1/doctor": "it checks the integrity of the database",
     "/api/v1/verify": "without a period, it checks the whole history",
     "/api/v1/runs?state=lost": "a search reads runs until its page is full",
+    "the failed work of a job that owes each slot": "any slot of its history may be undone",
 }
 READS_EACH_REMINDER_OR_KEY = {
     ("start", "answers_with_key"): "the daily search for responses that aren't encrypted",
@@ -86,6 +87,7 @@ NOT_REQUESTED = {
 }
 WITH_QUERY = (
     "/metrics",
+    "/api/v1/failed-work?include=scheduled",
     "/api/v1/jobs?include=future_run",
     "/api/v1/runs?job=1",
     "/api/v1/runs?waiting=true",

@@ -96,12 +96,13 @@ def _button(visit: Visit, problem: Problem, link: str) -> Button:
         return Button("Cancel the run…", visit.url("runs", problem.blocker.id, "cancel"), "dialog")
     if problem.code in _OF_MACHINES:
         return Button("Show the machines", visit.url("nodes"))
+    retry_url = visit.url("jobs", job.id, "retry", problem=problem.code)
     if problem.code == "missed" and may_run:
-        return Button("Run now", visit.url("jobs", job.id, "run"), "post")
+        return Button("Run now", retry_url, "post")
     if run is None or problem.is_stall:
         return Button("Open the job", link)
     if problem.code == "gave_up":
         return Button("Show the steps", link)
     if may_run and not (job.quarantined or kind_of(job.definition.action).runs_elsewhere):
-        return Button("Retry", visit.url("runs", run.id, "retry"), "post")
+        return Button("Retry", retry_url, "post")
     return Button("Open the run", link)

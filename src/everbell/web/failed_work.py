@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, get_args
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.runs.expiry import expiry_us
-from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk
+from everbell.domain.runs.owed import SCHEDULED, OwedSlot
+from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk, never_ran
+from everbell.domain.times import DAY_US
 from everbell.shapes.failed_work import FailedCountOut
 from everbell.shapes.input_previews import MAX_INPUT_BYTES, input_previews
 from everbell.usecases import views
@@ -22,15 +24,31 @@ from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
 from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page
-from everbell.web.rows import run_row
+from everbell.web.rows import RunRow, run_row
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
 from everbell.web.words import count, sentence, size
+from everbell.web.work_questions import (
+    INCOMPLETE,
+    Step,
+    preview_slots,
+    risk_fields,
+    slot_lines,
+    title,
+)
 
 PAGES = 10
 """How many pages of the list one request handles. The browser then continues with the next."""
 _FILTERS = ("job", "name", "project", "from", "to")
-_Step = Callable[[Cursor], Awaitable[Handled]]
+
+
+class SlotRow(NamedTuple):
+    """An owed slot in the list."""
+
+    slot: OwedSlot
+    result: RunRow
+    never_ran: bool
+    expiry_us: int
 
 
 async def _selection(visit: Visit) -> WorkSelection:
@@ -55,16 +73,19 @@ def _cursor(visit: Visit) -> Cursor:
 
 @Route("GET", "failed")
 async def list_failed(visit: Visit) -> Response:
-    """List the work that has failed and isn't done, oldest first."""
+    """List the work that has failed and isn't done, and then the slots that jobs owe."""
     services = visit.services
     actor = visit.actor
     listed = list[FailedWork]()
+    slots = list[OwedSlot]()
     following = None
     summary = FailedCountOut()
     cursor = _cursor(visit)  # the form has no field that could show its error
     try:
         selection = await _selection(visit)
         listed, following = await failed_work.list_all(services, actor, selection, cursor, SHOWN)
+        if following is None:
+            slots, following = await _some_slots(visit, selection, cursor)
         summary = await failed_work.summary(services, actor, selection)
     except UserError as error:
         visit.refuse(error)
@@ -79,6 +100,7 @@ async def list_failed(visit: Visit) -> Response:
             for work in listed
             if (job := by_id.get(work.key.job_id))
         ],
+        slot_rows=[_slot_row(slot, days) for slot in slots],
         previews=await _previews(visit, listed),
         linked_job=await linked_job_name(visit, project_of(visit)),
         following=following,
@@ -87,6 +109,28 @@ async def list_failed(visit: Visit) -> Response:
         filters=_filters(visit),
         project=await project_field(visit, everything="All projects"),
     )
+
+
+async def _some_slots(
+    visit: Visit, selection: WorkSelection, cursor: Cursor
+) -> tuple[list[OwedSlot], Cursor | None]:
+    """Return the slots that a limited search finds, and where it continues."""
+    slots = list[OwedSlot]()
+    following: Cursor | None = cursor
+    for _ in range(PAGES):
+        if following is None or len(slots) >= SHOWN:
+            break
+        found, following = await failed_work.list_slots(
+            visit.services, visit.actor, selection, following, SHOWN
+        )
+        slots += found
+    return sorted(slots, key=lambda slot: (slot.job.id, slot.key)), following
+
+
+def _slot_row(slot: OwedSlot, history_days: float) -> SlotRow:
+    single_run = msgspec.structs.replace(slot.run, count=1)  # each slot of a range has its own row
+    expires_us = slot.key.slot_us + int(history_days * DAY_US)
+    return SlotRow(slot, run_row(single_run, slot.job), never_ran(slot.run), expires_us)
 
 
 async def _previews(visit: Visit, works: Sequence[FailedWork]) -> dict[str, str]:
@@ -109,37 +153,41 @@ async def retry_failed(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     selection = await _selection(visit)
-    retry = partial(failed_work.retry, services, actor, selection)
     cursor = _cursor(visit)
-    include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
+    # A link can tick a box in advance, but only the form decides.
+    ticked = visit.form.getlist("include") if visit.is_post else [visit.text("include")]
+    risks = [risk for risk in get_args(Risk) if risk in ticked]
+    include = [SCHEDULED, *risks]
     # The confirmation has already shown the warnings.
     without_warnings = replace(services, warn=lambda _: None)
     confirmed = partial(failed_work.retry, without_warnings, actor, selection, include=include)
     run = partial(_continue, visit, confirmed, "queued again")
     if visit.is_post:
         return await run()
-    preview = await _some_pages(partial(retry, dry_run=True), cursor)
-    amount = count(preview.amount, "failed run")
-    text = "Each runs again with its own input. Work that is done or under way isn't sent again."
-    if preview.next is not None:
+
+    dry_run = partial(failed_work.retry, services, actor, selection, dry_run=True)
+    listed = await some_pages(partial(dry_run, include=risks), cursor)
+    owed = await preview_slots(visit, partial(dry_run, include=include), cursor)
+    preview = listed.followed_by(owed)
+    question = title("Retry", preview.amount, "at least " if owed.next else "")
+    text = (
+        "Each runs again with its own input or planned time. Work that is done or under way isn't"
+        " sent again."
+    )
+    if owed.next is not None:
+        text += f" {INCOMPLETE}"
+    elif listed.next is not None:
         total = (await failed_work.count(services, actor, selection)).failed
-        amount = f"up to {count(total, 'failed run')}"
-    if unable := preview.left_out["cannot_run"]:
+        question = title("Retry", total + owed.amount, "up to ")
+    if unable := listed.left_out["cannot_run"]:
         text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
     for advice in dict.fromkeys(visit.warnings):  # several pages may have the same
         text += f" {sentence(advice)}."
     fields = [Field("cursor", "", "hidden", cursor.text)]
-    # Of a long list, only the beginning was examined, so any of the risks may still come.
-    risks = {}
-    for risk in get_args(Risk):
-        if preview.next:
-            risks[risk] = f"If {OBSTACLES[risk]}"
-        elif preview.left_out[risk]:
-            risks[risk] = f"If {OBSTACLES[risk]} ({preview.left_out[risk]:,})"
-    if risks:
-        fields.append(Field("include", "Also retry", "checks", options=risks))
+    fields += risk_fields(preview, risks, is_complete=not (listed.next or owed.next))
     back = visit.url("failed", **_filters(visit))
-    return await ask(visit, Sheet(f"Retry {amount}?", text, "Retry", back, fields), run)
+    details = await slot_lines(visit, owed.slots, 0 if listed.next else listed.amount)
+    return await ask(visit, Sheet(question, text, "Retry", back, fields, details), run)
 
 
 @Route("GET POST", "failed/dismiss", Needs("dismiss failed work", "write"))
@@ -148,34 +196,45 @@ async def dismiss_failed(visit: Visit) -> Response:
     services = visit.services
     actor = visit.actor
     selection = await _selection(visit)
-    dismiss = partial(failed_work.dismiss, services, actor, selection)
+    dismiss = partial(failed_work.dismiss, services, actor, selection, include=[SCHEDULED])
+    run = partial(_continue, visit, dismiss, "dismissed")
+    if visit.is_post:
+        return await run()
+
     cursor = _cursor(visit)
-    total = (await failed_work.count(services, actor, selection)).total
-    sheet = Sheet(
-        f"Dismiss {count(total, 'failed run')}?",
+    listed = await failed_work.count(services, actor, selection)
+    owed = await preview_slots(visit, partial(dismiss, dry_run=True), cursor)
+    text = (
         "The work leaves this list without being done, and retries that wait are cancelled. The"
-        " runs stay in the history.",
+        " runs stay in the history."
+    )
+    if owed.next is not None:
+        text += f" {INCOMPLETE}"
+    sheet = Sheet(
+        title("Dismiss", listed.total + owed.amount, "at least " if owed.next else ""),
+        text,
         "Dismiss",
         visit.url("failed", **_filters(visit)),
         [Field("cursor", "", "hidden", cursor.text)],
+        await slot_lines(visit, owed.slots, listed.total),
     )
-    return await ask(visit, sheet, partial(_continue, visit, dismiss, "dismissed"))
+    return await ask(visit, sheet, run)
 
 
-async def _some_pages(step: _Step, cursor: Cursor) -> Handled:
+async def some_pages(step: Step, cursor: Cursor) -> Handled:
+    """Return the sum of as many pages as one request handles."""
     total = Handled(0, cursor)
     for _ in range(PAGES):
         if total.next is not None:
-            part = await step(total.next)
-            total = Handled(total.amount + part.amount, part.next, total.left_out + part.left_out)
+            total = total.followed_by(await step(total.next))
     return total
 
 
-async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
+async def _continue(visit: Visit, step: Step, verb: str) -> Response:
     """Handle the next pages. If there are more, show the progress with a form that continues."""
     amount = visit.number("amount") or 0
     left_out = visit.number("left_out") or 0
-    handled = await _some_pages(step, _cursor(visit))
+    handled = await some_pages(step, _cursor(visit))
     amount = amount + handled.amount
     left_out = left_out + handled.left_out.total()
     message = f"{count(amount, 'failed run')} {verb}"
@@ -184,7 +243,7 @@ async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
     if handled.next is None:
         return visit.done(message, "failed", **_filters(visit))
     fields = [("cursor", handled.next.text), ("amount", amount), ("left_out", left_out)]
-    fields += [("include", risk) for risk in visit.texts("include")]
+    fields += [("include", risk) for risk in visit.form.getlist("include")]
     return await page(
         visit,
         "progress.html",

@@ -74,16 +74,17 @@ async def _patch(visit: Visit, job: Job, patch: Body) -> Job:
 @Route("GET POST", "jobs/{id}/run", _RUN_JOBS, long_fields=_PARAMETERS)
 async def run_now(visit: Visit) -> Response:
     """Run a job now; the form has parameters for this run."""
-    return await _run(visit, is_later=False)
+    return await request_run(visit, is_later=False)
 
 
 @Route("GET POST", "jobs/{id}/run-later", _RUN_JOBS, long_fields=_PARAMETERS)
 async def run_later(visit: Visit) -> Response:
     """Run a job at a later time."""
-    return await _run(visit, is_later=True)
+    return await request_run(visit, is_later=True)
 
 
-async def _run(visit: Visit, *, is_later: bool) -> Response:
+async def request_run(visit: Visit, *, is_later: bool) -> Response:
+    """Show the form for a manual run of the path's job, or queue that run."""
     job = await visit.job()
 
     async def start() -> Response:

@@ -35,6 +35,8 @@ class Sheet(NamedTuple):
     button: str
     cancel: str
     fields: Sequence[Field] = ()
+    details: Sequence[str] = ()
+    """A list below the text."""
 
 
 async def submit(

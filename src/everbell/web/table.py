@@ -19,6 +19,7 @@ _MODULES = (
     "everbell.web.job",
     "everbell.web.job_actions",
     "everbell.web.job_form",
+    "everbell.web.job_retry",
     "everbell.web.jobs",
     "everbell.web.limits",
     "everbell.web.next_runs",

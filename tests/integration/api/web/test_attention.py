@@ -106,7 +106,7 @@ async def test_the_overview_names_held_jobs_before_any_run_has_passed(world, adm
     assert "are fine" in (await admin.open()).text
     await world.local.post("/holds", {"scope": "job", "target": "backup"})
     text = (await admin.open()).text
-    assert "1 job is on hold backup On hold by local" in text
+    assert "1 job is on hold Failed work backup On hold by local" in text
     assert "Release…" not in (await (await with_key(scopes=["read"])).open()).text
     for name in ("report", "other", "fourth"):
         await world.local.post("/holds", {"scope": "job", "target": name})

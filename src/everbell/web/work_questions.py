@@ -1,0 +1,75 @@
+"""The questions before failed work is retried or dismissed: how much it is, and of which jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import get_args
+
+from everbell.domain.runs.owed import SlotGroup
+from everbell.domain.runs.work import OBSTACLES, Risk
+from everbell.usecases.projects import projects
+from everbell.usecases.runs.owed.candidates import Position
+from everbell.usecases.runs.work_requests import Cursor, Handled
+from everbell.web.sheets import Field
+from everbell.web.visit import Visit
+from everbell.web.words import count
+
+SLOT_PAGES = 200
+SEARCH_S = 3.0
+"""The limits of the search for one question. A job with many failures takes two pages or more."""
+INCOMPLETE = (
+    "Not all jobs were searched, so this can affect more slots than it shows. To see them all,"
+    " filter the list by job or time."
+)
+Step = Callable[[Cursor], Awaitable[Handled]]
+
+
+async def preview_slots(visit: Visit, dry_run: Step, cursor: Cursor) -> Handled:
+    """Return the sum of a dry run over owed slots only. If it has ``next``, it is incomplete."""
+    clock = visit.services.clock
+    deadline_s = clock.monotonic() + SEARCH_S
+    total = Handled(0, Cursor(cursor.until_us, slots_from=Position(job_id=0)))
+    for _ in range(SLOT_PAGES):
+        if total.next is None or clock.monotonic() > deadline_s:
+            break
+        total = total.followed_by(await dry_run(total.next))
+    return total
+
+
+def title(verb: str, amount: int, bound: str) -> str:
+    """Return the question. ``bound``: the words in front of an amount that isn't exact."""
+    return f"{verb} {bound}{count(amount, 'failed run')}?" if amount else f"{verb} failed work?"
+
+
+async def slot_lines(visit: Visit, groups: Sequence[SlotGroup], others: int) -> list[str]:
+    """Return each job with the number and the period of its slots; last, those left out.
+
+    ``others``: the runs of the question that aren't slots.
+    """
+    owners = await projects.by_ids(visit.services, {group.job.project_id for group in groups})
+    times = visit.times
+    lines = []
+    if groups and others:
+        lines.append(f"Requests and one-time jobs: {count(others, 'run')}.")
+    for group in sorted(groups, key=lambda group: (group.obstacle or "", group.job.name)):
+        first = times.when(group.first_us)
+        last = times.when(group.last_us)
+        period = f"at {first}" if first == last else f"from {first} to {last}"
+        project = f" in {owners[group.job.project_id].name}" if len(owners) > 1 else ""
+        line = f"`{group.job.name}`{project}: {count(group.count, 'slot')}, {period}."
+        if group.obstacle is not None:
+            line += f" Left out: {OBSTACLES[group.obstacle]}."
+        lines.append(line)
+    return lines
+
+
+def risk_fields(preview: Handled, accepted: Collection[str], *, is_complete: bool) -> list[Field]:
+    """Return the boxes that add the work which a retry leaves out."""
+    labels = {}
+    for risk in get_args(Risk):
+        # In the part that wasn't examined, any of the risks may still come.
+        if risk in accepted or not is_complete:
+            labels[risk] = f"If {OBSTACLES[risk]}"
+        elif preview.left_out[risk]:
+            labels[risk] = f"If {OBSTACLES[risk]} ({preview.left_out[risk]:,})"
+    return [Field("include", "Also retry", "checks", options=labels)] if labels else []
