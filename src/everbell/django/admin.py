@@ -75,7 +75,7 @@ class JobAdmin(JobPages):
     ordering = ("name",)
     search_fields = ("name",)
     show_facets = admin.ShowFacets.NEVER
-    actions = ("enable", "disable", "run_now", "hold", "release")
+    actions = ("enable", "disable", "run_now", "retry_failed", "hold", "release")
 
     class Media:
         """Styles for light and dark themes, and the preview of schedules."""

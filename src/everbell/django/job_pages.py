@@ -1,6 +1,6 @@
 """The pages of the jobs in Django's admin that ordinary models don't have.
 
-They run, hold and release jobs, and show and cancel runs and waiting requests.
+They run, retry, hold and release jobs, and show and cancel runs and waiting requests.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.template.defaultfilters import pluralize
 from django.template.response import TemplateResponse
 from django.urls import path, reverse
 from django.utils.decorators import method_decorator
@@ -34,6 +35,7 @@ from everbell.django.client import (
     release,
     runners,
 )
+from everbell.django.failed_work import Retried, retry_jobs
 from everbell.django.job_facts import argument_problem, next_run_of, task_of
 from everbell.django.job_list import NOT_SKIPPED, JobList, as_model
 from everbell.django.models import Job
@@ -177,6 +179,7 @@ class JobPages(admin.ModelAdmin):
         pages = {
             "hold/": self.hold_view,
             "release/": self.release_view,
+            "retry-failed/": self.retry_failed_view,
             "runs/": self.runs_view,
             "runs/<str:run_id>/output/": self.output_view,
             "runs/<str:run_id>/retry/": self.retry_view,
@@ -248,6 +251,9 @@ class JobPages(admin.ModelAdmin):
         if not jobs:
             return
         self._each(request, jobs, "queued", start)
+        self._warn_of_waiting(request, jobs)
+
+    def _warn_of_waiting(self, request: HttpRequest, jobs: JobList) -> None:
         record = jobs[0].record if len(jobs) == 1 else None
         if reason := situation(request.everbell, job=record).waiting:
             self.message_user(request, reason, messages.WARNING)
@@ -269,6 +275,52 @@ class JobPages(admin.ModelAdmin):
         job = self._job(request, runs.get(run_id).job_id)
         self._queue(request, JobList([job]), lambda _: runs.retry(run_id))
         return HttpResponseRedirect(self._url("change", job.pk))
+
+    @admin.action(description="Retry failed work of selected jobs", permissions=["run"])
+    def retry_failed(self, request: HttpRequest, jobs: JobList) -> HttpResponse | None:
+        """Do all that the jobs owe. If that is several runs, or any is left out, ask first."""
+        client = request.everbell
+        preview = retry_jobs(client, jobs, dry_run=True)
+        if preview.amount > 1 or preview.left_out:
+            return HttpResponseRedirect(self._url("retry_failed", jobs=jobs))
+        self._report_retry(request, jobs, retry_jobs(client, jobs, cursor=preview.cursor))
+        return None
+
+    @with_client
+    def retry_failed_view(self, request: HttpRequest) -> HttpResponse:
+        """Show what the jobs in the query owe, and retry it."""
+        self._require(self.has_run_permission(request))
+        client = request.everbell
+        jobs = self._chosen(request)
+        if not jobs:
+            raise Http404("no job is selected")
+        if request.method != "POST":
+            context = {"preview": retry_jobs(client, jobs, dry_run=True), "back": self._back(jobs)}
+            title = f"Retry failed work of {_names(jobs)}"
+            return self._page(request, "retry_failed", title, **context)
+        risks = request.POST.getlist("include")
+        retried = retry_jobs(client, jobs, risks=risks, cursor=request.POST.get("cursor"))
+        self._report_retry(request, jobs, retried)
+        return HttpResponseRedirect(self._back(jobs))
+
+    def _report_retry(self, request: HttpRequest, jobs: JobList, retried: Retried) -> None:
+        if not retried.shares:
+            text = "The selected jobs owe no work. “Run selected jobs now” starts a new run."
+            if retried.has_active_retries:
+                text = "The failed work is already being retried."
+            self.message_user(request, text, messages.INFO)
+        for share in retried.shares:
+            if share.left_out:
+                text = f"{share.job}: {share.amount} left out: {share.reason}."
+                self.message_user(request, text, messages.WARNING)
+        queued_names = {share.job for share in retried.shares if not share.left_out}
+        for job in jobs:
+            if job.name in queued_names:
+                self.log_change(request, job, "Retried failed work")
+        if retried.amount:
+            text = f"Queued again: {retried.amount} run{pluralize(retried.amount)}"
+            self.message_user(request, text, messages.SUCCESS)
+            self._warn_of_waiting(request, jobs)
 
     @method_decorator(require_POST)
     @with_client

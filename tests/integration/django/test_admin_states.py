@@ -10,6 +10,7 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 from msgspec.structs import replace
 
+from support.owing import OWES_EACH, record_slots
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"
@@ -226,3 +227,44 @@ def test_links_have_ids_without_separators(client):
     page.context_data["original"].pk = 1234
     with override_settings(USE_THOUSAND_SEPARATOR=True):
         assert set(re.findall(r'\?job=([^"]+)', page.rendered_content)) == {"1234"}
+
+
+def add_owing_job(client, name, *states):
+    from everbell.django.client import services
+
+    action = {"kind": "command", "argv": ["true"]}
+    job = client.jobs.create({"name": name, "action": action, **OWES_EACH})
+
+    async def record():
+        async with services() as opened:
+            await record_slots(opened.store, job.id, opened.clock.now_us(), *states)
+
+    asyncio.run(record())
+    return job
+
+
+def states_of_slots(client, job):
+    return [work.state for work in client.failed.list(job=job, include=["scheduled"])]
+
+
+def test_the_retry_action_asks_before_several_runs(client):
+    job = add_owing_job(client, "export", "failed", "failed", "missed", "succeeded")
+    page = f"{HOME}retry-failed/?job={job.id}"
+
+    question = act("retry_failed", job)
+
+    assert "export: 2 slots, from" in question
+    assert "Left out: a hold, an outage" in question
+    assert visitor("view_job").post(page).status_code == 403
+    assert states_of_slots(client, job) == ["failed"] * 3
+    assert "1 left out" in text(visitor().post(page, follow=True))
+    assert states_of_slots(client, job) == ["retrying", "retrying", "failed"]
+    visitor().post(page, {"include": "never_ran"})
+    assert states_of_slots(client, job) == ["retrying"] * 3
+
+
+def test_the_retry_action_queues_a_single_run_once(client):
+    job = add_owing_job(client, "invoice", "failed")
+
+    assert "Queued again: 1 run" in act("retry_failed", job)
+    assert "already being retried" in act("retry_failed", job)
