@@ -15,7 +15,7 @@ from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.why import state_text
-from everbell.domain.pipelines.needs import NEEDS, Need, must_wait
+from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
@@ -208,12 +208,13 @@ def due_retry(job: Job, run: Run, key: RunKey, work: RunKey, now_us: int) -> New
 
 async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
     """Return a retry or a backfill that waits, unless the jobs that it needs have ended."""
-    return waiting_for(await needs_of(store, job, new.work or new.key), job, new)
+    needs = await needs_of(store, job, new.work or new.key)
+    return waiting_for_needs(job, new) if must_wait(needs) else new
 
 
-def waiting_for(needs: Sequence[Need], job: Job, new: NewRun) -> NewRun:
-    """Return the same for a caller that has read the run's needs."""
-    if job.definition.needs is None or not must_wait(needs):
+def waiting_for_needs(job: Job, new: NewRun) -> NewRun:
+    """Return a run that waits until a node finds its needs met, if its job has any."""
+    if job.definition.needs is None:
         return new
     due_us = new.due_us + int(job.definition.needs.wait_s * US)
     return msgspec.structs.replace(new, due_us=due_us, reason=Reason(NEEDS, new.reason).stored)

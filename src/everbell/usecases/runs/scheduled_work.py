@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
-from everbell.core.pipelines.needed import read_needs
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import backfill_id, repair_key
@@ -24,7 +23,7 @@ from everbell.usecases.rights import control
 from everbell.usecases.runs.owed.candidates import Position
 from everbell.usecases.runs.owed.pages import read_page
 from everbell.usecases.runs.owed.scope import Scope
-from everbell.usecases.runs.runs import due_retry, waiting_for
+from everbell.usecases.runs.runs import due_retry, waiting_for_needs
 from everbell.usecases.runs.work_requests import (
     PAGE,
     Cursor,
@@ -106,11 +105,9 @@ async def _queue(services: Services, actor: Actor, slots: Sequence[OwedSlot]) ->
     if not slots:
         return 0
     now_us = services.clock.now_us()  # runs that are due together start in the order of their slots
-    needs_by_slot = await read_needs(services.store, [(slot.job, slot.key) for slot in slots])
-    retries = [
-        waiting_for(needs, slot.job, _new_run(slot, now_us))
-        for slot, needs in zip(slots, needs_by_slot, strict=True)
-    ]
+    # Even needs that are met now are awaited: a catch-up stands in for a missed slot only until
+    # that slot is queued, as this request may do.
+    retries = [waiting_for_needs(slot.job, _new_run(slot, now_us)) for slot in slots]
     queued = 0
     for audited, runs in by_project(services, actor, "retry", (slot.run for slot in slots)):
         project_id = runs[0].project_id

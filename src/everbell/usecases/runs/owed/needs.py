@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 
 from everbell.core.pipelines.needed import read_needs
 from everbell.domain.pipelines.needs import Need, must_wait
 from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import is_replacement
 from everbell.domain.runs.owed import OwedSlot, is_open
 from everbell.domain.runs.work import Obstacle, does_work, obstacles
 from everbell.ports.store import Store
@@ -18,6 +20,11 @@ _NEEDS_NO_RETRY = frozenset({"succeeded", "undecided", "queued", "running"})
 
 def _key(need: Need) -> RunKey:
     return RunKey(need.slot_us or 0, need.job_id)
+
+
+def is_first_try(slot: OwedSlot) -> bool:
+    """Return whether a slot merely hasn't ended yet. Only what it needs can be failed work."""
+    return slot.is_under_way and (slot.run.key == slot.key or is_replacement(slot.run.key))
 
 
 class NeedGraph:
@@ -62,6 +69,32 @@ class NeedGraph:
                 if need.state not in _NEEDS_NO_RETRY and _key(need) not in self._slots:
                     return "unmet_need"
         return next((obstacle for obstacle in found if obstacle not in include), None)
+
+    def joint_obstacles(
+        self, slots: Sequence[OwedSlot], include: Collection[str]
+    ) -> dict[RunKey, Obstacle | None]:
+        """Return why each slot is left out if all are retried together.
+
+        With overlap ``replace``, a job's next slot would cancel a backlog of retries. So several
+        slots of such a job are left out, and so are the slots that need them.
+        """
+        found = {slot.key: self.obstacle(slot, include) for slot in slots}
+        replaceable_by_slot = {
+            slot.key: self._replaceable_upstream(slot) for slot in slots if found[slot.key] is None
+        }
+        replaceable = {key for keys in replaceable_by_slot.values() for key in keys}
+        counts = Counter(key.job_id for key in replaceable)
+        for slot_key, keys in replaceable_by_slot.items():
+            if any(counts[key.job_id] > 1 for key in keys):
+                found[slot_key] = "overlap_replace"
+        return found
+
+    def _replaceable_upstream(self, slot: OwedSlot) -> list[RunKey]:
+        return [
+            member.key
+            for member in self.upstream(slot)
+            if member.job.definition.overlap == "replace" and not is_first_try(member)
+        ]
 
     def follows(self, slot: OwedSlot, scope: Scope) -> bool:
         """Return whether a slot hasn't started because of a selected slot."""

@@ -6,7 +6,6 @@ page is limited, so a page can be empty although another follows.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
@@ -15,12 +14,11 @@ from msgspec.structs import replace
 from everbell.core.owed import Debtors
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import is_replacement
 from everbell.domain.runs.owed import OwedSlot
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Services
 from everbell.usecases.runs.owed.candidates import Position, read_candidates
-from everbell.usecases.runs.owed.needs import NeedGraph
+from everbell.usecases.runs.owed.needs import NeedGraph, is_first_try
 from everbell.usecases.runs.owed.scope import Scope, with_dependents
 from everbell.usecases.runs.owed.states import open_latest_slots, open_slots, without_dismissed
 
@@ -49,7 +47,6 @@ async def read_page(
     reader = _PageReader(services, scope, debtors, include)
     own = await reader.own_slots(list(filter(debtors.can_owe, jobs)), start, limit)
     slots = await reader.with_needed(await reader.without_restarted(own.slots))
-    slots = _with_replace_refused(slots)
     return OwedPage(sorted(slots, key=lambda slot: slot.key), own.next or end)
 
 
@@ -138,10 +135,14 @@ class _PageReader:
         graph = await NeedGraph.read(self._store, own_slots)
         slots: dict[RunKey, OwedSlot] = {}
         needed: dict[RunKey, OwedSlot] = {}
-        for slot in own_slots:
-            if not self._scope.selects(slot.key) and not graph.follows(slot, self._scope):
-                continue
-            obstacle = graph.obstacle(slot, self._include)
+        selected = [
+            slot
+            for slot in own_slots
+            if self._scope.selects(slot.key) or graph.follows(slot, self._scope)
+        ]
+        obstacles = graph.joint_obstacles(selected, self._include)
+        for slot in selected:
+            obstacle = obstacles[slot.key]
             slots[slot.key] = replace(slot, obstacle=obstacle)
             # A needed slot only runs for the sake of a slot that runs.
             for other in graph.upstream(slot)[1:]:
@@ -150,7 +151,7 @@ class _PageReader:
 
         further = [slot for slot in needed.values() if slot.key not in slots]
         further = await self._without_other_pages(further, graph)
-        return [slot for slot in (*slots.values(), *further) if not _is_first_try(slot)]
+        return [slot for slot in (*slots.values(), *further) if not is_first_try(slot)]
 
     async def _without_other_pages(
         self, needed: Sequence[OwedSlot], graph: NeedGraph
@@ -174,20 +175,3 @@ class _PageReader:
 
 def _position(slot: OwedSlot) -> Position:
     return Position(slot.job.id, slot.key.slot_us)
-
-
-def _is_first_try(slot: OwedSlot) -> bool:
-    """Return whether a slot merely hasn't ended yet. Only what it needs can be failed work."""
-    return slot.is_under_way and (slot.run.key == slot.key or is_replacement(slot.run.key))
-
-
-def _with_replace_refused(slots: Sequence[OwedSlot]) -> list[OwedSlot]:
-    """Leave out the slots of a job that owes several, if its next slot would cancel them."""
-    replacing = [slot for slot in slots if slot.job.definition.overlap == "replace"]
-    counts = Counter(slot.job.id for slot in replacing if slot.obstacle is None)
-    return [
-        replace(slot, obstacle=slot.obstacle or "overlap_replace")
-        if counts[slot.job.id] > 1
-        else slot
-        for slot in slots
-    ]
