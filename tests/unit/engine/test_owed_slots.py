@@ -9,7 +9,7 @@ from everbell.domain.run_input import RunInput
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import failed_work, runs, scheduled_work
-from everbell.usecases.runs.owed import candidates, pages
+from everbell.usecases.runs.owed import pages
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
 from support.engine_bench import BASE_US, passes
@@ -23,7 +23,6 @@ EACH = {**LATEST, "misfire": Misfire(policy="all")}
 def _page_size(request, monkeypatch):
     if request.param == "tiny pages":
         monkeypatch.setattr(scheduled_work, "PAGE", 2)
-        monkeypatch.setattr(candidates, "ROWS_PER_JOB", 1)
         monkeypatch.setattr(pages, "JOBS_MAX", 2)
 
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.slot_versions import schedule_of, version_of_planned
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import is_undone
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Services
-
-ROWS_PER_JOB = 20
-"""How many rows are read of each of several jobs. A job with more continues on its own page."""
 
 
 class Position(NamedTuple):
@@ -52,19 +51,19 @@ async def read_candidates(
     store = services.store
     where = RunFilter(
         triggers=("schedule", "catch_up", "chain", "backfill"),
+        from_us=from_us,
         to_us=to_us,
         future=None,
         without_done=True,
         oldest_first=True,
     )
-    rows_max = limit if len(jobs) == 1 else ROWS_PER_JOB
-    rows_by_job = await store.runs_of_jobs({job.id: from_us for job in jobs}, where, rows_max)
     earlier_rows = await store.slot_runs([(job.id, from_us - 1) for job in jobs])
 
     found: list[Candidate] = []
     for job, earlier in zip(jobs, earlier_rows, strict=True):
-        rows = rows_by_job[job.id]
-        is_cut = len(rows) == rows_max
+        # One job at a time, so that a full page has read no history in vain.
+        rows = await store.list_runs(replace(where, job_id=job.id), limit)
+        is_cut = len(rows) == limit
         last_us = rows[-1].key.slot_us if is_cut else to_us
         ranges = [row for row in (*earlier, *rows) if row.until_us and is_undone(row)]
         row_by_slot = {row.key.slot_us: row for row in rows}
