@@ -1,0 +1,1 @@
+"""Outages and their repair: random stories, nodes that play them, and a checker."""
