@@ -56,6 +56,8 @@ class Debtors:
         """Return whether a job has scheduled work at all."""
         if not can_owe(job.definition) or job.id in self._retired_ids:
             return False
+        if job.version > 1 and owes_each_slot(job.definition):
+            return True  # an edit may have removed its schedule
         return any(member.definition.active_schedule for member in (job, *self.leaders(job)))
 
     def owes_each_slot(self, job: Job) -> bool:

@@ -13,7 +13,7 @@ from everbell.usecases.runs.owed import pages
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import FAILED, on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster
 
 LATEST = {"schedule": "* * * * *"}
 EACH = {**LATEST, "misfire": Misfire(policy="all")}
@@ -175,3 +175,36 @@ async def test_dismissing_cancels_a_retry_that_waits_for_a_hold(small):
     await holds.release(small.services, LOCAL, hold.id, "skip")
 
     assert await repair(small) == {"export": [2]}
+
+
+@on_small_cluster()
+async def test_a_slot_that_gave_way_does_not_hide_the_run_that_failed(small):
+    await small.job("backup", **LATEST)
+    small.script["backup", "work"] = [(70, FAILED), (0, DONE)]
+    await passes(140)
+
+    assert await repair(small) == {"backup": [1]}
+
+
+@on_small_cluster()
+async def test_a_failed_manual_chain_does_not_hide_the_follower_of_a_slot(small):
+    await small.job("mail")
+    job = await small.job("export", **LATEST, then=(Then(job="mail"),))
+    small.script["mail", "work"] = [(0, FAILED), (0, FAILED), (0, DONE)]
+    await passes(70)
+    await small.start(job)
+    await passes(5)
+
+    assert await repair(small) == {"mail": [1]}
+
+
+@on_small_cluster()
+async def test_a_follower_is_left_to_its_leader_that_runs_again(small):
+    await small.job("mail")
+    job = await small.job("export", **EACH, then=(Then(job="mail"),))
+    await fail_until(small, 1, "mail")
+    small.script["export", "work"] = [(5, DONE)]
+    await runs.retry(small.services, LOCAL, f"{job.id}-{minute(1)}")
+    await passes(2)
+
+    assert await repair(small) == {"mail": [1]}

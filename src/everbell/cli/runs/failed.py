@@ -107,7 +107,8 @@ def failed() -> None:
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(limit: int, **options: Any) -> None:
     """List the work that isn't done, oldest first."""
-    api = connect(state(), reads=True)
+    # During an upgrade, the node here may not know slots yet, so this process searches for them.
+    api = connect(state(), reads=not options["include"])
     query = _selected(api, **options)
     has_slots = SCHEDULED in options["include"]
     is_table = state().form == "table"

@@ -85,7 +85,8 @@ def template_problems(definition: Definition) -> Iterator[FieldProblem]:
                 hint = f"the names are {', '.join(NAMES)}; for plain text, put ! after the dot"
                 message = f"`{unknown}` is not a value of the run"
                 yield FieldProblem(f"{pointer}/{path:.90}", message, hint=hint)
-    if has_periods(definition) and (not definition.active_schedule or definition.is_one_time):
+    planned = replace(definition, run_on="")  # with `each`, only the copies have slots
+    if has_periods(definition) and (not planned.active_schedule or planned.is_one_time):
         message = "must be recurring, because the job refers to ${run.previous_slot}"
         yield FieldProblem("/schedule", message, hint="add a schedule, or remove the reference")
 

@@ -20,11 +20,13 @@ from everbell.domain.errors import (
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
 from everbell.domain.jobs.edits import reschedules
+from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.reasons import Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot
+from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import DAY_US, time_text
@@ -185,9 +187,19 @@ async def _check_earlier_schedules(
         if reschedules(old.definition, new.definition):
             changed_us = new.since_us
     earlier = [open_slot.slot for open_slot in open_slots if open_slot.slot.slot_us <= changed_us]
-    if all(slot.before != _NO_RUN for slot in earlier):
-        return
     change = f"the schedule changed at {time_text(changed_us)}"
+    # A slot that was planned keeps its period, which doesn't adjoin those of today's other slots.
+    planned = [slot for slot in earlier if slot.before != _NO_RUN]
+    is_mixed = planned and (len(planned) < len(earlier) or other_runs)
+    if is_mixed and has_periods(job.definition):
+        project = await services.store.get_project(job.project_id)
+        repair = repair_command(project.name, job.name, since_us=request.from_us, never_ran=True)
+        message = f"{change}, so the periods of these slots would overlap or leave gaps"
+        raise ConflictError(
+            message, hint=f"to run the undone slots as they were planned: `{repair}`"
+        )
+    if len(planned) == len(earlier):
+        return
     if not request.dry_run and any(run.state == "succeeded" for run in other_runs):
         raise ConflictError(
             f"{change}, so this would repeat work that has succeeded at the earlier times",

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import dropwhile
 
 from everbell.core.owed import followers_of_slots
 from everbell.core.pipelines.repair import blocked_by
 from everbell.core.runs import read_works
 from everbell.domain.job import Job
-from everbell.domain.run import Run, RunKey
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import Dismissal, OwedSlot, is_open
-from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
+from everbell.domain.runs.work import (
+    deciding_run,
+    is_done,
+    is_skipped_for_others,
+    replacement_in_note,
+)
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import SlotEnd
 from everbell.usecases.runs.owed.candidates import Candidate
@@ -34,7 +41,7 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
     own_runs: dict[RunKey, list[Run]] = {}
     following_runs: dict[RunKey, dict[int, list[Run]]] = {}
     for run in runs:
-        slot = RunKey(run.key.slot_us, run.key.job_id)
+        slot = _slot_of(run.key)
         if run.key in moved:
             own_runs.setdefault(slot, []).extend(moved[run.key].runs)
         elif is_of_slot(run.key):
@@ -52,7 +59,21 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
         for key, of_work in runs_by_work.items():
             if of_work and not any(map(is_done, of_work)):
                 slots.append(OwedSlot(job=candidate.job, key=key, run=deciding_run(of_work)))
-    return [slot for slot in slots if is_open(slot.run)]
+    return await _without_repeated_leaders(store, [slot for slot in slots if is_open(slot.run)])
+
+
+async def _without_repeated_leaders(store: Store, slots: list[OwedSlot]) -> list[OwedSlot]:
+    """Leave out the followers whose leader is running the same slot again, which starts them."""
+    leaders = {
+        slot.key: _slot_of(RunKey.parse(slot.run.parent)) for slot in slots if slot.run.parent
+    }
+    runs = await store.runs_at_slots(list(leaders.values())) if leaders else []
+    repeated = {_slot_of(run.key) for run in runs if run.state not in FINAL and is_of_slot(run.key)}
+    return [slot for slot in slots if leaders.get(slot.key) not in repeated]
+
+
+def _slot_of(key: RunKey) -> RunKey:
+    return RunKey(key.slot_us, key.job_id)
 
 
 async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> list[OwedSlot]:
@@ -61,11 +82,14 @@ async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> l
         return []
     where = RunFilter(triggers=("schedule", "catch_up", "chain"), to_us=now_us, future=None)
     rows_by_job = await store.runs_of_jobs({job.id: None for job in jobs}, where, LATEST_ROWS)
+    unsure = [job for job in jobs if not all(map(is_done, rows_by_job[job.id][:1]))]
+    followers = [row for job in unsure for row in rows_by_job[job.id] if row.parent]
+    follower_keys = await followers_of_slots(store, followers)
     candidates = []
-    for job in jobs:
-        rows = [row for row in rows_by_job[job.id] if row.reason not in _WITHDRAWN]
-        if rows and not is_done(rows[0]):
-            candidates.append(Candidate(job, rows[0].until_us or rows[0].key.slot_us, rows[0]))
+    for job in unsure:
+        rows = [row for row in rows_by_job[job.id] if not row.parent or row.key in follower_keys]
+        if row := _latest_row(rows):
+            candidates.append(Candidate(job, row.until_us or row.key.slot_us, row))
     slots = await open_slots(store, candidates)
 
     ends = [
@@ -82,6 +106,15 @@ async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> l
     return [
         slot for slot in slots if slot.job.id not in made_good_ids or await _is_needed(store, slot)
     ]
+
+
+def _latest_row(newest_first: Sequence[Run]) -> Run | None:
+    """Return the row of a job's latest slot, or that of the failed run to which it gave way."""
+    rows = [row for row in newest_first if row.reason not in _WITHDRAWN]
+    tried = next(dropwhile(is_skipped_for_others, rows), None)
+    if tried is not None and tried.state in FAILED:
+        return tried
+    return rows[0] if rows else None
 
 
 async def _is_needed(store: Store, slot: OwedSlot) -> bool:
