@@ -18,6 +18,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
+from everbell.domain.runs.owed import Dismissal
 from everbell.domain.secrets.answers import RequestAnswer
 from everbell.domain.times import DAY_US
 from everbell.engine import retention
@@ -153,6 +154,14 @@ class Filler:
         await store.add_links({key: RunKey(key.slot_us, key.job_id)})
         await store.request_cancel(key, TODAY)
         self.rows.append(Row("run_links", offset_us < 0, partial(store.read_links, [key])))
+
+    async def dismissal(self, offset_us: int) -> None:
+        """By when it was stored."""
+        job = await self._job()
+        dismissal = Dismissal(job_id=job.id, first_us=1, last_us=2, at_us=BEFORE + offset_us)
+        await self.store.add_dismissals([dismissal])
+        read = partial(self.store.list_dismissals, [job.id])
+        self.rows.append(Row("dismissed_slots", offset_us < 0, read))
 
     async def remembered_value(self, offset_us: int) -> None:
         """By when it was stored."""

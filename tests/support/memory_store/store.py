@@ -243,6 +243,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind, MemoryBulk):
         )[:limit]
         for _, name in remembered:
             del data.remembered[name]
+        data.dismissals = {row for row in data.dismissals if row.at_us >= before_us}
         answers = self._purge_answers(before_us, limit)
         return max(len(old), len(remembered), answers, data.forget_releases(before_us, limit))
 
