@@ -1,5 +1,6 @@
 """A node inside an application takes few connections, and loads only the code that it needs."""
 
+import re
 import subprocess
 import sys
 
@@ -70,5 +71,5 @@ def test_the_master_loads_the_node_unless_gevent_patches_later(workers, loaded, 
     (tmp_path / "shop.py").write_text(IN_MASTER)
     command = f"gunicorn --preload -k {workers} --bind 127.0.0.1:{{port}} shop:web"
     with WebServer(command, tmp_path, "postgresql://127.0.0.1:1/closed") as server:
-        until(lambda: "loaded:" in server.log(), 30, "the master has imported the application")
+        until(lambda: re.search("loaded: .*\n", server.log()), 30, "the whole line of the master")
         assert f"loaded: {loaded}" in server.log()
