@@ -21,10 +21,11 @@ from everbell.bootstrap.blocked_loop import lease_kept
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.finishing import marked, why_not_finishing
+from everbell.bootstrap.left_behind import refuse_founding
 from everbell.bootstrap.node_api import create_api
 from everbell.bootstrap.node_start import needs_isolation, refuse_shared_user, start_watches
 from everbell.bootstrap.processes import Member, supervise
-from everbell.bootstrap.storage import never_had_database, open_connections
+from everbell.bootstrap.storage import is_new_cluster, never_had_database, open_connections
 from everbell.bus import bus_listener, serve_bus
 from everbell.config.addresses import join_host_port
 from everbell.config.loader import Loaded
@@ -90,6 +91,8 @@ def run_node(
 
     ``ready`` is called once with the address, when a node accepts requests.
     """
+    if is_new_cluster(loaded):
+        refuse_founding(loaded, secrets)  # before rqlite starts, so that the other machines wait
     tune_process()
     settings = loaded.settings
     member = None

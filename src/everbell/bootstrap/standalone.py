@@ -80,7 +80,7 @@ async def _opened(
     store = await open_checked(loaded, secrets, create=create, upgrade=upgrade)
     try:
         if create:
-            await remember(store, loaded)
+            await remember(store, loaded, secrets)
         yield store
     finally:
         await store.close()

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from everbell import queues
+from everbell.bootstrap import left_behind
 from everbell.config import published_key
 from everbell.config.addresses import CLUSTER_USER, rqlite_address
+from everbell.config.file_facts import is_unused
 from everbell.config.loader import Loaded, without_password
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -40,6 +42,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.records import Credential
 from everbell.domain.secrets.secrets import key_check
+from everbell.ports.job_filter import WHOLE
 from everbell.ports.store import Page
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
@@ -280,13 +283,11 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     """Add to the error which setting names the database, and how to recover it."""
     origin = loaded.origins["database.url"]
     origin_note = "" if origin == "default" else f" (database.url: {origin})"
+    if hint := left_behind.missing_hint(loaded, secrets):
+        return DatabaseMissing(error.message + origin_note, hint=hint)
     if not secrets.databases:
         return DatabaseMissing(error.message + origin_note, hint=error.hint)
     url = loaded.settings.database.url
-    if origin == "default" and not secrets.database_id(url):
-        used_url = without_password(list(secrets.databases)[-1])
-        hint = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
-        return DatabaseMissing(f"{error.message}; the node here uses {used_url}", hint=hint)
     # The command line doesn't know the settings that a Python program sets.
     assignment = f"EVERBELL_DATABASE_URL={without_password(url)} " if origin == "flag" else ""
     restore_hint = (
@@ -303,15 +304,21 @@ async def read_or_create_id(store: Store) -> str:
     return await store.insert_meta(meta_keys.DATABASE_ID, SystemEntropy().token_bytes(16).hex())
 
 
-async def remember(store: Store, loaded: Loaded) -> bool:
+async def remember(
+    store: Store, loaded: Loaded, secrets: Secrets, *, is_node: bool = False
+) -> bool:
     """Store the id of the database with the secrets, so that a lost one is never silently replaced.
 
-    Return whether another database was used under the same URL before.
+    Warn if it leaves jobs behind. Return whether this URL had another database before.
     """
     url = loaded.settings.database.url
     if url == "memory:":
         return False
+    is_new = not await store.read_current_meta(meta_keys.DATABASE_ID)
     database_id = await read_or_create_id(store)
+    other = left_behind.warn(loaded, secrets, database_id, is_new=is_new)
+    if is_node:
+        left_behind.record_start(loaded, database_id, other)
     previous_id = remember_database(loaded.directory, url, database_id)
     return previous_id not in {"", database_id}
 
@@ -362,6 +369,21 @@ async def draft_store(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
         await store.close()
 
 
+async def _keys_of_unused_file(loaded: Loaded, secrets: Secrets) -> list[Credential]:
+    """Return the API keys that commands created here before the cluster was configured."""
+    path = Path(loaded.directory, left_behind.DEFAULT_FILE)
+    if not is_unused(path):
+        return []
+    store = await SqliteStore.open_read_only_file(path)
+    try:
+        if await store.read_meta(meta_keys.SECRET_CHECK) != key_check(secrets.key):
+            return []
+        credentials, _ = await store.list_credentials(WHOLE)
+    finally:
+        await store.close()
+    return credentials
+
+
 async def _add_credentials(store: Store, credentials: Sequence[Credential]) -> None:
     """Store credentials, unless another node has stored them already."""
     for credential in credentials:
@@ -383,10 +405,12 @@ async def open_connections(
     store = await open_checked(loaded, secrets, create=create, upgrade=log.warning)
     redis = loaded.settings.redis
     try:
+        if loaded.settings.cluster.members and is_first:
+            await _add_credentials(store, await _keys_of_unused_file(loaded, secrets))
         if secrets.credentials:
             await _add_credentials(store, secrets.credentials)
             save_credentials(loaded.directory, ())
-        if await remember(store, loaded):
+        if await remember(store, loaded, secrets, is_node=True):
             log.warning(
                 "the database is not the one used at the last start; was it restored or replaced?"
             )

@@ -20,6 +20,7 @@ from msgspec import UNSET as NO_BODY
 from msgspec.structs import replace
 
 from everbell import __version__
+from everbell.bootstrap import left_behind
 from everbell.cli.base import State
 from everbell.cli.messages import UNSET, UsageError, keep_trace, note
 from everbell.client import wire
@@ -221,6 +222,7 @@ def _local(
     state: State, timeout: float | None, *, create: bool, reads: bool, changes: bool
 ) -> Transport:
     loaded = state.load(notes=False)
+    left_behind.refuse_unused_default(loaded)
     url = loaded.settings.database.url
     file = None
     if "sqlite:" in url:

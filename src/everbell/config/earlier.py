@@ -12,6 +12,7 @@ from typing import Any
 
 from everbell.compat.earlier.conf import Word
 from everbell.config.fields import Collector, all_fields
+from everbell.config.file_facts import is_unused
 from everbell.domain.times import parse_duration
 
 FIRST_SCHEMA = 7
@@ -69,7 +70,10 @@ def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
     scheme, _, name = url.partition(":///")
     is_server = scheme != "sqlite" or into.values.get("database.addr")
     has_database = is_server or (directory / name).exists()
-    if has_database and not (directory / cluster).exists():
+    if not has_database or (directory / cluster).exists():
+        return
+    # Scheduler0's steps create a credential before its configuration. The cluster takes that over.
+    if is_server or "database.url" in into.values or not is_unused(directory / name):
         del into.values["cluster.members"]
         origin = into.origins.pop("cluster.members")
         into.notes.append(

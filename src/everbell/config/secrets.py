@@ -17,7 +17,7 @@ import msgspec
 from everbell.config import git
 from everbell.config.limited_files import KEYS
 from everbell.config.passwords import without_password
-from everbell.config.service import SECRETS, keep_owner
+from everbell.config.service import LAST_DATABASE, SECRETS, keep_owner
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
 from everbell.domain.records import Credential
@@ -270,7 +270,7 @@ def write_private(path: Path, data: bytes, *, replace: bool, is_for_node: bool =
 def _is_secrets_file(path: Path) -> bool:
     """Return whether this is a node's or an agent's secrets file, or a lasting copy of one."""
     is_draft = path.suffix == ".new"  # the command that writes a draft also removes it
-    return FILE_NAME in path.name and not is_draft
+    return FILE_NAME in path.name and not is_draft and path.name != LAST_DATABASE
 
 
 def _sync_directory(directory: Path) -> None:

@@ -13,6 +13,7 @@ HOME = Path("/var/lib/everbell")
 AGENT_USER = "everbell-agent"
 AGENT_HOME = Path("/var/lib/everbell-agent")
 CONFIG = "everbell.toml"
+LAST_DATABASE = ".everbell-database"
 SECRETS = ".everbell"
 UNIT = Path("/etc/systemd/system/everbell.service")
 SANDBOX = "# The sandbox."

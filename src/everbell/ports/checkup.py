@@ -48,6 +48,7 @@ class Checkup(Record, frozen=True):
     server: str = ""
     clock_offset_s: float = 0.0
     locked_by: tuple[int, ...] | None = None
+    database_id: str = ""
     secret_check: str = ""
     nodes: tuple[Node, ...] = ()
     orphans: Names = Names()

@@ -143,10 +143,13 @@ class MigrationSource(Protocol):
 
 
 class MigrationTarget(Protocol):
-    """A store that nodes can't use before ``done``. ``how_to_empty``: a hint if it has data."""
+    """A store that nodes can't use before ``done``."""
 
     where: str
+    how_to_replace: str
+    """The hint if it has data. Following it destroys nothing."""
     how_to_empty: str
+    """The hint if it has data, but neither jobs nor runs."""
 
     async def state(self, now_us: int) -> TargetState:
         """Return the state of the target without changing it."""

@@ -90,6 +90,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
     )
     return replace(
         checkup,
+        database_id=await read_meta(sql, meta_keys.DATABASE_ID),
         secret_check=await read_meta(sql, meta_keys.SECRET_CHECK),
         nodes=tuple(await list_nodes(sql)),
         orphans=await _names(sql, orphans, now_us),

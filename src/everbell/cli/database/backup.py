@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, state, yes_option
 from everbell.cli.messages import UsageError, confirm, note, plain, say
 from everbell.cli.output import Column, count, local_time, print_record
@@ -74,6 +75,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     from everbell.core.secrets.answers import sealed
 
     loaded = state().load_here("backup")
+    left_behind.refuse_unused_default(loaded)
     target = Path(file).expanduser().absolute()
     if target.is_dir():
         raise UsageError(f"{file} is a directory", hint="name a file in it")
@@ -254,6 +256,7 @@ def _restore_file(
             database.replace(staged, old)
     finally:
         database_copies.remove_staged_files(target)
+    left_behind.record_choice(loaded, loaded.settings.database.url)
     if with_secrets:
         path = secrets_path(loaded.directory)
         data = _secrets_of(backup).read_bytes()

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, state
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say
 from everbell.cli.output import Column, count, print_record
@@ -62,6 +63,8 @@ def migrate(source: str | None, target: str | None, *, plans: bool) -> int:
     loaded = state().load_here("migrate", own=True)
     if not source and not target:
         raise UsageError("--from or --to is missing", hint=_FORMS)
+    if not source:
+        left_behind.refuse_unused_default(loaded)
     configured_url = loaded.settings.database.url
     source = _checked("--from", source or configured_url)
     target = _checked("--to", target or configured_url)
@@ -99,6 +102,7 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
                 source, target, clock, new_id, partial(_report_rows, report), upgrade=note
             )
         seconds = clock.monotonic() - begun_s
+    left_behind.record_move(loaded, source_url, target_url)
     source_state = moved.source
     tables = moved.copied.tables
     counts = {name: digest.rows for name, digest in tables.items()}

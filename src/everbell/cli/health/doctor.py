@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, State, state
 from everbell.cli.health.doctor_checks import (
     callbacks,
@@ -216,11 +217,19 @@ def _leaks(loaded: Loaded, secrets: Secrets) -> Iterable[Finding]:
 
 
 def _database(loaded: Loaded) -> Iterable[Finding]:
-    from everbell.bootstrap.storage import database_checkup, database_exists, database_file
+    from everbell.bootstrap.storage import (
+        database_checkup,
+        database_exists,
+        database_file,
+        is_new_cluster,
+    )
 
     url = loaded.settings.database.url
     if url == "memory:":
         yield from _in_memory(loaded)
+        return
+    if is_new_cluster(loaded) and left_behind.missing_hint(loaded, _readable_secrets(loaded)):
+        yield _missing(loaded, "the new cluster")
         return
     if not url.startswith("sqlite:"):
         yield from _server(loaded)
@@ -244,12 +253,18 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
         yield from _content(loaded, checkup, now_us)
 
 
+def _readable_secrets(loaded: Loaded) -> Secrets | None:
+    try:
+        return load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        return None  # another finding reports that
+
+
 def _missing(loaded: Loaded, where: str) -> Finding:
     """Report a missing database: was it lost, or never created?"""
-    try:
-        secrets = load_secrets(loaded.directory, os.environ)
-    except EverbellError:
-        secrets = None
+    secrets = _readable_secrets(loaded)
+    if hint := left_behind.missing_hint(loaded, secrets):
+        return Finding(BAD, "database", f"no database at {where}", hint)
     if secrets is None or not secrets.databases:
         return Finding(
             WARN, "database", f"no database at {where} yet", "`everbell init` creates it"
@@ -261,6 +276,9 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]:
     """Check the content of a database. Only one with the current schema has been read."""
     yield from _key(loaded, checkup.secret_check)
+    secrets = _readable_secrets(loaded)
+    if other := left_behind.find_beside_existing(loaded, secrets, checkup.database_id):
+        yield Finding(WARN, "database", other.problem, other.advice(loaded))
     disk_problems = DatabaseDisk(loaded.database_directory).problems()
     yield from check_nodes(checkup.nodes, now_us, disk_problems)
     alive = tuple(node for node in checkup.nodes if is_alive(node, now_us))

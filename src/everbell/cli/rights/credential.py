@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from everbell.bootstrap import left_behind
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
 from everbell.cli.input_files import SECRET, reading
@@ -360,6 +361,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     from everbell.cli.rights import leaked_key
 
     loaded = state().load_here("rekey")
+    left_behind.refuse_unused_default(loaded)
     if leaked:
         leaked_key.refuse_variables()
         changed = "all ping URLs, start URLs and signing secrets"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 from msgspec.structs import replace
 
+from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, LazyGroup, State, state
 from everbell.cli.messages import EXIT_NOT_FOUND, UsageError, note, say
 from everbell.cli.output import print_answer, print_json
@@ -258,6 +259,8 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     if url != "memory:":
         create = exists or new or not secrets.databases
         set_up_admin(loaded, secrets, create=create)
+    if new and loaded.settings.cluster.members:
+        left_behind.record_choice(loaded, url)  # so that its first start isn't refused
     if not exists and url.startswith("sqlite:") and os.environ.get("DATABASE_URL"):
         note(
             "created a SQLite file, which is lost if this disk is temporary; Everbell doesn't read"

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import click
 
+from everbell.bootstrap import left_behind
 from everbell.cli.agents import JOIN, allow_http_option
 from everbell.cli.base import LazyGroup, state
 from everbell.cli.messages import UsageError, confirm, note, plain, say
@@ -162,6 +163,8 @@ def install(
     steps = _missing(kind, program, set_up, sandbox=sandbox)
     for step in steps:
         say(f"will {step.text}")
+    if set_up and not agent:
+        _warn_of_jobs_here()
     if not steps:
         say("the service is installed; nothing to change")
     if dry_run:
@@ -319,6 +322,16 @@ def _warn_of_stop(program: Path) -> None:
         names = sorted({plain(run["job"]) for run in runs})
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         say(f"running now: {', '.join(names[:NAMED]) or 'no job'}{more}")
+
+
+def _warn_of_jobs_here() -> None:
+    """Name the database of the current directory, which a new service doesn't use."""
+    with contextlib.suppress(ConfigError):  # the service doesn't need this directory
+        loaded = state().load(notes=False, own=True)
+        other = left_behind.of_directory(loaded)
+        if other is not None and Path(loaded.directory) != HOME:
+            say(f"warning: the service starts empty, because {other.problem}")
+            say("hint: to keep them, follow docs/how-to/service-from-a-directory.md instead")
 
 
 def _init_steps(program: Path) -> list[Step]:

@@ -84,7 +84,8 @@ class _TableReader:
 class PostgresMigrationTarget(MigrationSession):
     """Implements ``everbell.ports.migration.MigrationTarget``."""
 
-    how_to_empty = "use an empty database, or empty this one: DROP SCHEMA everbell CASCADE"
+    how_to_replace = "create another database, and name it with --to"
+    how_to_empty = "it has no jobs or runs, so you can empty it: DROP SCHEMA everbell CASCADE"
 
     async def state(self, now_us: int) -> TargetState:  # noqa: ARG002  (nodes count as data)
         """See MigrationTarget."""

@@ -129,7 +129,10 @@ class RqliteMigrationSource(_Side):
 class RqliteMigrationTarget(_Side):
     """Implements ``everbell.ports.migration.MigrationTarget``."""
 
-    how_to_empty = "use a new cluster: stop this one, and move its directory away on every machine"
+    how_to_replace = (
+        "use a new cluster: stop this one, and move its directory away on every machine"
+    )
+    how_to_empty = how_to_replace
 
     async def state(self, now_us: int) -> TargetState:
         """See MigrationTarget."""

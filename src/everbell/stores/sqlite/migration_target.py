@@ -22,7 +22,8 @@ from everbell.stores.sqlite.snapshot import digests_of
 class SqliteMigrationTarget:
     """Implements ``everbell.ports.migration.MigrationTarget``."""
 
-    how_to_empty = "name a new file, or move this one away"
+    how_to_replace = "name a new file, or move this one away"
+    how_to_empty = how_to_replace
 
     def __init__(self, path: Path) -> None:
         self._path = path

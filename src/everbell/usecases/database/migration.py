@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from everbell.domain.amounts import count
 from everbell.domain.database.migration import Move, nodes_running
 from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import ConflictError
@@ -141,6 +142,8 @@ def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> Con
         message = f"{where} still contains the data that was moved to {mark.target}"
     elif state.nodes:
         return nodes_running(where, state.nodes)
+    elif work := _work_text(state):
+        message = f"{where} is not empty: it has {work}"
     elif state.rows:
         name = max(state.rows, key=lambda table: state.rows[table])
         rows = state.rows[name]
@@ -149,4 +152,13 @@ def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> Con
         message = f"{where} already contains the data of {mark.source}"
     else:
         return None
-    return ConflictError(message, hint=target.how_to_empty)
+    # Even a database that was moved is the only way back, so no hint says how to empty it.
+    hint = target.how_to_replace if _work_text(state) or mark is not None else target.how_to_empty
+    return ConflictError(message, hint=hint)
+
+
+def _work_text(state: TargetState) -> str:
+    """Return the jobs and runs of a target in words; "" = it has neither."""
+    jobs = state.rows.get("jobs", 0)
+    runs = state.rows.get("runs", 0) + state.rows.get("ended_runs", 0)
+    return f"at least {count(jobs, 'job')} and {count(runs, 'run')}" if jobs or runs else ""

@@ -1,0 +1,223 @@
+"""The rule that Everbell never uses another database without naming the one that it leaves behind.
+
+A stale file beside a fresh database looks exactly like a hurried move, so most cases only get a
+warning. Two are refused: founding a cluster, and a command on a file that the node doesn't use.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from shlex import quote
+from typing import NamedTuple
+
+from everbell.config.file_facts import read_file_facts
+from everbell.config.last_database import LastDatabase, read_last_database, write_last_database
+from everbell.config.loader import Loaded, without_password
+from everbell.config.secrets import Secrets, secrets_path
+from everbell.config.service import LAST_DATABASE
+from everbell.domain.errors import ConfigError
+
+log = logging.getLogger(__name__)
+
+DEFAULT_FILE = "everbell.db"
+_USUAL_FILES = (DEFAULT_FILE, "*-everbell.sqlite3")
+"""The files that are found without a record. The second name is that of a Django project."""
+_NAME_IT = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
+_warned: set[tuple[str, str, str]] = set()
+"""A process can open its database several times, but warns once."""
+
+
+class LeftBehind(NamedTuple):
+    """Another database that has, or may have, the jobs of a directory."""
+
+    url: str
+    file: Path | None
+    """None = it is on a server, which isn't asked, because its password is unknown."""
+
+    @property
+    def problem(self) -> str:
+        """What is wrong if a node uses a database other than this one."""
+        return f"the jobs and alerts in {self.file or self.url} weren't moved"
+
+    @property
+    def migrate_command(self) -> str:
+        """The command that moves its data to the configured database, which must be empty."""
+        command = f"`everbell migrate --from {quote(self.url)}`"
+        return f"{command}, with its password" if "***" in self.url else command
+
+    def advice(self, loaded: Loaded) -> str:
+        """Return what to do if the configured database has data too."""
+        record = Path(loaded.directory, LAST_DATABASE)
+        forget = "move that file away" if self.file else f"delete {record}"
+        return f"to run them, use that database again; if they are obsolete, {forget}"
+
+
+def find(loaded: Loaded, secrets: Secrets | None, own_id: str = "") -> LeftBehind | None:
+    """Return the database that the settings leave behind. ``own_id``: that of their own."""
+    url = _own_url(loaded)
+    if url == "memory:":
+        return None
+    own_file = _file(loaded, url)
+    for other_url, recorded_id in _known_databases(loaded, secrets).items():
+        file = _file(loaded, other_url)
+        if other_url == url or (file is not None and file == own_file):
+            continue
+        other_id = recorded_id
+        if file is not None:
+            facts = read_file_facts(file)
+            if facts is None or facts.is_moved or not facts.has_jobs:
+                continue
+            other_id = facts.database_id
+        is_same_data = bool(own_id) and other_id == own_id  # a new address, or a restored backup
+        if not is_same_data:
+            return LeftBehind(other_url, file)
+    return None
+
+
+def _known_databases(loaded: Loaded, secrets: Secrets | None) -> dict[str, str]:
+    """Return the ids of a directory's databases by URL, the most recent first; "" = unknown."""
+    known = {}
+    if last := read_last_database(loaded.directory):
+        known[last.url] = last.id
+        if last.left_behind:
+            known[last.left_behind] = ""
+    elif secrets and secrets.databases and not secrets.database_id(loaded.settings.database.url):
+        newest_url = list(secrets.databases)[-1]  # earlier releases wrote no record
+        known[without_password(newest_url)] = secrets.databases[newest_url]
+    for file in _usual_files(loaded):
+        known.setdefault(f"sqlite:///{file.name}", "")
+    return known
+
+
+def find_beside_existing(loaded: Loaded, secrets: Secrets | None, own_id: str) -> LeftBehind | None:
+    """Return the same as ``find`` for a database that isn't new."""
+    other = find(loaded, secrets, own_id)
+    # Two programs in one directory can each name their own file in their code.
+    names_own_file = loaded.origins["database.url"] == "flag" and _file(loaded, _own_url(loaded))
+    return None if other and other.file and names_own_file else other
+
+
+def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> LeftBehind | None:
+    """Log and return what an opened database leaves behind. ``is_new``: it was just created."""
+    url = _own_url(loaded)
+    other = (find if is_new else find_beside_existing)(loaded, secrets, own_id)
+    if other is None:
+        has_only_key = not secrets_path(loaded.directory).exists()
+        if is_new and has_only_key and loaded.origins["database.url"] == "default":
+            log.warning(
+                "created an empty database in %s; to share it between releases or containers,"
+                " set EVERBELL_DATABASE_URL",
+                _file(loaded, url),
+            )
+        return None
+    advice = other.advice(loaded)
+    if is_new:
+        advice += "; to move them, stop all nodes, name an empty database,"
+        advice += f" and run {other.migrate_command}"
+    if (loaded.directory, url, other.url) not in _warned:
+        _warned.add((loaded.directory, url, other.url))
+        log.warning("using %s, but %s, so they don't run; %s", url, other.problem, advice)
+    return other
+
+
+def record_start(loaded: Loaded, own_id: str, other: LeftBehind | None) -> None:
+    """Record the database of a node that starts, and the one that it leaves behind."""
+    url = _own_url(loaded)
+    last = read_last_database(loaded.directory)
+    # A node that returns to its jobs has followed the advice, so one warning is enough.
+    has_returned = last is not None and last.left_behind == url
+    _record(loaded, LastDatabase(url, own_id, other.url if other and not has_returned else ""))
+
+
+def record_choice(loaded: Loaded, url: str) -> None:
+    """Record the database that a person has moved or restored the data to, or started empty."""
+    _record(loaded, LastDatabase(without_password(url)))
+
+
+def record_move(loaded: Loaded, source_url: str, target_url: str) -> None:
+    """Record the target of `migrate`, unless neither database belongs to this directory."""
+    last = read_last_database(loaded.directory)
+    urls = {without_password(source_url), without_password(target_url)}
+    if _own_url(loaded) in urls or (last is not None and last.url in urls):
+        record_choice(loaded, target_url)
+
+
+def _record(loaded: Loaded, last: LastDatabase) -> None:
+    usual_files = [file.resolve() for file in _usual_files(loaded)]
+    is_obvious = _file(loaded, last.url) in usual_files and not last.left_behind
+    if not is_obvious or read_last_database(loaded.directory):
+        write_last_database(loaded.directory, last)
+
+
+def missing_hint(loaded: Loaded, secrets: Secrets | None) -> str:
+    """Return what to do if the configured database is missing, but another has the jobs, or ""."""
+    was_lost = secrets is not None and secrets.database_id(loaded.settings.database.url)
+    other = None if was_lost else find(loaded, secrets)
+    if other is None:
+        return ""
+    if loaded.origins["database.url"] == "default":
+        return f"the node here last used {other.url}; {_NAME_IT}"
+    steps = other.migrate_command
+    if loaded.settings.cluster.members:
+        steps = f"`everbell start --database-only` on each machine, and then here {steps}"
+    return (
+        f"{other.problem}; to move them, stop all nodes, and run {steps};"
+        " to start without them, run `everbell init --new`"
+    )
+
+
+def refuse_founding(loaded: Loaded, secrets: Secrets) -> None:
+    """Raise ConfigError if the first start of a cluster's member would leave jobs behind."""
+    last = read_last_database(loaded.directory)
+    is_chosen = last is not None and last.url == _own_url(loaded)
+    # A copy of a member's secrets shows that this node joins a cluster which exists.
+    is_joining = any(url.startswith("rqlite://127.0.0.1:") for url in secrets.databases)
+    if not is_chosen and not is_joining and (hint := missing_hint(loaded, secrets)):
+        raise ConfigError("the new cluster would have none of this node's jobs", hint=hint)
+
+
+def refuse_unused_default(loaded: Loaded) -> None:
+    """Raise ConfigError if a command would use the default file, but the node here doesn't."""
+    if loaded.origins["database.url"] != "default":
+        return
+    last = read_last_database(loaded.directory)
+    file = Path(loaded.directory, DEFAULT_FILE).resolve()
+    if last is None or _file(loaded, last.url) == file:
+        return
+    from everbell.stores.sqlite.presence import Presence  # slow to import, and rarely needed
+
+    if Presence(str(file)).has_node():
+        return
+    facts = read_file_facts(file)
+    if facts is not None and facts.is_moved:
+        return  # opening the file fails, and that error says where the data went
+    hint = _NAME_IT
+    if facts is not None:
+        hint += f"; to use the file anyway, set that variable to sqlite:///{DEFAULT_FILE}"
+    raise ConfigError(f"no database is named, but the node here last used {last.url}", hint=hint)
+
+
+def of_directory(loaded: Loaded) -> LeftBehind | None:
+    """Return the database of these settings that a node in another directory leaves behind."""
+    last = read_last_database(loaded.directory)
+    is_named = loaded.origins["database.url"] != "default"
+    url = last.url if last and not is_named else _own_url(loaded)
+    file = _file(loaded, url)
+    if file is None:
+        return None if url == "memory:" else LeftBehind(url, None)
+    facts = read_file_facts(file)
+    return LeftBehind(url, file) if facts and facts.has_jobs and not facts.is_moved else None
+
+
+def _own_url(loaded: Loaded) -> str:
+    return without_password(loaded.settings.database.url)
+
+
+def _usual_files(loaded: Loaded) -> list[Path]:
+    return [file for name in _USUAL_FILES for file in sorted(Path(loaded.directory).glob(name))]
+
+
+def _file(loaded: Loaded, url: str) -> Path | None:
+    scheme, _, name = url.partition(":///")
+    return Path(loaded.directory, name).resolve() if scheme == "sqlite" else None
