@@ -81,6 +81,12 @@ class Loaded(Record, frozen=True):
     notes: list[str]
     directory: str
     path: str | None = None
+    is_django: bool = False
+    """Whether these are the settings of a Django project, which only ``manage.py`` can read."""
+    follows_django: bool = False
+    """Whether ``database.url`` is derived from Django's ``DATABASES``."""
+    is_for_tests: bool = False
+    """Whether a database for a project's tests replaces the real one."""
 
     @property
     def socket(self) -> Path | None:
