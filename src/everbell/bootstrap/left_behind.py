@@ -24,6 +24,11 @@ DEFAULT_FILE = "everbell.db"
 _USUAL_FILES = (DEFAULT_FILE, "*-everbell.sqlite3")
 """The files that are found without a record. The second name is that of a Django project."""
 _NAME_IT = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
+SET_SCHEMA_ASIDE = (
+    "set Everbell's jobs in PostgreSQL aside with `ALTER SCHEMA everbell RENAME TO everbell_unused`"
+    " in `manage.py dbshell`"
+)
+"""Makes room for a move into a Django project's own database, and deletes nothing."""
 _warned: set[tuple[str, str, str]] = set()
 """A process can open its database several times, but warns once."""
 
@@ -40,10 +45,9 @@ class LeftBehind(NamedTuple):
         """What is wrong if a node uses a database other than this one."""
         return f"the jobs and alerts in {self.file or self.url} weren't moved"
 
-    @property
-    def migrate_command(self) -> str:
-        """The command that moves its data to the configured database, which must be empty."""
-        command = f"`everbell migrate --from {quote(self.url)}`"
+    def migrate_command(self, loaded: Loaded) -> str:
+        """Return the command that moves its data to the configured database, if that is empty."""
+        command = f"`{_program(loaded)} migrate --from {quote(self.url)}`"
         return f"{command}, with its password" if "***" in self.url else command
 
     def advice(self, loaded: Loaded) -> str:
@@ -56,7 +60,7 @@ class LeftBehind(NamedTuple):
 def find(loaded: Loaded, secrets: Secrets | None, own_id: str = "") -> LeftBehind | None:
     """Return the database that the settings leave behind. ``own_id``: that of their own."""
     url = _own_url(loaded)
-    if url == "memory:":
+    if url == "memory:" or loaded.is_for_tests:
         return None
     own_file = _file(loaded, url)
     for other_url, recorded_id in _known_databases(loaded, secrets).items():
@@ -113,8 +117,10 @@ def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> Left
         return None
     advice = other.advice(loaded)
     if is_new:
-        advice += "; to move them, stop all nodes, name an empty database,"
-        advice += f" and run {other.migrate_command}"
+        steps = "stop all nodes, name an empty database"
+        if loaded.follows_django and url.startswith("postgres"):
+            steps = f"stop the runners and the web server, {SET_SCHEMA_ASIDE}"
+        advice += f"; to move them, {steps}, and run {other.migrate_command(loaded)}"
     if (loaded.directory, url, other.url) not in _warned:
         _warned.add((loaded.directory, url, other.url))
         log.warning("using %s, but %s, so they don't run; %s", url, other.problem, advice)
@@ -131,7 +137,7 @@ def record_start(loaded: Loaded, own_id: str, other: LeftBehind | None) -> None:
 
 
 def record_choice(loaded: Loaded, url: str) -> None:
-    """Record the database that a person has moved or restored the data to, or started empty."""
+    """Record the database that a person has restored the data to, or started empty."""
     _record(loaded, LastDatabase(without_password(url)))
 
 
@@ -140,10 +146,16 @@ def record_move(loaded: Loaded, source_url: str, target_url: str) -> None:
     last = read_last_database(loaded.directory)
     urls = {without_password(source_url), without_password(target_url)}
     if _own_url(loaded) in urls or (last is not None and last.url in urls):
-        record_choice(loaded, target_url)
+        # The id moves with the data, and identifies it if the node spells the URL differently.
+        source_file = _file(loaded, source_url)
+        facts = read_file_facts(source_file) if source_file else None
+        database_id = facts.database_id if facts else ""
+        _record(loaded, LastDatabase(without_password(target_url), database_id))
 
 
 def _record(loaded: Loaded, last: LastDatabase) -> None:
+    if loaded.is_for_tests:
+        return
     usual_files = [file.resolve() for file in _usual_files(loaded)]
     is_obvious = _file(loaded, last.url) in usual_files and not last.left_behind
     if not is_obvious or read_last_database(loaded.directory):
@@ -158,12 +170,13 @@ def missing_hint(loaded: Loaded, secrets: Secrets | None) -> str:
         return ""
     if loaded.origins["database.url"] == "default":
         return f"the node here last used {other.url}; {_NAME_IT}"
-    steps = other.migrate_command
+    steps = other.migrate_command(loaded)
     if loaded.settings.cluster.members:
         steps = f"`everbell start --database-only` on each machine, and then here {steps}"
     return (
-        f"{other.problem}; to move them, stop all nodes, and run {steps};"
-        " to start without them, run `everbell init --new`"
+        f"{other.problem}; if the new setting is a mistake, correct it;"
+        f" to move them, stop all nodes, and run {steps};"
+        f" to start without them, run `{_program(loaded)} init --new`"
     )
 
 
@@ -208,6 +221,10 @@ def of_directory(loaded: Loaded) -> LeftBehind | None:
         return None if url == "memory:" else LeftBehind(url, None)
     facts = read_file_facts(file)
     return LeftBehind(url, file) if facts and facts.has_jobs and not facts.is_moved else None
+
+
+def _program(loaded: Loaded) -> str:
+    return "manage.py everbell" if loaded.is_django else "everbell"
 
 
 def _own_url(loaded: Loaded) -> str:

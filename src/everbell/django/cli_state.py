@@ -45,7 +45,9 @@ class ProjectState(OutboxState):
         """Read the secrets of the database. Raises UsageError, ConfigError, StoreError."""
         if name in _NOT_IN_TESTS:
             self._refuse_in_test(f"use `{name}`")
-        if name != "init":  # the only command that works without a database
+        # In a test, reading the secrets creates the temporary database, which a move may need.
+        may_lack_database = name == "init" or (name == "migrate" and not self._is_under_test)
+        if not may_lack_database:
             self.secrets = asyncio.run(conf.read_secrets(self.load()))
 
     def on_call(self, operation: str, body: Any, query: Mapping[str, Any]) -> None:

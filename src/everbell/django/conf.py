@@ -21,6 +21,7 @@ from django.utils.crypto import salted_hmac
 from msgspec.structs import replace
 
 from everbell.compat import pgeu
+from everbell.config.file_facts import read_file_facts
 from everbell.config.loader import Loaded, load_settings
 from everbell.config.schema import Cluster, Database, Redis
 from everbell.config.secrets import Secrets, load_secrets
@@ -101,6 +102,7 @@ def load(*, may_connect: bool = True) -> Loaded:
         defaults["database.url"] = database_url()
     labels = [*configured.settings.node.labels, named().label]
     loaded = _load_with({**defaults, "node.labels": labels})
+    loaded = replace(loaded, is_django=True, follows_django=derives_database)
     if test_url:
         return _for_tests(loaded, test_url)
     if may_connect and derives_database and _is_named_by_service():
@@ -171,7 +173,7 @@ def _for_tests(real: Loaded, url: str) -> Loaded:
     # A node records its database in the secrets file of this directory, if there is one.
     temporary = under_test.temporary_database()
     directory = str(temporary.directory) if temporary else real.directory
-    return replace(real, settings=isolated, origins=origins, directory=directory)
+    return replace(real, settings=isolated, origins=origins, directory=directory, is_for_tests=True)
 
 
 async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
@@ -181,6 +183,7 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     jobs still run. A database that belongs to a server needs its EVERBELL_SECRET_KEY. Raises
     ConfigError, StoreError.
     """
+    from everbell.bootstrap.left_behind import missing_hint
     from everbell.bootstrap.storage import read_or_create_key
 
     temporary = under_test.temporary_database()
@@ -198,8 +201,20 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     try:
         secrets = await read_or_create_key(loaded, create=create)
     except DatabaseMissing as error:
-        raise DatabaseMissing(error.message, hint="`manage.py migrate` creates it") from None
+        hint = missing_hint(loaded, None) or "`manage.py migrate` creates it"
+        raise DatabaseMissing(error.message, hint=hint) from None
+    except ConfigError as error:
+        if loaded.follows_django and _is_moved_file(loaded.settings.database.url):
+            hint = "name that database in DATABASES or, if only the jobs move, in EVERBELL"
+            raise ConfigError(error.message, hint=hint) from None
+        raise
     return replace(secrets, encryption_keys=tuple(keys))
+
+
+def _is_moved_file(url: str) -> bool:
+    scheme, _, path = url.partition(":///")
+    facts = read_file_facts(Path(path)) if scheme == "sqlite" else None
+    return facts is not None and facts.is_moved
 
 
 def database_url() -> str:

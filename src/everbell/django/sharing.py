@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+_FILE_PLACE = "the file "
 _SEARCH_PATH = re.compile(r"search[_-]path=(\S*)", re.IGNORECASE)
 
 
@@ -48,6 +49,8 @@ async def read_sharing(store: Store) -> Sharing:
     if "project" in conf.read_dict("EVERBELL") or under_test.is_under_test():
         return Sharing()
     first_place = await store.read_current_meta(meta_keys.django_place(conf.named().project))
+    if _has_moved_from(first_place):
+        return Sharing()
     guest_jobs = json.loads(await store.read_current_meta(meta_keys.DJANGO_GUEST_JOBS) or "[]")
     is_guest = first_place not in {"", _own_place()}
     return Sharing(is_guest=is_guest, guest_jobs=frozenset(guest_jobs))
@@ -57,6 +60,10 @@ async def record_sharing(store: Store, job_names: Iterable[str]) -> Sharing:
     """Record this project before it stores its jobs, and warn a guest. Raises StoreError."""
     place_key = meta_keys.django_place(conf.named().project)
     first_place = await store.insert_meta(place_key, _own_place())
+    if _has_moved_from(first_place):
+        # An earlier release may have recorded this project's own jobs as those of a guest.
+        await store.overwrite_meta(meta_keys.DJANGO_GUEST_JOBS, "[]")
+        await store.overwrite_meta(place_key, _own_place())
     sharing = await read_sharing(store)
     if sharing.is_guest:
         guest_jobs = sorted(sharing.guest_jobs.union(job_names))
@@ -71,12 +78,22 @@ async def record_sharing(store: Store, job_names: Iterable[str]) -> Sharing:
     return sharing
 
 
+def _has_moved_from(place: str) -> bool:
+    """Return whether the project has moved between SQLite and PostgreSQL since it had a place.
+
+    Projects on different engines never derive the same database, so only a move explains that.
+    """
+    was_on_sqlite = place.startswith(_FILE_PLACE)
+    is_on_sqlite = connection.vendor == "sqlite"
+    return bool(place) and was_on_sqlite != is_on_sqlite and conf.load().follows_django
+
+
 def _own_place() -> str:
     """Return the place of this project. The text is stored, so never change its wording."""
     database = connection.settings_dict
     if connection.vendor == "sqlite":
         # Not the directory, which may change with each deployment.
-        return f"the file {Path(str(database['NAME'])).name}"
+        return _FILE_PLACE + Path(str(database["NAME"])).name
     # In `options`, a backslash protects a space, as in `search_path=shop,\ public`.
     options = str(database["OPTIONS"].get("options", "")).replace("\\ ", "")
     search_paths = _SEARCH_PATH.findall(options)

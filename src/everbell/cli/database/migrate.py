@@ -22,7 +22,7 @@ from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
 from everbell.domain.database.upgrade import needs_upgrade
 from everbell.domain.secrets.secrets import key_check
-from everbell.ports.migration import Source, TargetState
+from everbell.ports.migration import MigrationTarget, Source, TargetState
 from everbell.shapes.times import iso
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.database.migration import Moved, move, plan
@@ -96,6 +96,7 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     clock = SystemClock()
     new_id = SystemEntropy().token_bytes(16).hex()
     async with open_sides(loaded, source_url, target_url) as (source, target):
+        _adapt_hint(loaded, target, target_url)
         begun_s = clock.monotonic()
         with progress("moving") as report:
             moved = await move(
@@ -131,6 +132,16 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     return EXIT_OK
 
 
+def _adapt_hint(loaded: Loaded, target: MigrationTarget, target_url: str) -> None:
+    """Don't advise another database if the target is the one with a Django project's tables."""
+    is_configured = target_url == loaded.settings.database.url
+    if loaded.follows_django and is_configured and target_url.startswith("postgres"):
+        target.how_to_replace = (
+            "only if those jobs should stop: stop the runners and the web server,"
+            f" {left_behind.SET_SCHEMA_ASIDE}, and run this command again"
+        )
+
+
 def _report_rows(report: Callable[[str], None], name: str, rows: int, total: int) -> None:
     report(f"{name}, {rows:,} of {total:,} rows")
 
@@ -139,6 +150,7 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
     from everbell.bootstrap.migration import open_sides
 
     async with open_sides(loaded, source_url, target_url) as (source, target):
+        _adapt_hint(loaded, target, target_url)
         planned = await plan(source, target, SystemClock().now_us())
     source_state = planned.source
     obstacle = planned.obstacle
@@ -182,8 +194,22 @@ def _secrets(loaded: Loaded, check: str) -> str:
     """Return whether the secrets of this directory belong to the database."""
     secrets = load_secrets(loaded.directory, os.environ)
     if secrets is None:
-        return "missing here"
+        # Without a file or a variable, a Django project keeps its key in the database.
+        return "ok" if loaded.is_django else "missing here"
     return "ok" if not check or key_check(secrets.key) == check else "of another database"
+
+
+def _show_next_in_django(loaded: Loaded, target_url: str) -> None:
+    start = "manage.py migrate; then manage.py scheduled_jobs_runner. Keep the same SECRET_KEY"
+    if target_url == loaded.settings.database.url:
+        say(f"next: {start}")
+        return
+    url = without_password(target_url)
+    if loaded.follows_django and url.startswith("postgres"):
+        say(f"next: name {url} in DATABASES; your project's own tables weren't copied")
+    else:
+        say(f'next: set "database.url": "{url}" in EVERBELL')
+    say(f"      {start}")
 
 
 def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: str) -> None:
@@ -199,6 +225,9 @@ def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: s
     if secrets != "ok":
         path = secrets_path(loaded.directory)
         note(f"{path}: {secrets}; nodes need the file that belongs to {moved.move.source}")
+    if loaded.is_django:
+        _show_next_in_django(loaded, target_url)
+        return
     target = moved.move.target
     setting = setting_for(target)
     if "?" in target_url:  # the mark of the move lacks parameters, such as `host` and `sslmode`

@@ -1,0 +1,122 @@
+"""A Django project moves from SQLite to PostgreSQL by typing what Everbell advises."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.offline.loopback_only import python_path
+from support.postgres_server import PostgresServer
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
+
+RUN_A_JOB = """
+import asyncio
+from everbell.django.registry import project_jobs
+from django.core.management import call_command
+
+async def main():
+    async with project_jobs().running():
+        await asyncio.to_thread(call_command, "everbell", "job", "run", "token", "--wait")
+
+asyncio.run(main())
+"""
+NODE_IN_A_TEST = """
+from django.test import TransactionTestCase
+from everbell.django.registry import project_jobs
+
+class Node(TransactionTestCase):
+    async def test_starts(self):
+        async with project_jobs().running():
+            pass
+"""
+
+
+class Project:
+    """The shop in its own directory, at first on SQLite."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self.env = {
+            **os.environ,
+            "DJANGO_SETTINGS_MODULE": "own_settings",
+            "PYTHONPATH": python_path(home),
+            "SHOP_DIR": str(home),
+        }
+        self.configure("")
+        self.manage("migrate")
+
+    def configure(self, line: str) -> None:
+        (self.home / "own_settings.py").write_text(f"from support.shop.settings import *\n{line}")
+
+    def manage(self, words: str, *, fails: bool = False, stdin: str = "") -> str:
+        done = subprocess.run(
+            [sys.executable, "-m", "support.shop.manage", *shlex.split(words)],
+            cwd=self.home, env=self.env, input=stdin, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+        output = done.stdout + done.stderr
+        assert bool(done.returncode) == fails, output
+        assert "DROP" not in output
+        return output
+
+    def jobs(self) -> dict[str, bool]:
+        jobs = json.loads(self.manage("everbell job list --json"))["data"]
+        return {job["uuid"]: job["enabled"] for job in jobs}
+
+
+def advised(output: str) -> str:
+    return re.findall(r"`manage.py (everbell migrate [^`]+)`", output)[0]
+
+
+@pytest.mark.parametrize("order", ["data first", "setting first", "hurried"])
+def test_all_jobs_arrive_and_the_project_still_owns_them(
+    tmp_path: Path, postgres_server: PostgresServer, order: str
+) -> None:
+    project = Project(tmp_path)
+    project.manage("everbell secret set TOKEN", stdin="swordfish")
+    project.manage(
+        "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
+    )
+    jobs = project.jobs()
+    database = postgres_server.new_database()
+
+    if order == "data first":
+        moved = project.manage(f"everbell migrate --to {postgres_server.url(database)}")
+        assert "DATABASES" in moved
+        assert "DATABASES" in project.manage("everbell job list", fails=True)
+    project.env["SHOP_POSTGRES"] = f"{postgres_server.port}/{database}"
+    if order == "setting first":
+        moved = project.manage(advised(project.manage("everbell job list", fails=True)))
+    if order == "hurried":
+        warning = project.manage("migrate")
+        (statement,) = re.findall(r"`(ALTER [^`]+)`", warning)
+        assert statement in project.manage(advised(warning), fails=True)
+        postgres_server.sql(statement, database)
+        moved = project.manage(advised(warning))
+
+    assert "manage.py migrate" in moved
+    assert not re.search(r"\.everbell|database\.url|everbell start|missing", moved)
+    assert not re.search("weren't moved|belongs to|jobs created", project.manage("migrate"))
+    assert project.jobs() == jobs
+    assert "weren't moved" not in project.manage(f"shell -c {shlex.quote(RUN_A_JOB)}")
+    project.configure("SCHEDULED_JOBS = {}")
+    assert "retired: clear-sessions" in project.manage("migrate")
+
+
+@pytest.mark.parametrize("url", ["", "sqlite:///tests.db"])
+def test_a_database_for_tests_causes_no_warning_and_no_record(tmp_path: Path, url: str) -> None:
+    project = Project(tmp_path)
+    project.configure(f"EVERBELL_TEST_DATABASE_URL = {url!r}")
+    (tmp_path / "test_node.py").write_text(NODE_IN_A_TEST)
+
+    output = project.manage("test test_node")
+
+    assert "weren't moved" not in output
+    assert not (tmp_path / ".everbell-database").exists()
