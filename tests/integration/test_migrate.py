@@ -181,6 +181,23 @@ async def test_a_target_with_something_in_it_is_refused(source, url):
     await usable(source)
 
 
+@pytest.mark.parametrize("content", ["a job", "an earlier move"])
+async def test_no_hint_drops_a_schema_with_jobs_or_runs(source, url, tmp_path, content):
+    if content == "an earlier move":
+        await fill(tmp_path / "other.db")
+        await moved(tmp_path / "other.db", url)
+    else:
+        store = await PostgresStore.open(url)
+        await making.add_job(store)
+        await store.close()
+
+    with pytest.raises(ConflictError) as caught:
+        await moved(source, url)
+
+    assert "DROP" not in caught.value.hint
+    assert "another database" in caught.value.hint
+
+
 async def test_a_target_that_was_only_looked_at_counts_as_empty(source, url):
     store = await PostgresStore.open(url)
     await store.add_project(making.project("default"))

@@ -98,7 +98,7 @@ def test_only_commands_that_set_up_a_server_make_the_tables(everbell, postgres_s
         assert done.returncode == 2, done.stdout
         assert "no Everbell database at" in done.stderr
         assert "everbell init --new" in done.stderr
-    assert "is gone" in everbell("doctor", **typo).stdout
+    assert "if the new setting is a mistake" in everbell("doctor", **typo).stdout
     assert everbell("init", "--new", **typo).returncode == 0
     assert everbell("project", "list", **typo).returncode == 0
 

@@ -6,13 +6,17 @@ Later releases ignored those sources, so they never replace a database that is i
 from __future__ import annotations
 
 import contextlib
+import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from everbell.compat.earlier.conf import Word
 from everbell.config.fields import Collector, all_fields
 from everbell.config.file_facts import is_unused
+from everbell.config.passwords import without_password
 from everbell.domain.times import parse_duration
 
 FIRST_SCHEMA = 7
@@ -74,9 +78,25 @@ def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
         return
     # Scheduler0's steps create a credential before its configuration. The cluster takes that over.
     if is_server or "database.url" in into.values or not is_unused(directory / name):
-        del into.values["cluster.members"]
+        members = into.values.pop("cluster.members")
         origin = into.origins.pop("cluster.members")
         into.notes.append(
-            f"{origin}: `Replicas` is ignored, because this node has a"
-            " database already; to move to a cluster, set cluster.members instead"
+            f"{origin}: `Replicas` is ignored, because this node has a database already;"
+            f" to move to a cluster, {_moving_steps(into, members, url)}"
         )
+
+
+def _moving_steps(into: Collector, members: Sequence[str], url: str) -> str:
+    """Return how to move the database of a node whose ``Replicas`` are ignored to a cluster."""
+    edits = f"replace `Replicas` with `cluster.members: {json.dumps(members)}`"
+    source = quote(without_password(url))
+    if into.values.get("database.addr"):
+        edits += ", remove the settings of the database"
+        source = "postgresql://USER:PASSWORD@HOST/DATABASE"
+    elif "database.url" in into.values:
+        edits += ", remove database.url"
+    password_note = ", with its password" if "***" in source else ""
+    return (
+        f"stop all nodes, {edits}, run `everbell start --database-only` on each machine,"
+        f" and then here `everbell migrate --from {source}`{password_note}"
+    )

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from everbell.compat import CONFIG_FILES, parse_conf, scheduler0
+from everbell.config.fields import all_fields
 from everbell.config.limited_files import CONFIGURATION
 from everbell.config.toml import syntax_hint
 from everbell.domain.errors import ConfigError
@@ -48,12 +49,29 @@ def find_file(directory: Path) -> Path | None:
     if scheduler0_file in hidden:
         with contextlib.suppress(ConfigError):
             sections = read_document(preferred).tree
-            if sections and all(section in ({}, None) for section in sections.values()):
-                keys = read_document(scheduler0_file).tree.keys()
-                # Many other programs have a file of this name.
-                if keys and keys <= scheduler0.SETTINGS.keys():
-                    return scheduler0_file
+            sets_nothing = sections and all(section in ({}, None) for section in sections.values())
+            if sets_nothing and _is_of_scheduler0(read_document(scheduler0_file).tree):
+                return scheduler0_file
     return preferred
+
+
+def _is_of_scheduler0(tree: Mapping[str, Any]) -> bool:
+    """Return whether a `config.yml` has keys of Scheduler0, and otherwise only our own settings.
+
+    Many other programs have a file of this name.
+    """
+    other_keys = tree.keys() - scheduler0.SETTINGS.keys()
+    has_its_keys = len(other_keys) < len(tree)
+    return has_its_keys and all(_has_only_settings(key, tree[key]) for key in other_keys)
+
+
+def _has_only_settings(name: str, value: Any) -> bool:
+    if name in all_fields():
+        return True
+    is_section = any(field.startswith(f"{name}.") for field in all_fields())
+    if not is_section or not isinstance(value, dict):
+        return False
+    return all(_has_only_settings(f"{name}.{key}", inner) for key, inner in value.items())
 
 
 def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:

@@ -236,16 +236,33 @@ def _take_file(into: Collector, document: Document) -> None:
             message = f"{where}: `{name}` is a section, not {without_password(repr(value)):.60}"
             into.problem(name, message, f"its keys are {_keys_of(name)}")
 
+    idle_notes: dict[str, str] = {}
     for key, value in document.tree.items():
         foreign = compat.SETTINGS.get(earlier.scheduler0_name(key))
         if foreign is None:
             take((key,), value)
             continue
         where = document.where(key)
-        if foreign.note:
+        if foreign.note and not foreign.ours:
+            idle_notes[key] = foreign.note
+        elif foreign.note:
             into.notes.append(f"{where}: `{key}` {foreign.note}")
         for name in foreign.ours:
             into.put_from_file(name, foreign.read(value), key, where)
+    _note_idle_keys(into, document, idle_notes)
+
+
+def _note_idle_keys(into: Collector, document: Document, notes: Mapping[str, str]) -> None:
+    """Add one note for all keys of a file that have no effect. ``notes`` has that of each key."""
+    if not notes:
+        return
+    first_key = next(iter(notes))
+    if len(notes) == 1:
+        text = f"`{first_key}` {notes[first_key]}"
+    else:
+        keys = ", ".join(f"`{key}`" for key in notes)
+        text = f"{len(notes)} keys have no effect: {keys}; see docs/reference/config.md"
+    into.notes.append(f"{document.where(first_key)}: {text}")
 
 
 def _refuse_key(into: Collector, document: Document, path: tuple[str, ...], value: Any) -> None:

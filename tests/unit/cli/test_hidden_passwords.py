@@ -128,4 +128,4 @@ def test_a_database_that_an_earlier_release_recorded_with_its_password_is_known(
     (tmp_path / "everbell.toml").write_text("")
     (tmp_path / "everbell.db").unlink()
     assert ready("job", "list") == 2
-    assert re.search(r"the node here uses \S+password=\*\*\*", ready.err)
+    assert re.search(r"the node here last used \S+password=\*\*\*", ready.err)

@@ -68,10 +68,9 @@ def test_the_configuration_of_scheduler0(tmp_path):
     assert (s.execution.http_timeout, s.execution.process_timeout) == (30, 30)
     assert (s.execution.retry_delay, s.execution.retry_max) == (1, 10)
     assert (s.engine.max_workers, s.engine.max_queue, s.callbacks.payload_max_mb) == (1, 1, 2)
-    assert "config.yml:7: `Bootstrap` has no effect: the nodes form the cluster" in loaded.notes[1]
-    assert "`MaxCPU` has no effect" in loaded.notes[0]
-    assert sum("callbacks.max_connections" in note for note in loaded.notes) == 1
-    assert len(loaded.notes) == 9
+    workers_note, idle_note = loaded.notes
+    assert "callbacks.max_connections" in workers_note
+    assert idle_note.startswith("config.yml:6: 8 keys have no effect: `MaxCPU`, `Bootstrap`, ")
     assert loaded.origins["server.port"] == "config.yml:4"
     assert s.database.url.startswith("sqlite:"), "one node alone needs no cluster"
 
@@ -99,8 +98,25 @@ def test_a_generated_file_that_sets_nothing_does_not_hide_scheduler0s(tmp_path, 
 
 
 @pytest.mark.parametrize(
+    "line", ["callbacks.max_connections: 1", "callbacks: {max_connections: 1}"]
+)
+def test_a_setting_that_a_note_advises_does_not_hide_scheduler0s_file(tmp_path, line):
+    write_config(tmp_path, "toml", force=False)
+
+    settings = load(tmp_path, "config.yml", SCHEDULER0 + line).settings
+
+    assert (settings.server.port, settings.callbacks.max_connections) == (9191, 1)
+
+
+@pytest.mark.parametrize(
     ("own", "other"),
-    [("[node]\nlease = 9", SCHEDULER0), ("[node]", "Port: 80\nTheme: dark"), ("[node]", "{{")],
+    [
+        ("[node]\nlease = 9", SCHEDULER0),
+        ("[node]", "Port: 80\nTheme: dark"),
+        ("[node]", "Port: 80\ndatabase: {pool: 1}"),
+        ("[node]", "server: {port: 80}"),
+        ("[node]", "{{"),
+    ],
 )
 def test_other_files_named_config_yml_stay_hidden(tmp_path, own, other):
     (tmp_path / "everbell.toml").write_text(own)

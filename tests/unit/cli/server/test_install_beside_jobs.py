@@ -1,0 +1,49 @@
+"""`service install` names the jobs of the current directory, which a new service won't run."""
+
+import pytest
+
+from everbell.cli.server import service
+
+pytestmark = pytest.mark.requires("root")
+PLAN = ("service", "install", "--dry-run")
+JOB = ("job", "create", "invoice", "--every", "1h", "--", "true")
+
+
+@pytest.fixture(autouse=True)
+def machine_without_service(tmp_path, monkeypatch):
+    kind = service.NODE._replace(user="daemon", home=tmp_path / "home", unit=tmp_path / "e.service")
+    monkeypatch.setattr(service, "NODE", kind)
+    monkeypatch.setattr(service, "HOME", kind.home)
+    monkeypatch.setattr(service, "SYSTEMD", tmp_path)
+    monkeypatch.setattr(service, "LINK", tmp_path / "link")
+    monkeypatch.setattr(service, "run_program", lambda *_, **__: "")
+    monkeypatch.setattr(service, "_succeeds", lambda *_: False)
+
+
+def test_it_names_the_file_with_jobs_and_the_guide(ready, tmp_path, pytestconfig):
+    guide = "docs/how-to/service-from-a-directory.md"
+    assert ready(*JOB) == 0
+
+    assert ready(*PLAN) == 0
+
+    assert f"{tmp_path / 'everbell.db'} weren't moved" in ready.err
+    assert guide in ready.err
+    assert (pytestconfig.rootpath / guide).exists()
+
+
+def test_it_names_a_server_without_its_password(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_DATABASE_URL", "postgresql://me:swordfish@127.0.0.1:1/jobs")
+
+    assert ready(*PLAN) == 0
+
+    assert "127.0.0.1:1/jobs weren't moved" in ready.err
+    assert "swordfish" not in ready.err
+
+
+@pytest.mark.parametrize("config", ["", "not TOML"])
+def test_a_directory_without_jobs_gets_no_warning(ready, tmp_path, config):
+    (tmp_path / "everbell.toml").write_text(config)
+
+    assert ready(*PLAN) == 0
+
+    assert "starts empty" not in ready.err
