@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from everbell.domain.database.migration import (
     Move,
+    Row,
     Shape,
     compare,
     encode_move,
@@ -52,7 +54,7 @@ _FREEZE = "".join(
 _THAW = "".join(f"DROP TRIGGER IF EXISTS {name};" for name in _TRIGGERS)
 _HISTORY = ("runs", "attempts", "output", "audit")
 """Tables that are sent in parts: a cluster loses its leader while it replicates a large file."""
-REQUEST_BYTES = 262_144
+PART_BYTES = 196_608
 _MARK_IS_NOT = f"{GUARD}coalesce(({moved.READ_MARK}), '') NOT IN (?, ?)"
 
 
@@ -173,9 +175,9 @@ class RqliteMigrationTarget(_Side):
             if shape.part.table in _HISTORY:
                 stored = 0
                 total = snapshot.count(shape)
-                for inserts in _requests(snapshot, shape):
-                    await self._execute(inserts)
-                    stored += len(inserts)
+                for rows in _parts(snapshot, shape):
+                    await self._execute(_inserts(shape, rows))
+                    stored += len(rows)
                     progress(shape.part.name, stored, total)
         await copies.download(self._client, path)
         read = snapshot.digests()
@@ -191,18 +193,40 @@ class RqliteMigrationTarget(_Side):
         await self._mark(replace(move, state="copied"), move, [_THAW])
 
 
-def _requests(snapshot: Snapshot, shape: Shape) -> Iterator[list[Statement]]:
-    """Yield the inserts of all rows in small parts, which may be sent more than once."""
-    sql = f"REPLACE INTO {shape.part.table} VALUES ({','.join('?' * len(shape.columns))})"
-    inserts: list[Statement] = []
+def _parts(snapshot: Snapshot, shape: Shape) -> Iterator[list[Row]]:
+    """Yield all rows of a table, in parts that each fit into a small request."""
+    part: list[Row] = []
     size = 0
-    for rows in snapshot.rows(shape):
-        for row in rows:
-            inserts.append(statement(sql, row))
-            size += len(msgspec.json.encode(inserts[-1]))
-            if size >= REQUEST_BYTES:
-                yield inserts
-                inserts = []
-                size = 0
-    if inserts:
-        yield inserts
+    for row in chain.from_iterable(snapshot.rows(shape)):
+        part.append(row)
+        size += len(msgspec.json.encode(row))
+        if size >= PART_BYTES:
+            yield part
+            part = []
+            size = 0
+    if part:
+        yield part
+
+
+def _inserts(shape: Shape, rows: list[Row]) -> list[Statement]:
+    """Return the statements that store rows. They may be sent more than once.
+
+    All rows are one JSON parameter, because rqlite needs far longer to decode statements and
+    parameters than SQLite needs to store them.
+    """
+    table = shape.part.table
+    json_rows = [list(row) for row in rows]
+    columns: list[str] = []
+    for index, kind in enumerate(shape.kinds):
+        if kind == "bytea":
+            columns.append(f"unhex(value ->> {index})")
+            for row in json_rows:
+                row[index] = None if row[index] is None else row[index].hex()
+        else:
+            columns.append(f"value ->> {index}")
+    text = msgspec.json.encode(json_rows).decode()
+    # Old versions of SQLite end a JSON string at its first NUL.
+    if r"\u0000" in text:
+        sql = f"REPLACE INTO {table} VALUES ({','.join('?' * len(columns))})"
+        return [statement(sql, row) for row in rows]
+    return [[f"REPLACE INTO {table} SELECT {', '.join(columns)} FROM json_each(?)", text]]
