@@ -390,3 +390,43 @@ async def test_rqlite_accepts_the_limits_of_its_settings(tmp_path: Path, seconds
         await place.ready()
     finally:
         await place.server.stop()
+
+
+async def test_a_replaced_member_is_ready_only_with_the_data(places: list[Place]) -> None:
+    first, second, _ = places
+    await asyncio.gather(*(place.server.start() for place in places))
+    await second.sql(TABLE)
+    await first.server.stop()
+    shutil.rmtree(first.directory)
+    # These changes arrive at once, but take a while to apply.
+    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300000)"
+    for number in range(8):
+        await second.sql(f"REPLACE INTO t {numbers} SELECT max(i) + {number} FROM n")
+
+    first.server = first.new_server()
+    await first.server.start()
+    await first.ready()
+
+    async with first.client() as client:
+        count = [["SELECT count(*) FROM t"]]
+        [own_copy] = await client._send("/db/query?level=none", count, stores=False)
+    assert own_copy.rows() == [(8,)]
+
+
+@pytest.mark.parametrize(("nodes_up", "may_fail"), [("ab", 0), ("abc", 1)])
+async def test_a_member_is_a_reserve_only_when_its_node_is_up(
+    alone: Place, monkeypatch: pytest.MonkeyPatch, nodes_up: str, may_fail: int
+) -> None:
+    await alone.server.start()
+    await alone.ready()
+    async with alone.client() as client:
+        three = replace(await client.replication(), members=tuple("abc"), unreachable=())
+        monkeypatch.setattr(client, "replication", lambda: asyncio.sleep(0, three))
+        store = await RqliteStore.open(client, has_members=True)
+        for name in nodes_up:
+            node = making.node(name, lease=2 * client.clock.now_us())
+            await store.heartbeat(replace(node, name=name))
+
+        replication = await store.replication()
+
+    assert replication.may_fail == may_fail

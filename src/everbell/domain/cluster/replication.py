@@ -11,9 +11,12 @@ class Replication(Record, frozen=True):
     leader: str
     members: tuple[str, ...]
     unreachable: tuple[str, ...]
+    starting: tuple[str, ...] = ()
+    """Reachable members whose node isn't up, so they may still be copying the data."""
 
     @property
     def may_fail(self) -> int:
         """How many more members may fail before no majority is left."""
         majority = len(self.members) // 2 + 1
-        return max(0, len(self.members) - len(self.unreachable) - majority)
+        ready = len(self.members) - len(self.unreachable) - len(self.starting)
+        return max(0, ready - majority)

@@ -71,6 +71,16 @@ class _Leader(msgspec.Struct):
     addr: str
 
 
+class _Raft(msgspec.Struct):
+    commit_index: int
+
+
+class _LogStatus(msgspec.Struct):
+    raft: _Raft
+    fsm_index: int
+    """The last entry that SQLite has executed. Raft's ``applied_index`` includes waiting ones."""
+
+
 class _Member(msgspec.Struct):
     reachable: bool = False
     leader: bool = False
@@ -127,6 +137,7 @@ class Client:
         self._patience_s = patience_s
         self._is_down = False  # whether the last request ran out of tries
         self._seen_changes = 0  # the highest change counter that a weak read has returned
+        self._awaited_index: int | None = None  # see `is_caught_up`
         self._leader = ""
         self._ask_leader_at_s = 0.0
         self._hint = hint or QUORUM
@@ -191,12 +202,30 @@ class Client:
         return results
 
     async def is_caught_up(self) -> bool:
-        """Return whether a node has all changes from before this call."""
+        """Return whether a node has applied all changes from before it first reached a leader.
+
+        Later changes don't count, because a node under load is always a little behind.
+        """
         try:
-            async with self._call("GET", f"/readyz?sync&timeout={LEADER_S}s"):
-                return True
+            if self._awaited_index is None:
+                self._awaited_index = await self._received_index()
+            status = await self._log_status()
         except StoreUnavailable:
             return False
+        return status.fsm_index >= self._awaited_index
+
+    async def _received_index(self) -> int:
+        """Return the end of the leader's log, once the node has it. Raises StoreUnavailable."""
+        async with self._call("GET", f"/readyz?sync&timeout={LEADER_S}s"):
+            pass
+        status = await self._log_status()
+        # SQLite never sees the entries of elections and joins. A strong read adds one that it sees.
+        await self.query([["SELECT 1"]], level="strong")
+        return status.raft.commit_index
+
+    async def _log_status(self) -> _LogStatus:
+        async with self._call("GET", "/status?key=store") as reply:
+            return msgspec.json.decode(await reply.read(), type=_LogStatus, strict=False)
 
     async def leader(self) -> str:
         """Return the address of the last leader that a node reported; "" = none so far.

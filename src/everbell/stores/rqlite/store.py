@@ -6,6 +6,7 @@ import copy
 from collections.abc import Collection, Mapping, Sequence
 
 import apsw
+from msgspec.structs import replace
 
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.replication import Replication
@@ -15,7 +16,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.meta_keys import MetaKey
 from everbell.domain.projects.sharing import Capacity
-from everbell.domain.records import Node
+from everbell.domain.records import LIVING, Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import (
     Decided,
@@ -229,9 +230,18 @@ class RqliteStore(SqlStore):
     async def replication(self) -> Replication | None:
         """See ClusterStore."""
         try:
-            return await self._client.replication()
+            replication = await self._client.replication()
+            # Without a reserve there is nothing to subtract, and the nodes may be unreadable.
+            if not self._has_members or replication.may_fail == 0:
+                return replication
+            nodes = await self.list_nodes()
         except StoreUnavailable:
             return None  # the user in database.url may lack rqlite's permission "status"
+        # A node sends its first heartbeat only when its member has applied the data.
+        now_us = self._client.clock.now_us()
+        up = {node.name for node in nodes if node.state in LIVING and node.lease_until_us > now_us}
+        starting = set(replication.members) - set(replication.unreachable) - up
+        return replace(replication, starting=tuple(sorted(starting)))
 
     async def check_members(self, now_us: int) -> None:
         """See ClusterStore."""

@@ -34,7 +34,8 @@ async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem
 async def reserve_warning(store: Store) -> str:
     """Return a warning if rqlite can survive no failure; "" = it can, or isn't used."""
     replication = await store.replication()
-    if replication is None or replication.may_fail > 0:
+    # The warning advises a new machine, which isn't needed while a member is still starting.
+    if replication is None or replication.may_fail > 0 or replication.starting:
         return ""
     members = count(len(replication.members) - len(replication.unreachable), "reachable member")
     return f"rqlite has {members} and can survive no failure: if one fails, all jobs stop"
