@@ -26,6 +26,7 @@ from everbell.cli.health.doctor_checks import (
     moves,
     port,
     processes,
+    rqlite_program,
     service_unit,
     zones,
 )
@@ -136,6 +137,7 @@ def _examine(cli_state: State) -> Iterable[Finding]:
     yield from _exposed(loaded)
     yield from _secrets(loaded)
     yield from _database(loaded)
+    yield from rqlite_program(loaded)
     yield from _redis(loaded)
     yield from clocks(Path(loaded.directory))
     yield zones()

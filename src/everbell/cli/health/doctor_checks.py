@@ -320,3 +320,22 @@ def encryption(loaded: Loaded) -> Iterable[Finding]:
         level = WARN if days_left < SOON_DAYS else OK
     hint = "" if level == OK else "renew it; a running node reads the new files automatically"
     yield Finding(level, "tls", f"the certificate {when}", hint)
+
+
+def rqlite_program(loaded: Loaded) -> Iterable[Finding]:
+    """Check the version of the rqlite that a member of a cluster starts."""
+    cluster = loaded.settings.cluster
+    if not cluster.members:
+        return
+    from everbell.stores.rqlite import server, versions
+
+    try:
+        program = server.find_program(cluster.program, Path(loaded.directory))
+        version = asyncio.run(server.read_version(program))
+    except ConfigError as error:
+        # Only a warning, because the node may have another PATH than this command.
+        yield Finding(WARN, "rqlite", error.message, error.hint)
+        return
+    if risk := versions.warning(version):
+        number = ".".join(map(str, version))
+        yield Finding(WARN, "rqlite", f"{program} ({number}) {risk}", versions.INSTALL)

@@ -84,12 +84,10 @@ class Server:
 
         Raises ConfigError (not installed, directory), ConflictError (the directory is in use).
         """
-        name = self._settings.program
-        program = shutil.which(str(self._home.absolute() / name) if "/" in name else name)
-        if program is None:
-            message = f"the cluster needs rqlite, but `{name}` is not installed"
-            raise ConfigError(message, hint=versions.INSTALL)
-        self._version = await _check_version(program)
+        program = find_program(self._settings.program, self._home)
+        self._version = await read_version(program)
+        if risk := versions.warning(self._version):
+            log.warning("%s %s", program, risk)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             await self._take_directory()
@@ -224,7 +222,7 @@ class Server:
         return [""]
 
     async def wait_for_leader(self, client: Client) -> None:
-        """Return when more than half of the nodes are running, and this one has all changes.
+        """Return when more than half of the nodes are running, and this one has all data.
 
         So the next node can be restarted when this one is ready. Raises ConfigError if rqlite
         doesn't start.
@@ -275,8 +273,17 @@ class Server:
             self._lock = -1
 
 
-async def _check_version(program: str) -> versions.Version:
-    """Return the version, and warn about it if necessary. Raises ConfigError: it can't be run."""
+def find_program(name: str, home: Path) -> str:
+    """Return the path of ``cluster.program``. Raises ConfigError if it isn't installed."""
+    program = shutil.which(str(home.absolute() / name) if "/" in name else name)
+    if program is None:
+        message = f"the cluster needs rqlite, but `{name}` is not installed"
+        raise ConfigError(message, hint=versions.INSTALL)
+    return program
+
+
+async def read_version(program: str) -> versions.Version:
+    """Return the version of rqlite. Raises ConfigError: it can't be run."""
     try:
         process = await asyncio.create_subprocess_exec(
             program, "-version", stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
@@ -285,10 +292,8 @@ async def _check_version(program: str) -> versions.Version:
         raise ConfigError(
             f"can't run {program}: {error.strerror}", hint=versions.INSTALL
         ) from error
-    version = versions.parse_version((await process.communicate())[0])
-    if risk := versions.warning(version):
-        log.warning("%s %s", program, risk)
-    return version
+    output, _ = await process.communicate()
+    return versions.parse_version(output)
 
 
 def _die_with_parent() -> Callable[[], None]:

@@ -500,3 +500,17 @@ def test_an_expiring_key_is_named_without_changing_the_exit_code(ready, command)
     assert ready(command) == 0
 
     assert "deploy-key" in ready.out
+
+
+@pytest.mark.parametrize(("version", "warnings"), [("9.3.19", 1), ("10.2.7", 0)])
+def test_a_risky_version_of_rqlite_is_named(ready, monkeypatch, version, warnings):
+    Path("rqlited").write_text(f"#!/bin/sh\necho rqlited v{version} linux")
+    Path("rqlited").chmod(0o755)
+    Path("everbell.toml").write_text(
+        '[cluster]\nmembers = ["127.0.0.1:7071"]\naddress = "127.0.0.1:7071"\nprogram = "./rqlited"'
+    )
+    monkeypatch.setattr("everbell.cli.health.doctor._database", lambda _loaded: [])
+
+    texts = [text for _, what, text in findings(ready) if what == "rqlite"]
+
+    assert [version in text for text in texts] == [True] * warnings
