@@ -11,7 +11,7 @@ from everbell.bootstrap.storage import rqlite_client
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
-from everbell.domain.errors import StoreError
+from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.records import LIVING
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore
@@ -110,3 +110,14 @@ async def serve_database(loaded: Loaded, secrets: Secrets, ready: Callable[[], N
         if has_leader:
             ready()
             await stop.wait()
+
+
+async def require_safe_program(loaded: Loaded) -> None:
+    """Raise ConfigError if this node's rqlite is missing, or the guide advises against it."""
+    from everbell.stores.rqlite import server, versions
+
+    program = server.find_program(loaded.settings.cluster.program, Path(loaded.directory))
+    version = await server.read_version(program)
+    if risk := versions.warning(version):
+        number = ".".join(map(str, version))
+        raise ConfigError(f"{program} ({number}) {risk}", hint=versions.INSTALL)

@@ -324,18 +324,12 @@ def encryption(loaded: Loaded) -> Iterable[Finding]:
 
 def rqlite_program(loaded: Loaded) -> Iterable[Finding]:
     """Check the version of the rqlite that a member of a cluster starts."""
-    cluster = loaded.settings.cluster
-    if not cluster.members:
+    if not loaded.settings.cluster.members:
         return
-    from everbell.stores.rqlite import server, versions
+    from everbell.bootstrap.cluster import require_safe_program
 
     try:
-        program = server.find_program(cluster.program, Path(loaded.directory))
-        version = asyncio.run(server.read_version(program))
+        asyncio.run(require_safe_program(loaded))
     except ConfigError as error:
         # Only a warning, because the node may have another PATH than this command.
         yield Finding(WARN, "rqlite", error.message, error.hint)
-        return
-    if risk := versions.warning(version):
-        number = ".".join(map(str, version))
-        yield Finding(WARN, "rqlite", f"{program} ({number}) {risk}", versions.INSTALL)
