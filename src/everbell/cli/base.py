@@ -55,6 +55,8 @@ class State:
     def __init__(self, loaded: Loaded | None = None, secrets: Secrets | None = None) -> None:
         self.config: str | None = None
         self.server: str | None = None
+        self.manage_command = ""
+        """Under Django, the words that were typed in front of ``everbell``."""
         self.output: str | None = None
         self.overrides: dict[str, str] = {}
         self.secrets = secrets

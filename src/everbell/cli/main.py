@@ -11,6 +11,7 @@ from typing import NoReturn
 import click
 
 from everbell import __version__
+from everbell.cli.advice import advising_for
 from everbell.cli.base import FIRST_EXAMPLES, Command, Layout, LazyGroup, State, state
 from everbell.cli.messages import (
     EXIT_FAILED,
@@ -21,6 +22,7 @@ from everbell.cli.messages import (
     UsageError,
     keep_trace,
     say,
+    say_verbatim,
     show_error,
 )
 from everbell.domain.errors import EverbellError
@@ -219,6 +221,12 @@ def _fill_closed_streams() -> None:
 
 def run(args: Sequence[str] | None = None, at: State | None = None) -> int:
     """Run the command line and return the exit code. Expected errors print no trace."""
+    at = at or State()
+    with advising_for(at, COMMANDS):
+        return _run(args, at)
+
+
+def _run(args: Sequence[str] | None, at: State) -> int:
     try:
         result = cli.main(
             args=list(args) if args is not None else None,
@@ -298,7 +306,7 @@ def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
     from everbell.config.passwords import without_password
 
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        say(error.format_message())
+        say_verbatim(error.format_message())
         return EXIT_USAGE
     text = error.message if isinstance(error, click.NoSuchOption) else error.format_message()
     for argument in args:  # the message may repeat a database's URL that is in the wrong place

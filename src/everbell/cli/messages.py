@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from everbell.cli.advice import as_typed
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
 from everbell.domain.hidden import HIDDEN
 
@@ -102,7 +103,12 @@ def _styled(word: str, color: str) -> str:
 
 
 def say(text: str) -> None:
-    """Print a message for a person to stderr. Data goes to stdout."""
+    """Print a message for a person to stderr, with advice as ``advice`` words it."""
+    say_verbatim(as_typed(text))
+
+
+def say_verbatim(text: str) -> None:
+    """Print a message that quotes a user's text, such as a job's command. Data goes to stdout."""
     click.echo(for_terminal(text), err=True)
 
 

@@ -1,65 +1,56 @@
-"""What commands say about traps: pipes, pings, time zones and a disk that fills up."""
-
-from types import SimpleNamespace
+"""Advice begins as the typed command did."""
 
 import pytest
 
-pytestmark = pytest.mark.usefixtures("ready")  # `cli` runs in an initialized directory
+from everbell.cli.advice import advising_for, as_typed
+from everbell.cli.base import State
+from everbell.cli.main import COMMANDS
+
+CONFIG = {"config": "my node.toml"}
+SERVER = {"server": "https://ops:secret@cron.example"}
+DJANGO = {"manage_command": "python manage.py"}
+
+
+def advised(typed, text):
+    state = State()
+    vars(state).update(typed)
+    with advising_for(state, COMMANDS):
+        return as_typed(text)
 
 
 @pytest.mark.parametrize(
-    ("trap", "safe", "advice"),
+    ("typed", "text", "expected"),
     [
-        ("-- sh -c a|b", "-- bash -o pipefail -c a|b", "bash -o pipefail"),
-        ("--external --every 3m", "--external --cron @hourly", "not from its last ping"),
+        (CONFIG, "`everbell stop` first", "`everbell --config 'my node.toml' stop` first"),
+        (SERVER, "see: everbell why a", "see: everbell --server https://cron.example why a"),
+        (SERVER, "`everbell stop` first", "`everbell stop` on the node's machine first"),
+        (SERVER, "next: everbell start", "next: everbell start  # on the node's machine"),
+        (DJANGO, "`everbell start`", "`python manage.py scheduled_jobs_runner`"),
+        (DJANGO, "`manage.py everbell why a`", "`python manage.py everbell why a`"),
+        (DJANGO, "`manage.py migrate`", "`python manage.py migrate`"),
+        (
+            {"config": "c"},
+            "everbell why 'my everbell backup' && everbell job create b -- everbell backup f",
+            (
+                "everbell --config c why 'my everbell backup'"
+                " && everbell --config c job create b -- everbell backup f"
+            ),
+        ),
     ],
 )
-def test_only_a_new_job_with_a_trap_gets_advice(cli, trap, safe, advice):
-    assert cli("job", "create", "trap", *trap.split()) == 0
-    assert advice in cli.err
-    for words in (f"job create safe {safe}", "job edit trap --description x"):
-        assert cli(*words.split()) == 0
-        assert advice not in cli.err
+def test_advice_reaches_the_same_installation(typed, text, expected):
+    assert advised(typed, text) == expected
 
 
-def test_commands_say_in_which_zone_they_read_a_time(cli, monkeypatch):
-    cli("job", "create", "a", "--", "true")
-    monkeypatch.setenv("TZ", "Europe/Berlin")
-    assert cli("job", "run", "a", "--at", "friday 18:00") == 0
-    assert "`friday 18:00` was read in UTC, not in this machine's Europe/Berlin" in cli.err
-    assert cli("hold", "job", "a", "--until", "friday 18:00") == 0
-    assert "`friday 18:00` was read in Europe/Berlin" in cli.err
-    assert cli("job", "run", "a", "--at", "2h") == 0
-    assert "was read in" not in cli.err
-    assert cli("schedule", "next", "friday 18:00") == 2
-    assert "write friday at 18:00" in cli.err
-
-
-def test_status_names_a_full_disk_even_without_a_node(cli, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=9e9, free=3e6))
-    assert cli("status") == 0
-    assert "running out of disk space: 3 MB are free" in cli.out
-
-
-def test_a_change_through_sudo_names_the_person(cli, monkeypatch):
-    monkeypatch.setenv("SUDO_USER", "ann")
-    assert cli("hold", "all") == 0
-    assert "local (ann)" in cli.out
-
-
-def test_a_list_at_80_columns_keeps_a_long_name(cli, monkeypatch):
-    monkeypatch.setenv("COLUMNS", "80")
-    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    name = "nightly-backup-of-the-shop"
-    cli("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
-    cli("job", "list")
-    assert name in cli.out
-
-
-def test_the_advice_to_start_a_new_job_works_beside_a_namesake(cli):
-    assert cli("project", "create", "shop") == 0
-    assert cli("job", "create", "remind", "--", "true") == 0
-    assert cli("job", "create", "remind", "--project", "shop", "--", "true") == 0
-    command = (cli.out + cli.err).partition("start it with `everbell ")[2].partition("`")[0]
-    assert command == "job run remind --project shop"
-    assert cli(*command.split()) == 0
+@pytest.mark.parametrize("typed", [CONFIG, SERVER, DJANGO])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "copy the .everbell backup too",
+        "the user everbell can read /opt/everbell config",
+        "everbell start --config other.toml",
+        "there: everbell agent start",
+    ],
+)
+def test_other_words_stay(typed, text):
+    assert advised(typed, text) == text

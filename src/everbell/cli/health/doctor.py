@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from everbell.bootstrap import left_behind
+from everbell.cli.advice import as_typed
 from everbell.cli.base import Command, State, state
 from everbell.cli.health.doctor_checks import (
     callbacks,
@@ -118,7 +119,7 @@ def _show(findings: list[Finding]) -> None:
         styled_level = click.style(level, fg=_COLORS[finding.level]) if has_colors else level
         click.echo(f"{styled_level}  {finding.what:<{width}}  {plain(finding.found)}")
         if finding.hint:
-            click.echo(f"{'':4}  {'':{width}}  -> {finding.hint}")
+            click.echo(f"{'':4}  {'':{width}}  -> {as_typed(finding.hint)}")
 
 
 def _examine(cli_state: State) -> Iterable[Finding]:

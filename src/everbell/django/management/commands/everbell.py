@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import sys
 from argparse import REMAINDER, ArgumentParser
 from collections.abc import Sequence
@@ -35,19 +37,30 @@ class Command(BaseCommand):
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Run a command from the shell, and exit with its code."""
-        sys.exit(_run_command(argv[2:]))
+        sys.exit(_run_command(argv[2:], _typed_beginning(argv)))
 
     def handle(self, *args: str, **_: Any) -> None:
         """Run a command for ``call_command``. Raises CommandFailed."""
-        exit_code = _run_command(args)
+        exit_code = _run_command(args, "manage.py")
         if exit_code != EXIT_OK:
             raise CommandFailed(exit_code)
 
 
-def _run_command(args: Sequence[str]) -> int:
+def _typed_beginning(argv: list[str]) -> str:
+    """Return the words in front of ``everbell``, such as ``python manage.py``."""
+    script = argv[0]
+    is_executable = os.sep in script and os.access(script, os.X_OK)
+    # With a `#!` line, Python's own arguments can't be told from those of `python ./manage.py`.
+    if argv != sys.argv or (is_executable and os.sep not in sys.orig_argv[0]):
+        return shlex.quote(script)
+    return shlex.join(sys.orig_argv[: 1 - len(argv)])
+
+
+def _run_command(args: Sequence[str], manage_command: str) -> int:
     """Run an `everbell` command, print its errors, and return its exit code."""
     try:
         project_state = ProjectState()
     except EverbellError as error:
         return show_error(error)
+    project_state.manage_command = manage_command
     return run(args, project_state)

@@ -1,0 +1,120 @@
+"""Makes an advised command reach the same installation as the command that was typed.
+
+Messages write their advice as ``everbell COMMAND``, wherever they come from. ``as_typed`` gives
+it the typed beginning. Pass it only Everbell's own words: never JSON, a job's command or output.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from shlex import quote
+from typing import NamedTuple, Protocol
+
+ON_NODE = "on the node's machine"
+LOCAL_COMMANDS = (
+    *("backup", "compact", "config", "credential init", "doctor", "init", "migrate", "node join"),
+    *("restore", "secret rekey", "sign-in check", "start", "stop"),
+)
+"""The commands that work on a node's files, and take no ``--server``."""
+PLACELESS_COMMANDS = ("agent start", "completion", "demo", "ping", "schedule", "service", "version")
+"""The commands that use no installation, or are meant for another machine."""
+
+_PROGRAM = re.compile(r"(?<![^\s`(])(?:manage\.py (?=[a-z])(?:everbell )?|everbell )")
+_REST_OF_COMMAND = re.compile(r"[^`;&\n]{0,2000}")
+
+
+class Place(Protocol):
+    """How the typed command has named its installation."""
+
+    config: str | None
+    server: str | None
+    manage_command: str
+
+    @property
+    def server_url(self) -> str | None:
+        """The server of ``--server`` or of the environment."""
+
+
+class _Typed(NamedTuple):
+    place: Place
+    commands: Collection[str]
+
+
+_typed: ContextVar[_Typed | None] = ContextVar("typed", default=None)
+
+
+@contextmanager
+def advising_for(place: Place, commands: Collection[str]) -> Iterator[None]:
+    """Let ``as_typed`` follow a command. ``commands``: the words that can follow ``everbell``."""
+    token = _typed.set(_Typed(place, commands))
+    try:
+        yield
+    finally:
+        _typed.reset(token)
+
+
+def as_typed(text: str) -> str:
+    """Return a message whose commands begin as the typed command did."""
+    typed = _typed.get()
+    if typed is None:
+        return text
+    # From the end, so that each change leaves the earlier positions as they are.
+    for program in reversed(list(_PROGRAM.finditer(text))):
+        before = text[: program.start()]
+        after = text[program.end() :]
+        if not _is_quoted_argument(before):
+            text = before + _rewritten(typed, program[0], after)
+    return text
+
+
+def _is_quoted_argument(before: str) -> bool:
+    """Return whether the next word is in a quoted argument, or in a job's command after ``--``."""
+    command = before.rpartition("`")[2].rpartition("\n")[2].partition("everbell ")[2]
+    command = command.rpartition("; ")[2]
+    return " -- " in command or (" '" in command and command.count("'") % 2 == 1)
+
+
+def _rewritten(typed: _Typed, program: str, after: str) -> str:
+    """Return the name of a program and the text after it, with the typed beginning."""
+    place = typed.place
+    if program == "manage.py ":
+        return f"{place.manage_command or 'manage.py'} {after}"
+    rest = _REST_OF_COMMAND.match(after)
+    assert rest is not None
+    words = [word.rstrip(".,:)") for word in rest[0].split()]
+    is_command = bool(words) and words[0] in typed.commands
+    names_its_place = not {"--config", "--server"}.isdisjoint(words)
+    if not is_command or names_its_place or _is_one_of(words, PLACELESS_COMMANDS):
+        return program + after
+
+    if place.server_url and _is_one_of(words, LOCAL_COMMANDS):
+        return program + _with_machine(after, rest.end())
+    if place.manage_command:
+        if words[0] == "start":
+            return f"{place.manage_command} scheduled_jobs_runner{after.removeprefix('start')}"
+        program = f"{place.manage_command} everbell "
+    if place.config:
+        program += f"--config {quote(place.config)} "
+    if place.server:
+        program += f"--server {quote(_without_login(place.server))} "
+    return program + after
+
+
+def _is_one_of(words: list[str], commands: Collection[str]) -> bool:
+    return words[0] in commands or " ".join(words[:2]) in commands
+
+
+def _with_machine(text: str, end: int) -> str:
+    """Add where to type the command that ends at ``end``, so that it can still be pasted."""
+    if text[end : end + 1] == "`":
+        return f"{text[: end + 1]} {ON_NODE}{text[end + 1 :]}"
+    line, line_break, later_lines = text.partition("\n")
+    return text if line.endswith(ON_NODE) else f"{line}  # {ON_NODE}{line_break}{later_lines}"
+
+
+def _without_login(url: str) -> str:
+    scheme, separator, address = url.rpartition("://")
+    return scheme + separator + address.rpartition("@")[2].partition("?")[0]
