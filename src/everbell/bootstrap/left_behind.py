@@ -53,7 +53,7 @@ class LeftBehind(NamedTuple):
     def advice(self, loaded: Loaded) -> str:
         """Return what to do if the configured database has data too."""
         record = Path(loaded.directory, LAST_DATABASE)
-        forget = "move that file away" if self.file else f"delete {record}"
+        forget = "move that file away once no node uses it" if self.file else f"delete {record}"
         return f"to run them, use that database again; if they are obsolete, {forget}"
 
 
@@ -123,7 +123,7 @@ def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> Left
         advice += f"; to move them, {steps}, and run {other.migrate_command(loaded)}"
     if (loaded.directory, url, other.url) not in _warned:
         _warned.add((loaded.directory, url, other.url))
-        log.warning("using %s, but %s, so they don't run; %s", url, other.problem, advice)
+        log.warning("using %s, but %s, so they don't run here; %s", url, other.problem, advice)
     return other
 
 
@@ -137,8 +137,14 @@ def record_start(loaded: Loaded, own_id: str, other: LeftBehind | None) -> None:
 
 
 def record_choice(loaded: Loaded, url: str) -> None:
-    """Record the database that a person has restored the data to, or started empty."""
+    """Record the database that a person has chosen, for example to start empty."""
     _record(loaded, LastDatabase(without_password(url)))
+
+
+def record_restore(loaded: Loaded) -> None:
+    """Record a restored database. Without a record, this may be a drill beside the real one."""
+    if read_last_database(loaded.directory):
+        record_choice(loaded, loaded.settings.database.url)
 
 
 def record_move(loaded: Loaded, source_url: str, target_url: str) -> None:
@@ -149,7 +155,8 @@ def record_move(loaded: Loaded, source_url: str, target_url: str) -> None:
         # The id moves with the data, and identifies it if the node spells the URL differently.
         source_file = _file(loaded, source_url)
         facts = read_file_facts(source_file) if source_file else None
-        database_id = facts.database_id if facts else ""
+        recorded_id = last.id if last and last.url == without_password(source_url) else ""
+        database_id = facts.database_id if facts else recorded_id
         _record(loaded, LastDatabase(without_password(target_url), database_id))
 
 

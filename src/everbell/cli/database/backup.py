@@ -256,7 +256,7 @@ def _restore_file(
             database.replace(staged, old)
     finally:
         database_copies.remove_staged_files(target)
-    left_behind.record_choice(loaded, loaded.settings.database.url)
+    left_behind.record_restore(loaded)
     if with_secrets:
         path = secrets_path(loaded.directory)
         data = _secrets_of(backup).read_bytes()

@@ -114,3 +114,12 @@ def test_a_program_with_only_a_key_names_the_file_that_it_creates(cli, monkeypat
 
     assert caplog.text.count(str(Path("everbell.db").resolve())) == 1
     assert not Path(".everbell-database").exists()
+
+
+def test_a_drill_of_a_restore_leaves_the_real_database_usable(used, monkeypatch):
+    assert used("backup", "copy") == 0
+    with monkeypatch.context() as drill:
+        drill.setenv(VARIABLE, OTHER)
+        assert used("restore", "copy", "--yes") == 0
+
+    assert used("job", "get", "invoice") == 0
