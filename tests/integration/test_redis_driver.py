@@ -25,7 +25,7 @@ except ConfigError as error:
 def test_a_missing_driver_is_said_with_what_to_install() -> None:
     done = subprocess.run([sys.executable, "-c", ASK], capture_output=True, text=True, check=True)
     assert "driver is not installed" in done.stdout
-    assert "everbell[redis]" in done.stdout
+    assert "'hiredis" in done.stdout
     assert "word" not in done.stdout
 
 

@@ -38,10 +38,15 @@ _KINDS = tuple(str(action_type.__struct_config__.tag) for action_type in get_arg
 
 @contextlib.asynccontextmanager
 async def open_local_api(
-    loaded: Loaded, secrets: Secrets, *, create: bool = False, upgrade: Announce | None = None
+    loaded: Loaded,
+    secrets: Secrets,
+    program: Program | None = None,
+    *,
+    create: bool = False,
+    upgrade: Announce | None = None,
 ) -> AsyncIterator[ASGIApp]:
     """Open the API over the local database; see ``open_services``."""
-    async with open_services(loaded, secrets, create=create, upgrade=upgrade) as services:
+    async with open_services(loaded, secrets, program, create=create, upgrade=upgrade) as services:
         yield create_app(services, is_server=False)
 
 

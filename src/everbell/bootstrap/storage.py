@@ -18,6 +18,7 @@ from everbell import queues
 from everbell.bootstrap import left_behind
 from everbell.config import published_key
 from everbell.config.addresses import CLUSTER_USER, rqlite_address
+from everbell.config.extras import extra_hint
 from everbell.config.file_facts import is_unused
 from everbell.config.loader import Loaded, without_password
 from everbell.config.schema import Settings
@@ -183,7 +184,7 @@ def requires_driver() -> Iterator[None]:
         if error.name != "asyncpg":
             raise
         message = "the driver for PostgreSQL is not installed"
-        hint = "add the extra everbell[postgres]; in the clone: pip install '.[postgres]'"
+        hint = extra_hint("postgres")
         raise ConfigError(message, hint=hint) from error
 
 

@@ -240,7 +240,7 @@ def _local(
         secrets = state.secrets or require_secrets(loaded.directory, os.environ, file)
         may_create = create and not secrets.databases
         opened = open_local_api(
-            loaded, secrets, create=may_create, upgrade=note if changes else None
+            loaded, secrets, state.program(), create=may_create, upgrade=note if changes else None
         )
         return in_process(opened, timeout)
 

@@ -20,6 +20,7 @@ import click
 from everbell.cli.messages import EXIT_OK, UNSET, UsageError, note
 
 if TYPE_CHECKING:
+    from everbell.bootstrap.assembly import Program
     from everbell.config.loader import Loaded
     from everbell.config.secrets import Secrets
 
@@ -72,6 +73,10 @@ class State:
 
     def on_call(self, operation: str, body: Any, query: Mapping[str, Any]) -> None:
         """React to a successful operation of the API on the database here."""
+
+    def program(self) -> Program | None:
+        """Return what a program with its own nodes gives them, such as its way to send mail."""
+        return None
 
     def check_server(self, url: str) -> None:
         """Raise UsageError if commands must not connect to this server."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import re
 from collections.abc import Iterator
@@ -60,3 +61,16 @@ class CrontabReader:
             problem = f"takes the import past {MAX_CRONTAB_LINES} entries and variables"
             raise CRONTAB.refusal(file, problem)
         return text
+
+
+_MARKS = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+
+
+def encoding_of(raw: bytes) -> str:
+    """Return UTF-8, or what a byte order mark announces: PowerShell's ``>`` writes UTF-16."""
+    return next((name for mark, name in _MARKS.items() if raw.startswith(mark)), "utf-8")

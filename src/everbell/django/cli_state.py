@@ -9,6 +9,7 @@ from typing import Any
 
 from django.apps import apps
 
+from everbell.bootstrap.assembly import Program
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.runs.outbox import OutboxState
 from everbell.config.passwords import without_password
@@ -36,6 +37,15 @@ class ProjectState(OutboxState):
     def server_url(self) -> str | None:
         """The server to use. Tests ignore EVERBELL_SERVER, as they ignore ``database.url``."""
         return self.server if self._is_under_test else super().server_url
+
+    def program(self) -> Program:
+        """Return a program with the project's mail. It imports none of the project's jobs."""
+        from everbell.django.mail import MAIL
+
+        async def prepare(_: object) -> None:
+            """Do nothing, because a command starts no node."""
+
+        return Program(None, prepare, mail=MAIL)
 
     def check_server(self, url: str) -> None:
         """Raise UsageError in a test, because any server may have the real jobs."""

@@ -69,6 +69,8 @@ class AttemptRequest(Record, frozen=True):
     old_webhook_secret: bytes = b""
     unfilled_addresses: Mapping[str, str] = msgspec.field(default_factory=dict)
     counted_slot_us: int | None = None
+    is_alert: bool = False
+    """Whether an HTTP request delivers the message of an alert."""
 
     @property
     def slot_us(self) -> int:

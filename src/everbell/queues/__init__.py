@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from everbell.config.extras import extra_hint
 from everbell.config.schema import Redis
 from everbell.domain.errors import ConfigError
 from everbell.ports.clock import Clock
@@ -33,7 +34,7 @@ async def opened(
         if (error.name or "").partition(".")[0] not in {"redis", "hiredis"}:
             raise
         message = "redis.addr is set, but the Redis driver is not installed"
-        hint = "add the extra everbell[redis]; in the clone: pip install '.[redis]'"
+        hint = extra_hint("redis")
         raise ConfigError(message, hint=hint) from error
     parts = open_redis(redis, clock, me, lambda name: str(Path(directory) / name))
     try:

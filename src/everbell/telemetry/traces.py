@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
+from everbell.config.extras import extra_hint
 from everbell.config.schema import Telemetry
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import US, Job
@@ -122,6 +123,4 @@ def _otlp(settings: Telemetry) -> SpanExporter:
 
 def _missing(error: ImportError) -> ConfigError:
     message = f"telemetry.traces needs OpenTelemetry: {error}"
-    return ConfigError(
-        message, hint="add the extra everbell[otel], or set telemetry.traces = false"
-    )
+    return ConfigError(message, hint=f"{extra_hint('otel')}, or set telemetry.traces = false")

@@ -81,7 +81,7 @@ async def test_each_job_has_its_own_identity_and_trust(http, receiver, pem, monk
     for tls in 2 * list(identities(pem).values()):
         await call(http, receiver.url, tls)
     for tls in (None, Tls(pem("other.pem")), Tls(client=pem("node.pem", "node.key"))):
-        assert "--tls-ca" in (await call(http, receiver.url, tls)).error
+        assert (await call(http, receiver.url, tls)).error.endswith("--tls-ca")
 
     assert receiver.names == 2 * list(identities(pem))
 

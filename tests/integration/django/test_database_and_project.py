@@ -201,3 +201,22 @@ def test_migrate_does_not_replace_the_lost_database_of_a_secrets_file(home):
 
     with override_settings(EVERBELL={"database.url": url}), pytest.raises(DatabaseMissing):
         deploy("digest")
+
+
+def test_an_alert_can_use_the_projects_mail(capfd, monkeypatch):
+    monkeypatch.setattr("everbell.executors.notify.mail.SENDMAIL", "/nowhere/sendmail")
+    deploy()
+
+    call_command("everbell", "alert", "create", "ops", "--to", "ops@example.com")
+
+    assert "ops" in capfd.readouterr().out
+
+
+def test_a_backup_names_the_key_that_the_project_has(capfd):
+    deploy()
+
+    call_command("everbell", "backup", "copy.db")
+
+    said = capfd.readouterr().err
+    assert "SECRET_KEY" in said
+    assert ".everbell" not in said

@@ -68,7 +68,7 @@ async def break_address(small, receivers, fault):
     [
         (OTHER_MAIL, "not a recipient", "notifications.recipients"),
         ("ann@example.com.", "stored by 1.4", "not a valid mail address"),
-        ("slack://a/b/c", "no chat extra", "everbell[chat]"),
+        ("slack://a/b/c", "no chat extra", "'apprise"),
         (B, "forbidden", "are refused"),
         (B, "forbidden by name", "are refused"),
         (SECRET, "secret is gone", "there is no secret 'HOOK'"),

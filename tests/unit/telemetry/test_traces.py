@@ -114,7 +114,7 @@ def test_without_opentelemetry_the_setting_is_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
     with pytest.raises(ConfigError) as caught:
         Traces(Telemetry(), node="n", version="1", exporter=InMemorySpanExporter())
-    assert "everbell[otel]" in caught.value.hint
+    assert "'opentelemetry-sdk" in caught.value.hint
 
 
 @pytest.mark.parametrize(

@@ -129,11 +129,14 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if content.has_plain_answers:
         note("the backup has responses that an earlier version stored without encryption,")
         say("      and they may contain secret URLs; backups after the upgrade won't")
-    _show_missing_secrets(secrets_copy, with_secrets=with_secrets)
+    _show_missing_secrets(loaded, secrets_copy, with_secrets=with_secrets)
 
 
-def _show_missing_secrets(secrets_copy: Path | None, *, with_secrets: bool) -> None:
-    if not with_secrets:
+def _show_missing_secrets(loaded: Loaded, secrets_copy: Path | None, *, with_secrets: bool) -> None:
+    if loaded.is_django and not secrets_path(loaded.directory).exists():
+        key = "EVERBELL_SECRET_KEY" if os.environ.get("EVERBELL_SECRET_KEY") else "SECRET_KEY"
+        note(f"the backup needs the project's {key}: keep it in a safe place")
+    elif not with_secrets:
         note("the backup is useless without .everbell: copy it to a safe place, or add")
         say("      --with-secrets")
     elif secrets_copy is None:

@@ -8,6 +8,7 @@ import socket
 import stat
 import sys
 from collections.abc import Iterable
+from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,7 @@ from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
 from everbell.cli.output import print_document, wants_document
 from everbell.config import git, published_key
+from everbell.config.extras import install_command
 from everbell.config.passwords import without_password
 from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
 from everbell.domain.errors import EverbellError, StoreError, UserError
@@ -401,7 +403,8 @@ def _library() -> Iterable[Finding]:
     version = apsw.sqlite_lib_version()
     if tuple(map(int, version.split("."))) < (3, 51, 3):
         text = f"SQLite {version} has a rare bug that can lose commits; 3.51.3 fixed it"
-        yield Finding(WARN, "database", text, "pip install --upgrade apsw")
+        newer = f"apsw>{metadata.version('apsw')}"
+        yield Finding(WARN, "database", text, install_command(newer))
 
 
 def _schema(checkup: Checkup) -> Iterable[Finding]:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 
 from everbell.bootstrap.identity import identity_provider
+from everbell.config.extras import install_command
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url, signed_out_url
@@ -60,5 +61,5 @@ async def password_hashing(loaded: Loaded) -> list[Finding]:
         return []
     text = f"with cryptography {version}, each sign-in with a password briefly stops the whole node"
     return [
-        Finding(WARN, "sign-in", text, f"pip install 'cryptography>={UNBLOCKING_CRYPTOGRAPHY}'")
+        Finding(WARN, "sign-in", text, install_command(f"cryptography>={UNBLOCKING_CRYPTOGRAPHY}"))
     ]

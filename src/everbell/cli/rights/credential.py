@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from getpass import getpass
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ import click
 from everbell.bootstrap import left_behind
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
-from everbell.cli.input_files import SECRET, reading
+from everbell.cli.input_files import SECRET, encoding_of, reading
 from everbell.cli.messages import UsageError, can_ask, confirm, note, say, show_notes
 from everbell.cli.output import Column, cell, count, print_answer, print_record
 from everbell.cli.values import DURATION, TIME
@@ -449,13 +450,24 @@ def _value(file: str | None) -> str:
         with reading(source):
             data = SECRET.read_bytes("-" if file is None else Path(file))
     try:
-        text = data.decode()
+        text = data.decode(encoding_of(data)).removeprefix("\ufeff")
     except UnicodeDecodeError:
         message = f"{source} is not text"
-        hint = "encode it first: base64 < FILE"
-        raise UsageError(message, hint=hint) from None
+        raise UsageError(message, hint=_conversion_hint(data, file)) from None
     value = text.removesuffix("\n").removesuffix("\r")
     if not value.strip():
         hint = "is it an empty shell variable? nothing was changed"
         raise UsageError(f"{source} is empty", hint=hint)
     return value
+
+
+def _conversion_hint(data: bytes, file: str | None) -> str:
+    name = shlex.quote(file or "FILE")
+    if not data.startswith(b"\x30\x82"):  # how a long DER sequence begins
+        return f"encode it first: `base64 < {name}`"
+    is_pkcs12 = data[4:7] == b"\x02\x01\x03"  # its first field is the version, 3
+    is_certificate = data[4:5] == b"\x30"
+    tool = "x509 -inform DER" if is_certificate else "pkey -inform DER"
+    if is_pkcs12:
+        tool = "pkcs12 -nodes"
+    return f"convert it to PEM, and pipe that in: `openssl {tool} -in {name}`"

@@ -230,12 +230,15 @@ def read_url(url: str) -> URL:
         raise ValidationError(f"can't be read: {error}", hint=_URL_HINT) from None
     if target.scheme not in {"http", "https"}:
         raise ValidationError("does not begin with http:// or https://", hint=_URL_HINT)
+    if "@" in second.netloc:
+        hint = (
+            "for Basic authentication, store the output of `printf %s 'USER:PASSWORD' | base64 -w0`"
+            " as a secret, and send the header `Authorization: Basic ${secret.NAME}`"
+        )
+        raise ValidationError("has a user name or a password", hint=hint)
     if "${" in second.netloc:
         hint = "write the host in full: it decides who gets the secrets"
         raise ValidationError("has a reference in its host", hint=hint)
-    if "@" in second.netloc:
-        hint = "put the credential into a header, such as Authorization"
-        raise ValidationError("has a user name or a password", hint=hint)
     if not target.raw_host:
         raise ValidationError("has no host", hint=_URL_HINT)
     if second_port == 0:

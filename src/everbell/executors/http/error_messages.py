@@ -119,12 +119,15 @@ def may_be_tls_refusal(error: Exception) -> bool:
     return is_reset or isinstance(error, aiohttp.ServerDisconnectedError)
 
 
-def tls_advice(error: Exception, tls: Tls | None) -> str:
+def tls_advice(error: Exception, tls: Tls | None, *, is_alert: bool) -> str:
     """Return what to append to the message about a failed HTTPS request; it may be empty."""
+    if is_alert:  # it has no `tls`
+        advice = "; to trust a private authority, set SSL_CERT_FILE on the node"
+        return advice if is_unknown_authority(error) else ""
     if is_unknown_authority(error):
         if tls is not None and tls.ca is not None:
             return "; its authority is not in the job's --tls-ca"
-        return "; to trust a private authority, use --tls-ca, or SSL_CERT_FILE on the node"
+        return "; to trust a private authority, use --tls-ca"
     if isinstance(error, aiohttp.ClientConnectorCertificateError) or not may_be_tls_refusal(error):
         return ""
     if tls is not None and tls.client is not None:

@@ -90,6 +90,7 @@ class Request(Struct):
     runs_once: bool
     timeout_s: float
     tls: ProjectTls | None = None
+    is_alert: bool = False
     tls_context: ssl.SSLContext | bool = True
     settled: Outcome | None = None
     sending: Sending | None = None
@@ -224,7 +225,8 @@ class Exchange:
         outcome = _failure(error, request.target)
         if request.target.scheme != "https":
             return outcome
-        advice = tls_advice(error, None if request.tls is None else request.tls.tls)
+        tls = None if request.tls is None else request.tls.tls
+        advice = tls_advice(error, tls, is_alert=request.is_alert)
         return Outcome(state="failed", error=outcome.error + advice)
 
     def _count_result(self, request: Request, *, has_failed: bool) -> None:

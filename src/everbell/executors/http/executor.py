@@ -91,6 +91,7 @@ class HttpExecutor:
             holds=work.holds,
             ticket=work.ticket,
             runs_once=work.runs_once,
+            is_alert=work.is_alert,
             timeout_s=work.timeout_s,
             tls=None if action.tls is None else ProjectTls(work.project_uuid, action.tls),
         )

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from everbell.config.extras import extra_hint
 from everbell.core.alerts.receipts import name_of_address
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import HttpAction, NotifyAction
@@ -54,7 +55,7 @@ class AddressRules:
             self._check_mail(address)
         elif CHAT.fullmatch(address) and not chat.is_installed():
             service = address.partition(":")[0]
-            hint = "add the extra everbell[chat] on the nodes: pip install '.[chat]'"
+            hint = f"on each node, {extra_hint('chat')}, and restart the node"
             raise ValidationError(f"can't send messages to {service}", hint=hint)
 
     def judge(self, work: AttemptRequest) -> list[Address]:

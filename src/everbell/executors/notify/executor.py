@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from msgspec import json
 from msgspec.structs import replace
 
+from everbell.config.extras import extra_hint
 from everbell.config.schema import Notifications
 from everbell.core.alerts.receipts import Receipts, note_received, note_refused, read_receipts
 from everbell.core.attempts.outcomes import refused
@@ -417,7 +418,9 @@ class NotifyExecutor:
         }
         if message.node is not None:
             data["node"] = message.node._asdict()
-        request = replace(sending.work, action=HttpAction(url=url), data=data, parent=None)
+        request = replace(
+            sending.work, action=HttpAction(url=url), data=data, parent=None, is_alert=True
+        )
         if chat.TEAMS.match(url):
             # Other workflows have the same URLs, and read the usual fields.
             body = json.decode(callback.body_of(request)) | chat.teams_card(message)
@@ -430,7 +433,9 @@ class NotifyExecutor:
         worker = Worker(call, sending.sink, None, self._clock, cancel)
         outcome = await with_lease(worker, request, sending.sink)
         if outcome.state == "failed" and chat.converted(url):
-            return replace(outcome, error=f"{outcome.error}; this service needs everbell[chat]")
+            return replace(
+                outcome, error=f"{outcome.error}; for this service, {extra_hint('chat')}"
+            )
         return outcome
 
     async def close(self) -> None:

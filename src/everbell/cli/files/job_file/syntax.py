@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 import tomllib
@@ -10,18 +9,12 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from everbell.cli.files.job_file.lines import Lines, RepeatedKeyError, json_lines, toml_lines
-from everbell.cli.input_files import JOBS, reading
+from everbell.cli.input_files import JOBS, encoding_of, reading
 from everbell.cli.messages import UsageError
 from everbell.config.toml import syntax_hint
 
 _Syntax = Literal["json", "toml", "yaml"]
 _SYNTAX: dict[str, _Syntax] = {".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".json": "json"}
-_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
 _ALL = ("json", "toml", "yaml")
 _CAUSES = (
     (r"\A```", "a Markdown fence; remove it", _ALL),
@@ -96,8 +89,7 @@ def _cause(text: str, syntax: _Syntax) -> str:
 
 
 def _decoded(raw: bytes, file: str) -> str:
-    """Return UTF-8, or what a byte order mark announces: PowerShell's ``>`` writes UTF-16."""
-    encoding = next((name for mark, name in _MARKS.items() if raw.startswith(mark)), "utf-8")
+    encoding = encoding_of(raw)
     try:
         text = raw.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
