@@ -99,7 +99,8 @@ GUESSES: dict[str, str] = {
     "serve|server|up|daemon": "`everbell start` starts a node",
     "down|shutdown": "`everbell stop` stops the node",
     "restart": (
-        "`everbell stop`, then `everbell start` restarts the node;"
+        "`everbell stop`, then `everbell start` restarts a node that you started yourself;"
+        " for the service, use `sudo systemctl restart everbell`;"
         " `everbell job run NAME` runs a job"
     ),
     "reload|daemon-reload": "jobs need no reload; for new settings, restart the node",
