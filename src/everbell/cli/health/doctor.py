@@ -373,7 +373,10 @@ def _in_memory(loaded: Loaded) -> Iterable[Finding]:
 def _file(path: Path, checkup: Checkup) -> Iterable[Finding]:
     size = f"{checkup.size_bytes / 1e6:.1f} MB"
     if checkup.integrity not in {"ok", ""}:
-        hint = "stop all nodes and restore the latest backup with `everbell restore`"
+        hint = (
+            "stop all nodes and restore the latest backup with `everbell restore FILE`;"
+            " --dry-run shows what would run again"
+        )
         yield Finding(BAD, "database", f"{path} is damaged: {checkup.integrity}", hint)
     else:
         checked = "intact" if checkup.integrity else "too large for an integrity check"
