@@ -111,7 +111,10 @@ def load() -> list[Original]:
     try:
         return msgspec.json.decode(_FILE.read_bytes(file), type=list[Original])
     except (OSError, msgspec.DecodeError) as error:
-        hint = f"restore it from a backup, or remove it; {directory()}/copies has the originals"
+        hint = (
+            "restore it from a backup; if you remove it instead, earlier moves can only"
+            f" be undone by hand, from the originals in {directory()}/copies"
+        )
         raise ConfigError(f"can't read {file}: {error}", hint=hint) from None
 
 
