@@ -336,7 +336,8 @@ if .everbell has leaked, this is not enough. Anyone with the old file can still:
 `everbell secret rekey --leaked` replaces these. Then rotate the values of the secrets."""
 _AFTER_LEAK = """\
 these steps remain:
-  - give each program a new API key: `everbell credential create`
+  - give each program a new API key: `everbell credential create`, with the old key's
+    --scope, --project and --expires-at; the default allows commands in all projects
   - give receivers of callbacks their project's new signing secret: `everbell project secret`
   - give each job that runs elsewhere its new ping URL: `everbell job get NAME`
   - give each webhook its new start URL: `everbell job get NAME`
