@@ -238,7 +238,11 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     exists = database_exists(loaded)
     if new and exists:
         message = f"there is a database at {without_password(url)}"
-        raise ConflictError(message, hint="move it away first, or leave out --new to keep it")
+        hint = (
+            "leave out --new to keep it; to start without its jobs, stop all nodes and"
+            " move it away first"
+        )
+        raise ConflictError(message, hint=hint)
     if secrets is None and exists:
         raise lost_secrets(loaded.directory)
     if secrets is None:
