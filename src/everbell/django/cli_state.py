@@ -91,7 +91,10 @@ class ProjectState(OutboxState):
         url = without_password(loaded.settings.database.url)
         has_existed = database_exists(loaded)
         if new and has_existed:
-            hint = "move it away first, or leave out --new to keep it"
+            hint = (
+                "leave out --new to keep it; to start without its jobs, stop the runners and"
+                " name an empty database in the setting EVERBELL"
+            )
             raise ConflictError(f"there is a database at {url}", hint=hint)
         asyncio.run(apps.get_app_config("everbell").store_jobs())
         say(f"{'kept' if has_existed else 'created'} the database {url}")
