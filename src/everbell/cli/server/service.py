@@ -300,7 +300,10 @@ def _digest(unit: str) -> str:
 
 def _keep_edited(kind: Kind, unit: str) -> None:
     """Say that an edited unit stays, and which lines it lacks."""
-    note(f"keeping {kind.unit}, which differs from this version's; remove it to get a new one")
+    note(
+        f"keeping {kind.unit}, which differs from this version's; to get a new one"
+        " without your edits, move it away and run this command again"
+    )
     if kind is NODE and restart_stops_jobs():
         tmp = ("[Unit]", *TMP_LINES) if "PrivateTmp=" in unit else ()
         note(
