@@ -379,7 +379,11 @@ def _refuse_unasked_nodes(kind: Kind) -> None:
     # A node whose database is on a server keeps no file of its directory open.
     if loaded.database_directory is None:
         message = f"can't ask the database whether a node still uses {kind.home}, so it is kept"
-        raise ConflictError(message, hint="omit --delete-data, and delete the directory yourself")
+        hint = (
+            "omit --delete-data; before you delete the directory yourself, check that no"
+            " node uses it, and copy its .everbell if you still need the database"
+        )
+        raise ConflictError(message, hint=hint)
 
 
 def _still_in_use(kind: Kind, pids: Sequence[int]) -> ConflictError:
