@@ -177,7 +177,10 @@ def _obstacle(container: Container, count: int) -> Problem | None:
         return Problem(f"{container.swarm_service}: Swarm's services are not supported", hint)
     if not container.has_image:
         text = "its image is gone, so its labels can't be checked, and create or change no job"
-        hint = "recreate it, such as with `docker compose up -d --force-recreate`"
+        hint = (
+            "recreate it, which deletes its files outside volumes; with Compose, use"
+            " `docker compose up -d --force-recreate --no-deps SERVICE`"
+        )
         return Problem(f"{container.target}: {text}", hint)
     if count > MAX_JOBS:
         return Problem(f"{container.target}: has labels for {count} jobs", f"at most {MAX_JOBS}")
