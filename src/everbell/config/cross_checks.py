@@ -49,7 +49,10 @@ def compose_cluster(into: Collector) -> None:
     if other_key:
         other_origin = into.origins[other_key]
         message = f"{where}: `cluster.members` and `{other_key}` ({other_origin}) are both set"
-        hint = "remove one of them: a cluster has its own database"
+        hint = (
+            "remove one of them: a cluster has its own database, and existing jobs only"
+            " move with `everbell migrate`"
+        )
         into.problem("cluster.members", message, hint)
         return
     port = into.values.get("cluster.port") or ports[members.index(address)] + CLUSTER_PORT
