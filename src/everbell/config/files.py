@@ -119,9 +119,11 @@ def _read_text(path: Path) -> str:
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         message = f"{path}, line {line}: contains a NUL byte; the file is damaged"
-        raise ConfigError(
-            message, hint="restore it, or write a new one with `everbell config init`"
+        hint = (
+            "restore it, or reset all settings, including the choice of database, with"
+            " `everbell config init --force`"
         )
+        raise ConfigError(message, hint=hint)
     return text
 
 
