@@ -295,7 +295,10 @@ def read_secrets_file(path: Path) -> Secrets | None:
         secrets = msgspec.json.decode(raw.decode("utf-8-sig"), type=Secrets)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         message = f"{path} is not a valid secrets file: {error}"
-        hint = "restore it from a backup; with new secrets, no existing API credential works"
+        hint = (
+            "restore it from a backup, or copy it from another node: the existing"
+            " database can't be used with new secrets"
+        )
         raise ConfigError(message, hint=hint) from error
     _check_key(secrets.secret_key)
     return secrets
