@@ -160,7 +160,7 @@ class StoredJobs:
             return
         raise NameTaken(
             f"project {self._project!r} has a job {job.name!r} that {why}",
-            hint="rename the job in the code, or delete the other one",
+            hint="rename the job in the code, or delete the other one if nothing uses it",
         )
 
     async def store(self, drafts: Mapping[str, Draft], gone: Sequence[Job] = ()) -> Report:
