@@ -109,7 +109,11 @@ IDLE = "25P03"
 """The server ended a session that paused within a transaction."""
 READ_ONLY = "25006"
 """The primary became a standby: nothing was done, and its connections can't be used any more."""
-RESTORE = "restore the newest backup of the database, or name an empty one"
+RESTORE = (
+    "stop all nodes, restore only the schema `everbell` from the newest backup,"
+    " and run `everbell restore --after-pg-restore`; or name an empty database to"
+    " start without jobs"
+)
 
 
 class NoSession(TimeoutError):
