@@ -85,7 +85,10 @@ class PostgresMigrationTarget(MigrationSession):
     """Implements ``everbell.ports.migration.MigrationTarget``."""
 
     how_to_replace = "create another database, and name it with --to"
-    how_to_empty = "it has no jobs or runs, so you can empty it: DROP SCHEMA everbell CASCADE"
+    how_to_empty = (
+        "it has no jobs or runs; if no node uses it, and you don't need its secrets,"
+        " API keys or people, empty it: DROP SCHEMA everbell CASCADE"
+    )
 
     async def state(self, now_us: int) -> TargetState:  # noqa: ARG002  (nodes count as data)
         """See MigrationTarget."""
