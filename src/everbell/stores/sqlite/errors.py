@@ -70,7 +70,10 @@ _CONTENT_MESSAGES = (
 
 MOVED = "the database was moved"
 """The error of the triggers with which `everbell migrate` locks a cluster."""
-RESTORE = "restore the newest backup of the file, or move it away to start with an empty one"
+RESTORE = (
+    "restore the newest backup with `everbell restore FILE`; to start without"
+    " jobs, stop all nodes, move the file away, and run `everbell init --new`"
+)
 
 
 class translated:  # noqa: N801  (reads as a statement: `with translated(path):`)
