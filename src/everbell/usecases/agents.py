@@ -122,7 +122,10 @@ async def add(
 
 
 def _name_taken(name: str) -> ConflictError:
-    hint = f"choose another name, or replace it: everbell agent remove {name}"
+    hint = (
+        "choose another name, or remove that agent first, which kills its commands:"
+        f" everbell agent remove {name}"
+    )
     return ConflictError(f"there is already an agent named {name!r}", hint=hint)
 
 
