@@ -173,7 +173,8 @@ def check_nodes(
     nodes = [node for node in nodes if not node.is_agent]
     if offline := sorted(name for name, agent in agents.items() if not is_alive(agent, now_us)):
         text = f"{len(offline)} of {len(agents)} offline: {_name_list(offline, len(offline))}"
-        yield Finding(WARN, "agents", text, "start it there, or `everbell agent remove NAME`")
+        hint = "start it there; if it is gone for good: `everbell agent remove NAME`"
+        yield Finding(WARN, "agents", text, hint)
     elif agents:
         yield Finding(OK, "agents", f"{len(agents)} up")
     up = [node for node in nodes if is_alive(node, now_us) and not node.is_finishing]
@@ -326,7 +327,11 @@ async def _holidays(store: Store, now_us: int) -> list[Finding]:
     async for job in all_jobs(store, where):
         if last_day := running_out(job.definition, today):
             names_by_day[last_day].append(job.name)
-    hint = "`everbell job edit NAME --exclude @FILE` with a newer calendar, or remove the dates"
+    hint = (
+        "`everbell job edit NAME --exclude @FILE` with a newer calendar, or remove"
+        " the dates; --exclude replaces the whole list, so repeat the entries that"
+        " should stay"
+    )
     findings = []
     for last_day, names in sorted(names_by_day.items())[:10]:
         text = f"no date after {last_day} is excluded for {_name_list(names, len(names))}"
