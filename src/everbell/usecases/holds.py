@@ -103,7 +103,10 @@ async def retry_notes(store: Store, hold: Hold, *, with_hint: bool = True) -> li
         if len(due) == 1
         else f"{len(due)} retries are pending and start"
     )
-    hint = "to prevent that, release it and hold again with --pause-retries (API: pause_retries)"
+    hint = (
+        "to prevent that, release it and hold again with --pause-retries (API:"
+        " pause_retries); runs can start in between"
+    )
     text = f"{pending} despite this hold, from {time_text(min(due))}"
     return [f"{text}; {hint}" if with_hint else text]
 
