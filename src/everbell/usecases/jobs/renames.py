@@ -54,7 +54,7 @@ def under_new_names(
 
 
 def _refusal(draft: Draft, message: str) -> ValidationError:
-    hint = "remove `renamed_from`, or the other job"
+    hint = "remove `renamed_from` if these are separate jobs; otherwise, keep only one"
     return ValidationError.of(draft.at(FieldProblem("/renamed_from", message, hint=hint)))
 
 
