@@ -88,7 +88,7 @@ def _done(visit: Visit, plan: Imported, done: Imported) -> Response:
     if changed:
         sentences.append(f"Changed {count(changed, 'job')}")
     if created:
-        sentences.append("Remove the lines from the crontab")
+        sentences.append("Remove the imported lines from the crontab")
     sentences.extend(
         f"Warning: {remark.message}".replace("`", "")
         for remark in done.remarks
