@@ -24,7 +24,7 @@ GUESSES: dict[str, str] = {
         "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything"
     ),
     "release|resume|unpause|unhold, job release|resume|unpause|unhold, hold resume|end": (
-        "`everbell hold release NAME --missed once` ends a hold,"
+        "`everbell hold release NAME` ends a hold,"
         " `everbell job enable NAME` enables a disabled job"
     ),
     "hold cancel": "`everbell hold release ID` cancels a plan, `everbell hold list` has the ids",
@@ -100,7 +100,7 @@ GUESSES: dict[str, str] = {
     "down|shutdown": "`everbell stop` stops the node",
     "restart": (
         "`everbell stop`, then `everbell start` restarts a node that you started yourself;"
-        " for the service, use `sudo systemctl restart everbell`;"
+        " restart a service with systemctl;"
         " `everbell job run NAME` runs a job"
     ),
     "reload|daemon-reload": "jobs need no reload; for new settings, restart the node",

@@ -1,5 +1,6 @@
 """A hint fits the mistake, and its command can be copied."""
 
+import re
 import sqlite3
 from contextlib import closing
 
@@ -37,3 +38,25 @@ def test_the_hint_for_a_parked_job_has_its_project(ready, tmp_path, command):
     ready(*command.split())
     assert "bill --project shop" in ready.out
     assert "1 failed runs" not in ready.out
+
+
+def test_the_hint_for_damaged_settings_replaces_them(ready, tmp_path):
+    (tmp_path / "everbell.toml").write_bytes(b"\0" * 100)
+    ready("job", "list")
+    [command] = re.findall(r"`everbell ([^`]+)`", ready.err)
+
+    ready(*command.split())
+
+    assert ready("job", "list") == 0
+
+
+def test_the_hint_for_a_damaged_database_restores_its_jobs(ready, tmp_path):
+    ready("job", "create", "bill", "--", "true")
+    ready("backup", "FILE")
+    (tmp_path / "everbell.db").write_bytes(b"damaged" * 1000)
+    ready("job", "list")
+    command = re.findall(r"`everbell ([^`]+)`", ready.err)[0]
+
+    ready(*command.split(), "--yes")
+
+    assert ready("job", "get", "bill") == 0

@@ -110,7 +110,7 @@ IDLE = "25P03"
 READ_ONLY = "25006"
 """The primary became a standby: nothing was done, and its connections can't be used any more."""
 RESTORE = (
-    "stop all nodes, restore only the schema `everbell` from the newest backup,"
+    "stop all nodes, restore only Everbell's schema from the newest backup,"
     " and run `everbell restore --after-pg-restore`; or name an empty database to"
     " start without jobs"
 )
