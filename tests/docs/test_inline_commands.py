@@ -55,6 +55,8 @@ def in_source(path):
 def problem(line):
     """Return why the parser refuses a command; "" = it doesn't. Values may be left out."""
     line = re.sub(r"""("[^"]*"|'[^']*')""", FILLED, line)
+    if re.search(r"\w\|[\w-]", line):
+        return "a shell takes the | between alternatives for a pipe"
     words = re.split(r" \d?[<>|&#(]|[,;] |\.$", line)[0].split()
     words = [re.sub(f"(?<=[a-z]){FILLED}$", "", it) for it in words]  # an optional part follows
     command, context = cli, None
@@ -84,6 +86,7 @@ def problem(line):
     [
         ("job run NAME --wait | tail", ""),
         ("job run NAME --hurry", "--hurry"),
+        ("hold release 1 --missed once|skip", "pipe"),
         ("backfill nightly", "--from"),
         ("job hurry NAME", "hurry"),
         ("job get NAME OTHER", "OTHER"),

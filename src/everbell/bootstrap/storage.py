@@ -31,6 +31,7 @@ from everbell.config.secrets import (
     require_secrets,
     save_credentials,
     secrets_path,
+    wrong_key,
 )
 from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
@@ -267,12 +268,7 @@ async def open_checked(
         if not stored_check:
             stored_check = await store.insert_meta(meta_keys.SECRET_CHECK, expected_check)
         if stored_check != expected_check:
-            message = "this database was created with another secret key"
-            hint = (
-                "copy or restore the .everbell file that belongs to it, set EVERBELL_SECRET_KEY to"
-                " the key in that file, or use another database"
-            )
-            raise ConfigError(message, hint=hint)
+            raise wrong_key(loaded.directory, os.environ)
         await make_default(store, SystemClock(), SystemEntropy())
     except EverbellError:
         await store.close()

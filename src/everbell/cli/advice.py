@@ -6,11 +6,13 @@ it the typed beginning. Pass it only Everbell's own words: never JSON, a job's c
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from shlex import quote
+from shlex import join, quote
 from typing import NamedTuple, Protocol
 
 ON_NODE = "on the node's machine"
@@ -22,7 +24,12 @@ LOCAL_COMMANDS = (
 PLACELESS_COMMANDS = ("agent start", "completion", "demo", "ping", "schedule", "service", "version")
 """The commands that use no installation, or are meant for another machine."""
 
-_PROGRAM = re.compile(r"(?<![^\s`(])(?:manage\.py (?=[a-z])(?:everbell )?|everbell )")
+_PROGRAM = re.compile(r"(?<![^\s`(])(?:(?:python )?manage\.py (?=[a-z])(?:everbell )?|everbell )")
+_ADVICE_IN_EXPLANATION = re.compile(
+    r"`everbell\s(?:backfill|failed|hold release|job (?:enable|resolve|run)|node resume"
+    r"|run (?:cancel|retry)|status|verify|why)\b[^`]*`"
+)
+_BEFORE_NAME = ("job `", "alert `", "project `", "named `")
 _REST_OF_COMMAND = re.compile(r"[^`;&\n]{0,2000}")
 
 
@@ -65,9 +72,18 @@ def as_typed(text: str) -> str:
     for program in reversed(list(_PROGRAM.finditer(text))):
         before = text[: program.start()]
         after = text[program.end() :]
-        if not _is_quoted_argument(before):
+        if not _is_quoted_argument(before) and not before.endswith(_BEFORE_NAME):
             text = before + _rewritten(typed, program[0], after)
     return text
+
+
+def explanation_as_typed(text: str) -> str:
+    """Return a server's sentence on why work waits, with its advice ``as_typed``.
+
+    Such a sentence also quotes names, reasons and errors. So only the commands that explanations
+    advise are rewritten, and only between backticks.
+    """
+    return _ADVICE_IN_EXPLANATION.sub(lambda command: as_typed(command[0]), text)
 
 
 def _is_quoted_argument(before: str) -> bool:
@@ -80,8 +96,8 @@ def _is_quoted_argument(before: str) -> bool:
 def _rewritten(typed: _Typed, program: str, after: str) -> str:
     """Return the name of a program and the text after it, with the typed beginning."""
     place = typed.place
-    if program == "manage.py ":
-        return f"{place.manage_command or 'manage.py'} {after}"
+    if program.endswith("manage.py "):
+        return f"{place.manage_command or program.rstrip()} {after}"
     rest = _REST_OF_COMMAND.match(after)
     assert rest is not None
     words = [word.rstrip(".,:)") for word in rest[0].split()]
@@ -118,3 +134,13 @@ def _with_machine(text: str, end: int) -> str:
 def _without_login(url: str) -> str:
     scheme, separator, address = url.rpartition("://")
     return scheme + separator + address.rpartition("@")[2].partition("?")[0]
+
+
+def typed_manage_command(argv: list[str]) -> str:
+    """Return the words in front of a Django command, such as ``python manage.py``."""
+    script = argv[0]
+    is_executable = os.sep in script and os.access(script, os.X_OK)
+    # With a `#!` line, Python's own arguments can't be told from those of `python ./manage.py`.
+    if argv != sys.argv or (is_executable and os.sep not in sys.orig_argv[0]):
+        return quote(script)
+    return join(sys.orig_argv[: 1 - len(argv)])

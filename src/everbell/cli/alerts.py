@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from shlex import quote
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
+from everbell.cli.advice import explanation_as_typed
 from everbell.cli.base import LazyGroup, job_argument, project_option, state, yes_option
-from everbell.cli.connection import connect, get_job
+from everbell.cli.connection import connect, get_job, job_in_hint
 from everbell.cli.jobs.deleting import delete as delete_job
 from everbell.cli.jobs.job import show_changed
-from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say, show_notes
+from everbell.cli.messages import (
+    EXIT_OK,
+    EXIT_RUN_FAILED,
+    UsageError,
+    note,
+    say,
+    say_verbatim,
+    show_notes,
+)
 from everbell.cli.output import Column, count, print_answer, some
 from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
@@ -137,7 +145,7 @@ def _warn_about_other_projects(api: Api, own_project: str) -> None:
     if uncovered:
         amount = count(len(uncovered), "other project")
         say(f"warning: no alert reports the failures in {amount}: {some(uncovered)}")
-        in_project = project_flag(uncovered[0], names_default=True)
+        in_project = project_flag(uncovered[0])
         say(f"  hint: each needs its own: `everbell alert create ops --to ADDRESS{in_project}`")
 
 
@@ -181,8 +189,7 @@ def create(name: str, project: str | None, **options: Any) -> None:
         return
     click.echo(f"alert {answer['data']['id']} `{name}` created")
     _say_covered(api, answer["data"])
-    project_option = project_flag(project, names_default=True)
-    say(f"send a test message with: everbell alert test {quote(name)}{project_option}")
+    say(f"send a test message with: everbell alert test {job_in_hint(api, answer['data'])}")
 
 
 @alert.command("edit")
@@ -235,11 +242,11 @@ def test(key: str, project: str | None) -> int:
             break
         if run["state"] == "queued" and run["why"] not in {"", shown_reason}:
             shown_reason = run["why"]
-            say(f"the test message is queued: {shown_reason}")
+            say_verbatim(f"the test message is queued: {explanation_as_typed(shown_reason)}")
         api.sleep(POLL_S)
     is_sent = run["state"] == "succeeded"
     if not is_sent:
-        say(f"test message not sent: {run['why']}")
+        say_verbatim(f"test message not sent: {run['why']}")
     elif caveat := read_reason(run["reason"]).note:
         say(f"test message handed over: {caveat}")
     else:

@@ -31,7 +31,7 @@ from everbell.client.sync.core import Core
 from everbell.client.sync.transport import Stream, Transport
 from everbell.client.wire import End
 from everbell.config.loader import load_settings
-from everbell.config.secrets import load_secrets, permission_note, require_secrets
+from everbell.config.secrets import django_hint, load_secrets, permission_note, require_secrets
 from everbell.domain.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -230,7 +230,7 @@ def _local(
     if loaded.path is None and file is not None and not file.exists():
         message = f"there is neither a configuration nor a database in {loaded.directory}"
         hint = "name a node with --config, EVERBELL_CONFIG or --server; `everbell init` creates one"
-        raise ConfigError(message, hint=hint)
+        raise ConfigError(message, hint=django_hint(loaded.directory) or hint)
 
     def open_database() -> Transport:
         from everbell.bootstrap.standalone import open_local_api

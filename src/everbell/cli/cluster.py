@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Any
 
 import click
 
+from everbell.cli.advice import as_typed, explanation_as_typed
 from everbell.cli.api import Api
 from everbell.cli.base import Command, LazyGroup, state
-from everbell.cli.connection import connect
+from everbell.cli.connection import connect, job_in_hint
 from everbell.cli.hold_notes import hold_text
 from everbell.cli.messages import UsageError, plain, say, show_notes
 from everbell.cli.output import (
@@ -35,8 +38,7 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConfigError
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.machines.machines import MAX_PORT, visible_labels
-from everbell.domain.projects.hints import project_flag
-from everbell.domain.rights.key_expiry import REPLACE_HINT
+from everbell.domain.rights.key_expiry import replace_hint
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -210,16 +212,21 @@ def status() -> None:
     _show_nodes([node for node in nodes if "agent" not in node["roles"]], data["server_problems"])
     _show_agents([node for node in nodes if "agent" in node["roles"]])
     _show_running(data)
-    _show_section("lingering", [f"{run['job']}  {run['why']}" for run in data["lingering"]])
+    _show_section(
+        "lingering",
+        [f"{run['job']}  {explanation_as_typed(run['why'])}" for run in data["lingering"]],
+    )
     _show_waiting(data)
     _show_outbox(backlogs)
     if data["future_runs"]:
-        _show_section("future", ["`everbell run list --future` shows them"], data["future_runs"])
+        _show_section(
+            "future", [as_typed("`everbell run list --future` shows them")], data["future_runs"]
+        )
     _show_long_runs(data["long_runs"])
     _show_stalled(data)
     problems_by_job = {problem["job_id"]: problem for problem in data["attention"]}
-    _show_parked(data, problems_by_job)
-    _show_failing(data, problems_by_job)
+    _show_parked(api, data, problems_by_job)
+    _show_failing(api, data, problems_by_job)
     _show_failed_work(data["failed_work"])
     _show_section("holds", [hold_text(hold) for hold in data["holds"]], always=True)
     _show_section("planned holds", [hold_text(plan) for plan in data["planned_holds"]])
@@ -231,7 +238,11 @@ def _show_expiring_keys(keys: list[dict[str, Any]]) -> None:
     for key in keys:
         name = key["name"] or key["api_key"]
         lines.append(f"{name} (id {key['id']})  expires {local_time(key['expires_at'], None)}")
-        lines.append(f"  {REPLACE_HINT}")
+        lifetime = datetime.fromisoformat(key["expires_at"]) - datetime.fromisoformat(
+            key["created_at"]
+        )
+        hint = replace_hint(key["name"], key["scopes"], key["project_id"], lifetime.total_seconds())
+        lines.append(f"  {as_typed(hint)}")
     _show_section("expiring API keys", lines, len(keys))
 
 
@@ -260,7 +271,7 @@ def _show_waiting(data: dict[str, Any]) -> None:
     for runs in list(groups.values())[:SHOWN]:
         first = runs[0]
         why = with_short_times(first["why"] or "starts now", first["timezone"])
-        lines.append(f"{_group_name(first, len(runs))}  {why}")
+        lines.append(f"{_group_name(first, len(runs))}  {explanation_as_typed(why)}")
         shown += len(runs)
     _show_with_total(data, "waiting", lines, shown, "run list --waiting", max_shown=shown)
 
@@ -275,7 +286,7 @@ def _show_long_runs(runs: list[dict[str, Any]]) -> None:
     lines = []
     for run in runs:
         lines.append(long_run_text(run["job"], run["running_s"], run["usual_s"], run["blocked"]))
-        lines.append(f"  cancel it: everbell run cancel {run['run']}")
+        lines.append(as_typed(f"  cancel it: everbell run cancel {run['run']}"))
     _show_section("long", lines, len(runs))
 
 
@@ -283,32 +294,38 @@ def _show_stalled(data: dict[str, Any]) -> None:
     stalls = data["stalled"]
     lines = []
     for stall in stalls:
-        lines += [stall_text(stall), f"  try: {stall['hint']}"]
+        lines += [explanation_as_typed(stall_text(stall)), as_typed(f"  try: {stall['hint']}")]
     _show_with_total(data, "stalled", lines, len(stalls), "job list --failing")
 
 
-def _show_parked(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]) -> None:
+def _show_parked(
+    api: Api, data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]
+) -> None:
     jobs = data["parked"]
     lines = []
     for job in jobs:
         last_line = _last_line(problems_by_job.get(job.get("id")))
         lines.append(f"{job['name']}  {job['parked'] or job['quarantined']}{last_line}")
-        name = quote(job["name"]) + project_flag(job.get("project"))
+        name = job_in_hint(api, job)
         if job["parked"]:
-            lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
+            lines.append(
+                as_typed(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
+            )
         else:
             lines.append("  it runs on any node that can read it; upgrade Everbell or tzdata")
     _show_with_total(data, "parked", lines, len(jobs), "job list --parked")
 
 
-def _show_failing(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]) -> None:
+def _show_failing(
+    api: Api, data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]
+) -> None:
     """Print the failing jobs that are not already shown as parked or stalled."""
     stalled_ids = {stall["job_id"] for stall in data["stalled"]}
     parked = data["parked"]
     jobs = [
         job for job in data["failing"] if job not in parked and job.get("id") not in stalled_ids
     ]
-    lines = failing_lines(jobs, problems_by_job)
+    lines = failing_lines(jobs, problems_by_job, partial(job_in_hint, api))
     _show_with_total(data, "failing", lines, len(jobs), "job list --failing")
     if data["has_uncounted"]:
         click.echo("  not all jobs were checked, so more may be stalled or failing")
@@ -317,7 +334,9 @@ def _show_failing(data: dict[str, Any], problems_by_job: dict[int, dict[str, Any
 def _show_failed_work(summary: dict[str, Any]) -> None:
     if lines := summary_lines(summary, SHOWN):
         total = summary["failed"] + summary["retrying"] + summary["expired"]
-        pointer = "`everbell failed list --include scheduled` shows them, and any owed slots"
+        pointer = as_typed(
+            "`everbell failed list --include scheduled` shows them, and any owed slots"
+        )
         _show_section("failed work", [*lines, pointer], total)
 
 
@@ -333,7 +352,7 @@ def _show_with_total(
     """Print a section; if it lacks some items, with their total and the command that lists them."""
     total = data["totals"].get(section, len(data[section]))
     if total > len(data[section][:max_shown]):
-        lines = [*lines, f"and more; `everbell {command}` lists them"]
+        lines = [*lines, as_typed(f"and more; `everbell {command}` lists them")]
         number = total
     _show_section(section, lines, number, always=section == "running")
 
@@ -345,10 +364,15 @@ def _show_outbox(backlogs: list[dict[str, Any]]) -> None:
     _show_section("outbox", lines, total)
 
 
-def failing_lines(jobs: list[dict[str, Any]], problems: dict[int, dict[str, Any]]) -> list[str]:
+def failing_lines(
+    jobs: list[dict[str, Any]],
+    problems: dict[int, dict[str, Any]],
+    job_arguments: Callable[[dict[str, Any]], str],
+) -> list[str]:
     """Return the lines about failing jobs, with the largest groups of one cause first.
 
     ``problems``: the items of the status's ``attention``, by job id.
+    ``job_arguments`` names a job in an advised command.
     """
     jobs_by_cause: dict[str, list[dict[str, Any]]] = {}
     for job in jobs:
@@ -358,12 +382,14 @@ def failing_lines(jobs: list[dict[str, Any]], problems: dict[int, dict[str, Any]
     for cause in sorted(jobs_by_cause, key=lambda cause: -len(jobs_by_cause[cause])):
         group = jobs_by_cause[cause]
         if not cause or len(group) < GROUP_SIZE:
-            lines += [_failure_text(job, problems.get(job.get("id", 0))) for job in group]
+            lines += [
+                _failure_text(job, problems.get(job.get("id", 0)), job_arguments) for job in group
+            ]
             continue
         example = group[0]
         lines.append(f"{len(group)} jobs: {cause}")
         lines.append(f"  {some([job['name'] for job in group], GROUP_NAMES)}")
-        lines.append(f"  for {example['name']}, see {problems[example['id']]['hint']}")
+        lines.append(f"  for {example['name']}, see {as_typed(problems[example['id']]['hint'])}")
     return lines
 
 
@@ -394,13 +420,18 @@ def _receiver(job: dict[str, Any]) -> str:
     return f"{address}:{default_port}"
 
 
-def _failure_text(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
+def _failure_text(
+    job: dict[str, Any],
+    problem: dict[str, Any] | None,
+    job_arguments: Callable[[dict[str, Any]], str],
+) -> str:
     """Return why a job fails. Older servers name no problem, and none does for a disabled job."""
     if problem is not None:
         cause = " ".join(problem["cause"].split())
-        return f"{job['name']}  {cause:.200}{_last_line(problem)}; see {problem['hint']}"
+        return f"{job['name']}  {cause:.200}{_last_line(problem)}; see {as_typed(problem['hint'])}"
     last = "its last run" if job["failures"] <= 1 else f"its last {job['failures']} runs"
-    return f"{job['name']}  {last} failed; see everbell logs {quote(job['name'])}"
+    command = as_typed(f"everbell logs {job_arguments(job)}")
+    return f"{job['name']}  {last} failed; see {command}"
 
 
 def _last_line(problem: dict[str, Any] | None) -> str:
@@ -444,7 +475,10 @@ def _read_older_status(api: Api) -> dict[str, Any]:
 def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> None:
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
-    lines = [": ".join(filter(None, (problem["title"], problem["detail"]))) for problem in problems]
+    lines = [
+        ": ".join(filter(None, (problem["title"], as_typed(problem["detail"]))))
+        for problem in problems
+    ]
     _show_section("problems", lines[:SHOWN], len(lines))
     # The node that answers is alive, although it can't renew its lease.
     blocked = {problem["node"] for problem in problems if problem["code"] == "cannot_write"}
@@ -453,7 +487,7 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     # A node that was restarted is listed twice; one that was shut down is not missing.
     up_names = {node["name"] for node in up}
     dead = {node["name"] for node in nodes if node["state"] == "dead"} - up_names
-    hint = "" if up or blocked else "; start one with: everbell start"
+    hint = "" if up or blocked else as_typed("; start one with: everbell start")
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
     for node in up:
         # Not as a fraction, because callbacks run without a worker.
@@ -471,7 +505,7 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     for name in sorted(dead & blocked):
         click.echo(f"  {name}  running, but it starts no jobs until it can write")
     for name in sorted(dead - blocked):
-        removal = f"everbell node remove {quote(name)}"
+        removal = as_typed(f"everbell node remove {quote(name)}")
         click.echo(f"  {name}  dead; if it won't return, replace it, or remove it: {removal}")
 
 
@@ -492,7 +526,7 @@ def _show_agents(agents: list[dict[str, Any]]) -> None:
     for line in lines[:SHOWN]:
         click.echo(f"  {line}")
     if len(lines) > SHOWN:
-        click.echo("  `everbell agent list` shows all")
+        click.echo(as_typed("  `everbell agent list` shows all"))
 
 
 def _show_section(

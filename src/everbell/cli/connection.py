@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,7 +12,7 @@ import click
 from everbell.cli.base import State
 from everbell.cli.messages import UsageError, note
 from everbell.domain.errors import JOB_DELETED, NotFoundError
-from everbell.domain.projects.hints import project_flag
+from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, project_flag
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -70,7 +72,7 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     if len(named) == 1:
         return dict(named[0])
     if len(named) > 1:
-        flags = " or".join(project_flag(job["project"], names_default=True) for job in named)
+        flags = " or".join(project_flag(job["project"]) for job in named)
         raise UsageError(f"several projects have a job named `{key}`", hint=f"add{flags}")
     from everbell.client.errors import NotFound
 
@@ -84,9 +86,21 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     names = list(dict.fromkeys(job["name"] for job in jobs))
     similar_names = difflib.get_close_matches(key, names, n=3)
     where = f" in project `{project}`" if project else ""
-    list_command = "everbell job list" + project_flag(project, names_default=True)
+    list_command = "everbell job list" + project_flag(project)
     hint = "" if similar_names else f"see `{list_command}`"
     raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(similar_names))
+
+
+def job_in_hint(api: Api, job: dict[str, Any]) -> str:
+    """Return the arguments that name a job or an alert in an advised command."""
+    from everbell.client.errors import ClientError
+
+    project = job.get("project") or ""
+    if project == DEFAULT_PROJECT:
+        with contextlib.suppress(ClientError):  # such as a key that can only write
+            projects = api.call("projects_list", query={"limit": 2})["data"]
+            project = hint_project(project, len(projects))
+    return quote(job["name"]) + project_flag(project)
 
 
 def get_project(api: Api, key: str) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from everbell.cli.messages import note
+from everbell.cli.messages import note, note_verbatim
 from everbell.cli.output import local_time
 from everbell.client.errors import BadRequest, ClientError, Invalid
 from everbell.core.importing import local_zone
@@ -15,6 +15,11 @@ if TYPE_CHECKING:
 
 NOTES_MAX = 3
 """More notes would push the command's own output off the screen."""
+_RELEASE_EFFECTS = {
+    "once": "run once for each job",
+    "each": "run each of them",
+    "skip": "drop them",
+}
 
 
 def planned_holds(api: Api, **query: object) -> list[dict[str, Any]]:
@@ -67,12 +72,17 @@ def is_held_at(holds: list[dict[str, Any]], time: str) -> bool:
     return False
 
 
+def held_text(hold: dict[str, Any]) -> str:
+    """Name what a hold pauses."""
+    if hold["scope"] == "all":
+        return "all jobs"
+    return f"{hold['scope']} `{hold.get('target') or hold['target_id']}`"
+
+
 def hold_text(hold: dict[str, Any], zone: str | None = None) -> str:
     """Say what a hold pauses, when and why. Times are in ``zone``, or in this machine's."""
     zone = zone or local_zone()
-    target = "all jobs"
-    if hold["scope"] != "all":
-        target = f"{hold['scope']} `{hold.get('target') or hold['target_id']}`"
+    target = held_text(hold)
     if start := hold.get("starts_at"):
         text = f"hold {hold['id']} will pause {target} from {local_time(start, zone)}"
     else:
@@ -85,6 +95,14 @@ def hold_text(hold: dict[str, Any], zone: str | None = None) -> str:
 def note_holds(holds: list[dict[str, Any]], zone: str) -> None:
     """Print a note for each of the first holds."""
     for hold in holds[:NOTES_MAX]:
-        note(hold_text(hold, zone))
+        note_verbatim(hold_text(hold, zone))
     if len(holds) > NOTES_MAX:
         note(f"`everbell hold list` shows {len(holds) - NOTES_MAX} more")
+
+
+def release_choices(command: str, held: str) -> str:
+    """Return a release command for each ``--missed``, with its effect on the ``held`` jobs."""
+    lines = [f"decide on the missed runs of {held}:"]
+    for choice, effect in _RELEASE_EFFECTS.items():
+        lines.append(f"  {effect}: {command} --missed {choice}")
+    return "\n".join(lines)

@@ -12,7 +12,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
-from everbell.cli.hold_notes import hold_text, planned_holds
+from everbell.cli.hold_notes import held_text, hold_text, planned_holds, release_choices
 from everbell.cli.messages import UsageError, note, say, show_notes
 from everbell.cli.output import Column, local_time, print_answer, print_record
 from everbell.cli.values import TIME, PlannedEnd, default_help
@@ -125,7 +125,7 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
     if start:
         say(f"cancel it with: everbell hold release {created['id']}")
     else:
-        say(f"release it with: everbell hold release {created['id']} --missed once|each|skip")
+        say(f"release {held_text(created)} with: everbell hold release {created['id']}")
 
 
 def _window(row: dict[str, Any], zone: str) -> str:
@@ -221,7 +221,7 @@ def release(hold_id: str | None, missed: str | None, project: str | None) -> Non
     except Invalid:
         if missed is not None:
             raise
-        hint = f"decide on the missed runs: everbell hold release {hold_id} --missed once|each|skip"
+        hint = release_choices(f"everbell hold release {hold_id}", _held_by(api, hold_id))
         raise UsageError("missing option '--missed'", hint=hint) from None
     released = answer["data"]
     if released.get("starts_at"):
@@ -234,6 +234,15 @@ def release(hold_id: str | None, missed: str | None, project: str | None) -> Non
     with contextlib.suppress(ApiError):
         if scope != "all":
             _show_remaining_hold(api, scope, released["target_id"])
+
+
+def _held_by(api: Api, hold_id: str) -> str:
+    """Name what an active hold pauses."""
+    with contextlib.suppress(ApiError):  # the credential may not read
+        for row in api.call("holds_list")["data"]:
+            if str(row["id"]) == hold_id:
+                return held_text(row)
+    return f"hold {hold_id}"
 
 
 def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:

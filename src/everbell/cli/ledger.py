@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from everbell.cli.advice import as_typed, explanation_as_typed
 from everbell.cli.base import (
     Command,
     RepeatingOption,
@@ -19,7 +20,16 @@ from everbell.cli.base import (
 )
 from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say, show_notes
+from everbell.cli.messages import (
+    EXIT_FAILED,
+    EXIT_OK,
+    UsageError,
+    confirm,
+    plain,
+    say,
+    say_verbatim,
+    show_notes,
+)
 from everbell.cli.output import (
     Column,
     count,
@@ -84,19 +94,23 @@ def why(key: str, project: str | None, at: str | None) -> None:
     opening = opening.format(at=short_time(data["at"], zone))
     # What a failed run has printed stays as it is, so that people can search for it.
     has_printed = data["state"] in FAILED and data["slot"]["run"]["started_at"]
-    detail = data["detail"] if has_printed else with_short_times(data["detail"], zone)
+    detail = data["detail"] if has_printed else _for_people(data["detail"], zone)
     print_wrapped(f"`{data['job']}` {opening}{detail}")
     for fact in data.get("relevant_facts", data["facts"]):  # a server before 1.7 lacks them
-        print_wrapped(with_short_times(fact, zone), indent=2)
+        print_wrapped(_for_people(fact, zone), indent=2)
     _show_backlog(backlog)
     blocked = data["blocked"]
     for name in ("before", "after"):
         if slot := data[name]:
             words = slot["words"].replace(blocked, "see above") if blocked else slot["words"]
-            words = with_short_times(words, zone)
+            words = _for_people(words, zone)
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
     if data["hint"]:
-        print_wrapped(data["hint"])
+        print_wrapped(as_typed(data["hint"]))
+
+
+def _for_people(explanation: str, zone: str) -> str:
+    return explanation_as_typed(with_short_times(explanation, zone))
 
 
 def _explain_unstored(name: str, backlog: dict[str, Any] | None) -> None:
@@ -224,7 +238,7 @@ def verify(
         hint = "" if explained else " (--explained lists them)"
         say(f"  {count(total['explained'], 'finding')} with an explanation{hint}")
     for stall in stalled:
-        say(f"warning: {plain(stall_text(stall))}")
+        say_verbatim(f"warning: {plain(stall_text(stall))}")
     if total["unexplained"]:
         say(f"error: {count(total['unexplained'], 'unexplained finding')}")
         say("hint: `everbell why JOB --at TIME` shows what is known about a time")

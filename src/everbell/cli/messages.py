@@ -114,7 +114,12 @@ def say_verbatim(text: str) -> None:
 
 def note(text: str) -> None:
     """Print something that a person should know, but that doesn't stop the command."""
-    say(f"{_styled('note:', 'yellow')} {text}")
+    note_verbatim(as_typed(text))
+
+
+def note_verbatim(text: str) -> None:
+    """Print a note that quotes a user's text."""
+    say_verbatim(f"{_styled('note:', 'yellow')} {text}")
 
 
 def warn(text: str) -> None:

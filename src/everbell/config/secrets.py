@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import os
+import shlex
 import stat
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -114,7 +115,7 @@ def load_secrets(directory: str | Path, env: Mapping[str, str] | None = None) ->
     if secrets is None:
         if "secret_key" not in overrides:
             message = f"there is no {FILE_NAME} file, and EVERBELL_SECRET_KEY is not set"
-            raise ConfigError(message, hint=_HINT)
+            raise ConfigError(message, hint=django_hint(directory) or _HINT)
         secrets = Secrets(secret_key=overrides["secret_key"])
     merged = msgspec.structs.replace(secrets, **overrides)
     _check_key(merged.secret_key)
@@ -132,8 +133,38 @@ def require_secrets(
     if secrets is None:
         if database is not None and database.exists():
             raise lost_secrets(directory)
-        raise ConfigError(f"no secrets in {directory}: {FILE_NAME} is missing", hint=_HINT)
+        hint = django_hint(directory) or _HINT
+        raise ConfigError(f"no secrets in {directory}: {FILE_NAME} is missing", hint=hint)
     return secrets
+
+
+def django_hint(directory: str | Path) -> str:
+    """Return the hint for a Django project, which a new key would lock out; "" for other places."""
+    if not os.path.isfile(Path(directory, "manage.py")):  # noqa: PTH113 - it may be unreadable
+        return ""
+    return (
+        "this is a Django project: `python manage.py scheduled_jobs_runner` runs its jobs, and"
+        " `python manage.py everbell status` shows them; a separate node needs its own directory"
+    )
+
+
+def wrong_key(directory: str | Path, env: Mapping[str, str]) -> ConfigError:
+    """Return the error for a key that doesn't belong to the database, with where it was read."""
+    message = "this database was created with another secret key"
+    hint = (
+        "copy or restore the .everbell file that belongs to it, set EVERBELL_SECRET_KEY to"
+        " the key in that file, or use another database"
+    )
+    path = secrets_path(directory)
+    if env.get("EVERBELL_SECRET_KEY"):
+        message += " than the one in EVERBELL_SECRET_KEY"
+        hint = "unset EVERBELL_SECRET_KEY, or set it to the key in the database's .everbell file"
+    elif path.exists():
+        message += f" than the one in {path}"
+        if django_hint(directory):
+            move = shlex.join(["mv", "-n", str(path), f"{path}.unused"])
+            hint = f"if Django worked before that file existed: `{move}`; otherwise {hint}"
+    return ConfigError(message, hint=hint)
 
 
 def lost_secrets(directory: str | Path) -> ConfigError:

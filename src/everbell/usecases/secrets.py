@@ -6,6 +6,7 @@ import difflib
 import re
 from collections.abc import AsyncIterator, Sequence
 
+from everbell.core.projects import read_hint_project
 from everbell.core.secrets.answers import reseal_batch
 from everbell.domain.errors import (
     ConflictError,
@@ -15,6 +16,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import Action, Definition, Job, Rights
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.records import Project, Secret
 from everbell.domain.secrets.answers import PLAIN
 from everbell.domain.secrets.references import names_in, recipients, refusal
@@ -134,12 +136,13 @@ async def refuse_unknown(
     if not references:
         return
     secrets = await _by_name(services, project_id)
+    in_project = project_flag(await read_hint_project(services.store, project_id))
     refused_names = []
     problems = []
     for draft, new_names in references:
         for pointer, action, action_names in recipients(draft.definition):
             for name in sorted(action_names & new_names):
-                problem = _problem(pointer, name, secrets, action)
+                problem = _problem(pointer, name, secrets, action, in_project)
                 if problem is not None:
                     refused_names.append(name)
                     problems.append(draft.at(problem))
@@ -165,18 +168,17 @@ def _new_references(
 
 
 def _problem(
-    pointer: str, name: str, secrets: dict[str, Secret], action: Action
+    pointer: str, name: str, secrets: dict[str, Secret], action: Action, in_project: str
 ) -> FieldProblem | None:
+    command = f"everbell secret set {name}{in_project}"
     if name in secrets:
+        hint = f"`{command}` with --host changes the hosts, together with the value"
         refused = refusal(secrets[name], action)
-        return FieldProblem(pointer, refused, hint=_OTHER_HOST) if refused else None
+        return FieldProblem(pointer, refused, hint=hint) if refused else None
     close = difflib.get_close_matches(name, secrets, n=1)
     hint = f"did you mean {close[0]!r}? Otherwise set it" if close else "set it first"
     message = f"there is no secret {name!r} in this project"
-    return FieldProblem(pointer, message, hint=f"{hint}: everbell secret set {name}")
-
-
-_OTHER_HOST = "`everbell secret set` with --host changes the hosts, together with the value"
+    return FieldProblem(pointer, message, hint=f"{hint}: {command}")
 
 
 async def _find(
@@ -190,7 +192,9 @@ async def _find(
     if name in secrets:
         return owner, secrets[name]
     close = tuple(difflib.get_close_matches(name, secrets, n=3))
-    hint = f"did you mean {close[0]!r}?" if close else "`everbell secret list` shows them"
+    project = await read_hint_project(services.store, owner.id)
+    command = f"everbell secret list{project_flag(project)}"
+    hint = f"did you mean {close[0]!r}?" if close else f"`{command}` shows them"
     message = f"no secret {name[:80]!r} in project {owner.name!r}"
     raise NotFoundError(message, hint=hint, suggestions=close)
 

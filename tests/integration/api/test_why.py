@@ -91,8 +91,7 @@ async def test_what_is_undecided_planned_or_never_was(world):
     await world.local.post(f"/jobs/{job_id}/hold", {"reason": "flood"})
     got = await asked(world, job_id)
     assert (
-        got["verdict"]
-        == "undecided: the job is on hold until `everbell hold release 1 --missed once`"
+        got["verdict"] == "undecided: the job is on hold until `everbell hold release 1`"
         " (hold 1 by local: flood)"
     )
     assert (got["detail"], got["hint"]) == (f": {got['blocked']}", "")

@@ -268,3 +268,15 @@ def test_the_retry_action_queues_a_single_run_once(client):
 
     assert "Queued again: 1 run" in act("retry_failed", job)
     assert "already being retried" in act("retry_failed", job)
+
+
+def test_a_release_offers_whole_commands(client):
+    call_command("scheduled_jobs", "hold")
+    with pytest.raises(CommandError) as refusal:
+        call_command("scheduled_jobs", "release")
+    _, *commands = str(refusal.value).split("manage.py ")
+    assert len(commands) == 3
+
+    call_command(*commands[-1].split())
+
+    assert not list(client.holds.list())

@@ -89,7 +89,7 @@ def test_why_answers_first_and_fits_the_terminal(cli_with_job, monkeypatch):
     cli("why", "nightly", "--at", "2 d")
     first, *rest = cli.out.splitlines()
     assert first.startswith("`nightly` at 2")
-    assert "`everbell hold release 1 --missed once`" in "".join(rest)
+    assert "`everbell hold release 1`" in "".join(rest)
     assert rest[-1].endswith("scheduled, but see above")
     assert max(map(len, rest)) <= 60
 

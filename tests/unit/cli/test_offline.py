@@ -70,7 +70,7 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         (
             ["release", "1"],
             "no command `everbell release`",
-            "`everbell hold release NAME --missed once`",
+            "`everbell hold release NAME`",
         ),
         (["retry", "x"], "no command `everbell retry`", "`everbell run retry ID`"),
         (["execute", "x"], "no command `everbell execute`", "see `everbell --help`"),

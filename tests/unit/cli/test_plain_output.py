@@ -27,7 +27,7 @@ def test_status_groups_the_jobs_that_fail_for_one_cause():
         {"id": number, "name": f"sync-{number}", "action": {"url": f"https://shop{number}.test/a"}}
         for number in problems
     ]
-    assert cluster.failing_lines(jobs, problems) == [
+    assert cluster.failing_lines(jobs, problems, lambda job: job["name"]) == [
         "30 jobs: the receiver returned 503",
         "  sync-2, sync-3, sync-4, sync-5, sync-6 and 25 more",
         "  for sync-2, see everbell logs x",
@@ -83,5 +83,4 @@ def test_an_unlike_option_is_not_suggested(cli, option):
 def test_hints_quote_the_project_and_name_the_default_only_if_it_was_chosen():
     assert project_flag("my shop") == " --project 'my shop'"
     assert project_flag(None) == ""
-    assert project_flag("default") == ""
-    assert project_flag("default", names_default=True) == " --project default"
+    assert project_flag("default") == " --project default"

@@ -40,7 +40,14 @@ from everbell.cli.output import print_document, wants_document
 from everbell.config import git, published_key
 from everbell.config.extras import install_command
 from everbell.config.passwords import without_password
-from everbell.config.secrets import Secrets, load_secrets, permission_note, secrets_path
+from everbell.config.secrets import (
+    Secrets,
+    django_hint,
+    load_secrets,
+    permission_note,
+    secrets_path,
+    wrong_key,
+)
 from everbell.domain.errors import EverbellError, StoreError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
@@ -197,6 +204,7 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
         return
     if secrets is None:
         hint = "`everbell init` creates it; if there is a database, restore its .everbell instead"
+        hint = django_hint(loaded.directory) or hint
         yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
         return
     if not secrets_path(loaded.directory).exists():
@@ -215,7 +223,8 @@ def _leaks(loaded: Loaded, secrets: Secrets) -> Iterable[Finding]:
     path = secrets_path(loaded.directory)
     if git.is_tracked(path):
         hint = (
-            f"run `git rm --cached {path.name}` there, and add `{git.IGNORE_PATTERN}` to"
+            "first copy the file in every other checkout, where `git pull` will delete it; then"
+            f" run `git rm --cached {path.name}` in this one, and add `{git.IGNORE_PATTERN}` to"
             " .gitignore; if you have committed the file, run `everbell secret rekey --leaked`"
         )
         yield Finding(WARN, "secrets", f"Git tracks {path}", hint)
@@ -271,9 +280,8 @@ def _missing(loaded: Loaded, where: str) -> Finding:
     if hint := left_behind.missing_hint(loaded, secrets):
         return Finding(BAD, "database", f"no database at {where}", hint)
     if secrets is None or not secrets.databases:
-        return Finding(
-            WARN, "database", f"no database at {where} yet", "`everbell init` creates it"
-        )
+        hint = django_hint(loaded.directory) or "`everbell init` creates it"
+        return Finding(WARN, "database", f"no database at {where} yet", hint)
     hint = "restore a backup (`everbell restore FILE`), or start empty: `everbell init --new`"
     return Finding(BAD, "database", f"the database at {where} is gone", hint)
 
@@ -429,8 +437,8 @@ def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
     except EverbellError:
         return
     if secrets is not None and check and key_check(secrets.key) != check:
-        text = "the database belongs to another secret key, so no node can open it"
-        yield Finding(BAD, "secrets", text, "restore the .everbell that belongs to it")
+        error = wrong_key(loaded.directory, os.environ)
+        yield Finding(BAD, "secrets", error.message, error.hint)
 
 
 def _jobs(checkup: Checkup, *, has_live_node: bool) -> Iterable[Finding]:
@@ -456,7 +464,7 @@ def _jobs(checkup: Checkup, *, has_live_node: bool) -> Iterable[Finding]:
         (checkup.never, WARN, "without a run in the past or the future",
          "`everbell job next NAME`; change the schedule, or delete the job"),
         (checkup.holds, WARN, "on hold",
-         "`everbell hold list`, `everbell hold release ID --missed once`"),
+         "`everbell hold list`, `everbell hold release ID`"),
     )  # fmt: skip
     is_fine = True
     for names, level, text, hint in rows:

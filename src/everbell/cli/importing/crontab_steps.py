@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.importing import importing
-from everbell.cli.messages import caret_lines, note, say
+from everbell.cli.messages import caret_lines, note, say, say_verbatim
 from everbell.cli.values import field_type
 from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
@@ -176,7 +176,7 @@ def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
     say(f"{first.level}: {place}{first.message}")
     if first.text:
         for line in caret_lines(first.text, first.column - 1):
-            say(f"  {line}")
+            say_verbatim(f"  {line}")
     if first.hint:
         say(f"  hint: {first.hint}")
 

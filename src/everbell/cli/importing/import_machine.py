@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import Command, Layout, project_option, state, yes_option
 from everbell.cli.connection import connect
+from everbell.cli.hold_notes import held_text
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.moving import drift, notices, originals, record, rewritten, sources
 from everbell.cli.importing.moving import move as moves
@@ -203,7 +204,7 @@ def _warn_about_holds(api: Api, plan: MovePlan, project: str) -> None:
         is_of_project = hold["scope"] == "project" and hold["target"] == project
         if hold["scope"] == "all" or is_of_project:
             say(f"warning: hold {hold['id']} pauses these jobs, so after a move they run nowhere")
-            say(f"  hint: `everbell hold release {hold['id']} --missed skip` ends it")
+            say(f"  hint: `everbell hold release {hold['id']}` releases {held_text(hold)}")
 
 
 def _announce(api: Api, watcher: Watcher, options: Mapping[str, Any]) -> list[record.Original]:

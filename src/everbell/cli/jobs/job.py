@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from datetime import datetime
 from pathlib import Path
-from shlex import join, quote
+from shlex import join
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from everbell.cli.advice import as_typed, explanation_as_typed
 from everbell.cli.base import (
     FIRST_EXAMPLES,
     Layout,
@@ -18,7 +19,7 @@ from everbell.cli.base import (
     project_option,
     state,
 )
-from everbell.cli.connection import connect, get_job
+from everbell.cli.connection import connect, get_job, job_in_hint
 from everbell.cli.hold_notes import hold_text, holds_in_list, is_held_at, note_holds, relevant_holds
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
@@ -253,7 +254,8 @@ def get(key: str, project: str | None) -> None:
             if data.get(name):
                 data[name] = in_words(data[name])
         if data["parked"]:
-            data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
+            resolve = as_typed(f"everbell job resolve {job_in_hint(api, data)}")
+            data["parked"] += f"; it runs again after: {resolve}"
         if data["quarantined"]:
             data["quarantined"] += "; it runs on any node that can read it"
         answer = {"data": data}
@@ -426,7 +428,7 @@ def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:
 
 def _show_run(run: dict[str, Any]) -> None:
     why = f": {run['why']}" if run["why"] and run["state"] == "queued" else ""
-    click.echo(f"run {run['id']} {run['state']}{why}")
+    click.echo(f"run {run['id']} {run['state']}{explanation_as_typed(why)}")
 
 
 @job.command("import")

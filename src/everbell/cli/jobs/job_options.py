@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +18,7 @@ from everbell.cli.base import (
     project_option,
     state,
 )
-from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.connection import connect, get_job, job_in_hint, note_if_no_node
 from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.full_paths import use_full_paths
@@ -50,7 +49,6 @@ from everbell.domain.job import (
     ThenOn,
 )
 from everbell.domain.machines.containers import OWNER_PREFIX
-from everbell.domain.projects.hints import project_flag
 from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
@@ -329,8 +327,7 @@ def create(
         note(f"`{program}` is not {where}; make sure that the node finds it")
     has_schedule = "schedule" in body or "override" in body
     if not has_schedule and not options["start_url"] and not options["external"]:
-        in_project = project_flag(project, names_default=True)
-        say(f"no schedule; start it with `everbell job run {shlex.quote(name)}{in_project}`")
+        say(f"no schedule; start it with `everbell job run {job_in_hint(api, answer['data'])}`")
     if not options["external"]:
         note_if_no_node(api)
 

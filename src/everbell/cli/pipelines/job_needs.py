@@ -5,6 +5,7 @@ from __future__ import annotations
 from string import ascii_letters
 from typing import TYPE_CHECKING, Any
 
+from everbell.cli.connection import job_in_hint
 from everbell.cli.messages import UsageError
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
@@ -33,9 +34,8 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
     needed_job = candidates[0]
     if needed_job["jitter"] or _depends_on_job(schedule):
         message = f"can't copy the schedule of `{name}`: H, ~ or jitter gives each job other times"
-        hint = (
-            f"add --schedule with a time at or after its own, which `everbell job get {name}` shows"
-        )
+        command = f"everbell job get {job_in_hint(api, needed_job)}"
+        hint = f"add --schedule with a time at or after its own, which `{command}` shows"
         raise UsageError(message, hint=hint)
     copied = {field: needed_job[field] for field in ("timezone", "dst", "week_start")}
     exclusions = [*needed_job["exclude"], *(body.get("exclude") or ())]

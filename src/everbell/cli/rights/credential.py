@@ -362,7 +362,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     """
     from everbell.cli.rights import leaked_key
 
-    loaded = state().load_here("rekey")
+    loaded = state().load_here("secret rekey")
     left_behind.refuse_unused_default(loaded)
     if leaked:
         leaked_key.refuse_variables()

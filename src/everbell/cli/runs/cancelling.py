@@ -7,6 +7,7 @@ from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from everbell.cli.connection import job_in_hint
 from everbell.cli.messages import confirm, note, say
 from everbell.cli.output import count
 from everbell.cli.runs.future_runs import count_future, without_future
@@ -14,7 +15,6 @@ from everbell.cli.runs.outbox import outbox_of
 from everbell.client.errors import BadRequest, Conflict, Invalid, NotFound
 from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.marks import STATES
-from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,8 +57,7 @@ def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
         say(f"`{name}` is not running")
     # One of them starts as soon as there is room, which would look as if cancelling had failed.
     if set(_waiting(api, job, limit=len(run_ids) + 1)) - set(run_ids):
-        in_project = project_flag(job["project"])
-        command = f"everbell run cancel --job {quote(name)} --state queued{in_project}"
+        command = f"everbell run cancel --job {job_in_hint(api, job)} --state queued"
         note(f"`{name}` has waiting runs; to cancel those: {command}")
     return run_ids
 
@@ -69,7 +68,7 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
     name = job["name"]
     future = count_future(api, {"job": job["id"]}) if job["id"] else None
     if future:
-        command = f"everbell run list --job {quote(name)} --future" + project_flag(job["project"])
+        command = f"everbell run list --job {job_in_hint(api, job)} --future"
         note(f"this doesn't cancel {count(future, 'future run')}; see `{command}`")
     if not run_ids:
         say(f"`{name}` has no waiting runs")

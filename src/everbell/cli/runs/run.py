@@ -35,6 +35,9 @@ if TYPE_CHECKING:
     from everbell.cli.api import Api
     from everbell.client.base import Output
     from everbell.client.records import Run
+from everbell.cli.advice import explanation_as_typed
+from everbell.cli.connection import job_in_hint
+from everbell.cli.messages import say_verbatim
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.why import state_text
 from everbell.domain.runs.waiting import WAIT_BY_CODE
@@ -210,6 +213,7 @@ def _details(api: Api, run: dict[str, Any]) -> dict[str, Any]:
     from everbell.client.errors import NotFound
 
     data = _row(run)
+    data["why"] = _why_as_typed(run["state"], data["why"] or "")
     if data["lateness_ms"]:
         data["lateness_ms"] = round(data["lateness_ms"])
     data |= _for_people(data)
@@ -320,7 +324,9 @@ def _print_logs(
     output = api.output(chosen_id, attempt)
     if not output:
         run = api.call("runs_get", chosen_id)["data"]
-        say(f"run {chosen_id} has no output; it is " + _state(_state_word(run), run["why"]))
+        say_verbatim(
+            f"run {chosen_id} has no output; it is " + _state(_state_word(run), run["why"])
+        )
         if run["started_at"]:
             _explain_silence(api, run)
     elif sys.stdout.isatty():
@@ -368,7 +374,7 @@ def _choose(
     query, _ = without_future(api, {"job": _id_with_runs(job), "limit": 50})
     latest = api.call("runs_list", query=query)["data"]
     if not latest:
-        raise _no_run_error(job, job_key)
+        raise _no_run_error(api, job, job_key)
     if started:
         candidates = latest
         if not any(map(_has_started, latest)):  # many runs can wait behind one that hangs
@@ -379,7 +385,7 @@ def _choose(
     return api, str(chosen["id"])
 
 
-def _no_run_error(job: dict[str, Any], job_key: str) -> NotFoundError:
+def _no_run_error(api: Api, job: dict[str, Any], job_key: str) -> NotFoundError:
     """Explain an empty history. Starting a job that may have run would repeat its work."""
     from everbell.domain.ledger.why import DETAILS_EXPIRED, no_run_text
 
@@ -389,7 +395,7 @@ def _no_run_error(job: dict[str, Any], job_key: str) -> NotFoundError:
         return NotFoundError(f"the last run of `{job_key}` was at {last_run}; {DETAILS_EXPIRED}")
     if days := job.get("no_run_days"):
         return NotFoundError(f"job `{job_key}` has had {no_run_text(days)}")
-    hint = f"start one with `everbell job run {job_key}`"
+    hint = f"start one with `everbell job run {job_in_hint(api, job)}`"
     return NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
 
 
@@ -513,7 +519,7 @@ def follow_run(api: Api, run_id: str, *, report: bool = False, attempt: int | No
     run = api.call("runs_get", run_id)["data"]
     why = run.get("why")
     if why and run["state"] in {"queued", "claimed"}:
-        say(f"run {run_id} is {_state('queued', why)}")
+        say_verbatim(f"run {run_id} is {_state('queued', why)}")
     printer = _Printer()
     ended_run = None
     try:
@@ -537,13 +543,18 @@ def follow_run(api: Api, run_id: str, *, report: bool = False, attempt: int | No
         print_answer(api.call("runs_get", run_id), [("ID", "id"), ("STATE", "state")])
     if ended_run is None:
         run = api.call("runs_get", run_id)["data"]
-        say(f"run {run_id} is still {_state(_state_word(run), run.get('why', ''))}")
+        say_verbatim(f"run {run_id} is still {_state(_state_word(run), run.get('why', ''))}")
         return EXIT_PENDING
     return _show_result(ended_run)
 
 
 def _state(name: str, why: str) -> str:
-    return f"{name}: {why}" if why else name
+    return f"{name}: {_why_as_typed(name, why)}" if why else name
+
+
+def _why_as_typed(run_state: str, why: str) -> str:
+    """Return why a run is in its state. For one that has ended, that may be its own error."""
+    return explanation_as_typed(why) if run_state in {"queued", "claimed"} else why
 
 
 def _show_result(run: Run) -> int:
@@ -551,7 +562,7 @@ def _show_result(run: Run) -> int:
     if run.state == "succeeded":
         say(f"run {run.id} succeeded")
         return EXIT_OK
-    say(f"run {run.id} {_state(run.state, run.why)}")
+    say_verbatim(f"run {run.id} {_state(run.state, run.why)}")
     return EXIT_RUN_FAILED
 
 

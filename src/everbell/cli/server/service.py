@@ -22,7 +22,7 @@ import click
 from everbell.bootstrap import left_behind
 from everbell.cli.agents import JOIN, allow_http_option
 from everbell.cli.base import LazyGroup, state
-from everbell.cli.messages import UsageError, confirm, note, plain, say
+from everbell.cli.messages import UsageError, confirm, note, plain, say, say_verbatim
 from everbell.config.agent_file import FILE_NAME, read_agent_file
 from everbell.config.secrets import write_private
 from everbell.config.service import (
@@ -311,7 +311,7 @@ def _keep_edited(kind: Kind, unit: str) -> None:
             " add these lines with `systemctl edit everbell`, and start it again:"
         )
         for line in (*tmp, "[Service]", *RESTART_LINES):
-            say(f"    {line}")
+            say_verbatim(f"    {line}")
 
 
 def _warn_of_stop(program: Path) -> None:

@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from everbell.core.batching import batching, together
 from everbell.core.health.pauses import Pauses
 from everbell.core.health.records import read_record
+from everbell.core.projects import read_hint_project
 from everbell.core.results import last_runs, recent_results
 from everbell.core.waiting import wait_text
 from everbell.domain.errors import NotFoundError
@@ -102,7 +103,7 @@ class Examiner:
         self._lingering: list[Lingering] | None = None
         self._busy_limits_by_project: dict[int, set[str]] = {}
         self._reading_limits = asyncio.Lock()
-        self._project_names: dict[int, str] = {}
+        self._hint_projects: dict[int, str] = {}
         self._reading_projects = asyncio.Lock()
 
     # --- searching -------------------------------------------------------------------------------
@@ -154,17 +155,15 @@ class Examiner:
         job_problems = problems(await self.facts(job), self._now_us)
         if not job_problems:
             return []
-        project = await self._project_name(job.project_id)
+        project = await self._hint_project(job.project_id)
         return [problem.in_project(project) for problem in job_problems]
 
-    async def _project_name(self, project_id: int) -> str:
-        """Return the name of a project; "" if it was deleted meanwhile."""
+    async def _hint_project(self, project_id: int) -> str:
+        """Return the project that hints name; it is read only once."""
         async with self._reading_projects:
-            if project_id not in self._project_names:
-                with contextlib.suppress(NotFoundError):
-                    project = await self._store.get_project(project_id)
-                    self._project_names[project_id] = project.name
-        return self._project_names.get(project_id, "")
+            if project_id not in self._hint_projects:
+                self._hint_projects[project_id] = await read_hint_project(self._store, project_id)
+        return self._hint_projects[project_id]
 
     async def is_paused(self, job: Job) -> bool:
         """Return whether a person holds the job, or drains the machines that could run it."""

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from everbell.core.owed import origin_of
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
+from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements, work_key
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
@@ -187,7 +188,7 @@ class _Search:
     @classmethod
     async def of(cls, store: Store, job: Job, *, for_later: bool) -> _Search:
         """Begin a search in the project of a job."""
-        name = (await store.get_project(job.project_id)).name
+        name = await read_hint_project(store, job.project_id)
         return cls(store, name, for_later=for_later)
 
     @property

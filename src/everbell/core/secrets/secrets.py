@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.records import Project, Secret
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
@@ -61,7 +62,8 @@ def _require_usable(
     if missing:
         raise RefusedError(
             f"there is no secret {missing[0]!r} in project {project.name!r}",
-            hint=f"everbell secret set {missing[0]}",
+            # This is stored with the run, and may be read when there are more projects.
+            hint=f"everbell secret set {missing[0]}{project_flag(project.name)}",
         )
     for _, action, names_in_action in recipients(definition):
         for name in sorted(names_in_action):

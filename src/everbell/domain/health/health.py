@@ -101,7 +101,9 @@ class Problem(Record, frozen=True):
         """Return the problem with the project in its hint, if that command takes the job's name."""
         if not self.hint.endswith(f" {quote(self.job.name)}"):
             return self
-        return replace(self, hint=self.hint + project_flag(project))
+        hint = self.hint + project_flag(project)
+        cause = self.cause.replace(f"`{self.hint}`", f"`{hint}`", 1)  # that of a parked job
+        return replace(self, hint=hint, cause=cause)
 
     @property
     def is_missed(self) -> bool:

@@ -23,6 +23,7 @@ from everbell.domain.jobs.edits import first_slot, reschedules
 from everbell.domain.jobs.one_time import keep_run
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import due_slots, skip_marks
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import EPOCH, MAX_US, aware
 from everbell.domain.schedule.days import month_length, nearest_weekday
@@ -92,7 +93,9 @@ def _is_misread(definition: Definition) -> bool:
     return as_meant(text) != text
 
 
-def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = True) -> Carried:
+def carry_over(
+    old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = True, project: str = ""
+) -> Carried:
     """Return what to store when ``old`` becomes ``new``, for which ``replans`` holds.
 
     ``ranges`` False = one row for each slot. Raises ScheduleError for an invalid new schedule, and
@@ -126,13 +129,13 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         moved = {at: to for name, at in was.items() if at and (to := times.get(name)) and to != at}
         pins = _pins(times, wanted, max(past.from_us, old.created_us))
         fresh = [pin for pin in pins if pin not in old.definition.pins or not old.enabled]
-        notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
+        notes += _limited(new, _pin_notes(new, calendar, fresh, moment, project))
         notes += _other_days(new, calendar, was, wanted, now_us)
         new = _with(new, pins=pins)
     elif old.definition.is_one_time and not (old.definition.on_each and new.definition.on_each):
         new, _, about_run = _with_its_run(old, new, past, now_us)
         notes += about_run
-    notes += forgotten_notes(old, new, past.skipped, now_us, times)
+    notes += forgotten_notes(old, new, past.skipped, now_us, times, project=project)
 
     # 2. A due slot that the new version still has stays due, and it gets no others in the past.
     schedule = compiled(new)
@@ -380,10 +383,12 @@ def _limited(job: Job, notes: Iterable[str]) -> list[str]:
     return listed
 
 
-def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment) -> Iterator[str]:
+def _pin_notes(
+    job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment, project: str
+) -> Iterator[str]:
     """Yield a warning for each pin that changes which runs are still to come."""
     zone = ZoneInfo(calendar.tz)
-    name = quote(job.name)
+    name = quote(job.name) + project_flag(project)
     now_us = moment.now_us
     for pin in pins:
         if pin.at_us is None or pin.calendar_us is None:
@@ -405,7 +410,7 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
 
 
 def forgotten_notes(
-    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times
+    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times, *, project: str
 ) -> list[str]:
     """Return a warning for each pin and each skip that no longer holds after a change.
 
@@ -422,7 +427,7 @@ def forgotten_notes(
     if before is None or after is None:
         return []
     zone = ZoneInfo(after.tz)
-    name = quote(new.name)
+    name = quote(new.name) + project_flag(project)
     notes = []
     skip = f"`everbell job skip-next {name}`"
     run = f"`everbell job run {name} --at TIME`"

@@ -12,6 +12,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
@@ -247,25 +248,29 @@ def is_retired(job: Job) -> bool:
     return isinstance(action, PythonAction) and bool(action.retired)
 
 
-def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> str:
+def blocked_text(
+    job: Job, holds: Iterable[Hold], project: str = "", *, planned: bool = True
+) -> str:
     """Return what prevents a job from running now; "" = nothing.
 
     ``planned`` False: for a manual run, which starts even if the job is disabled or parked.
+    ``project``: the one that hints name.
     """
+    job_argument = quote(job.name) + project_flag(project)
     if job.quarantined:
         return f"the job waits for a node that can read it: {job.quarantined}"
     if planned and job.enabled and job.parked:
-        command = f"everbell job resolve {quote(job.name)}"
+        command = f"everbell job resolve {job_argument}"
         return f"the job is parked until `{command}`: {job.parked}"
     if planned and not job.enabled:
         if is_retired(job):
             return "the job is disabled, and no longer in the code of its program"
-        return f"the job is disabled until `everbell job enable {quote(job.name)}`"
+        return f"the job is disabled until `everbell job enable {job_argument}`"
     for hold in holds:
         if hold.covers(job):
             scope = {"all": "all jobs are", "project": "the project is", "job": "the job is"}
             reason = f": {hold.reason}" if hold.reason else ""
-            until = f"`everbell hold release {hold.id} --missed once`"
+            until = f"`everbell hold release {hold.id}`"
             then = ""
             if hold.until_us is not None:
                 until = time_text(hold.until_us)

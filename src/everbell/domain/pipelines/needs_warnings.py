@@ -6,7 +6,6 @@ import math
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
-from shlex import quote
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -91,7 +90,7 @@ def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
         yield (
             f"{waiting} at {time_text(overtaken.slot_us)} will use an earlier run of {name}, whose"
             f" run had to stay on {pinned_time} when its calendar changed; to do that run first:"
-            f" `everbell job run-instead {quote(needed.name)} --slot {pinned_time}`"
+            f" `everbell job run-instead {needed.id} --slot {pinned_time}`"
         )
     elif early := _first_early(schedule, needed_schedule, gapless, now_us):
         used = f"the run of {time_text(early.used_us)}" if early.used_us else "an earlier run"

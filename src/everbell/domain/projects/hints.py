@@ -7,12 +7,11 @@ from shlex import quote
 DEFAULT_PROJECT = "default"
 
 
-def project_flag(project: str | None, *, names_default: bool = False) -> str:
-    """Return `` --project NAME`` for the end of a command; "" if the command needs no project.
+def hint_project(name: str, project_count: int) -> str:
+    """Return the project that hints name; "" for the default project, if it is the only one."""
+    return "" if name == DEFAULT_PROJECT and project_count <= 1 else name
 
-    Most installations have only the default project, so hints leave it out. Set ``names_default``
-    if the user has chosen the project, or has to: another project may have a job of the same name.
-    """
-    if not project or (project == DEFAULT_PROJECT and not names_default):
-        return ""
-    return f" --project {quote(project)}"
+
+def project_flag(project: str | None) -> str:
+    """Return `` --project NAME`` for a ``hint_project`` or a typed one; "" without a project."""
+    return f" --project {quote(project)}" if project else ""

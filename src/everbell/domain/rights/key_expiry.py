@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
+
+from everbell.domain.job import US
 from everbell.domain.records import Credential
 from everbell.domain.times import DAY_US
 
@@ -9,8 +13,21 @@ NOTICE_US = 14 * DAY_US
 """Long enough to deploy a new key, even after a week of vacation."""
 TEMPORARY_US = 30 * DAY_US
 """A key that was made for at most this long is meant to expire, so a warning would be noise."""
-REPLACE_HINT = "replace it with `everbell credential create`, then revoke the old key"
-"""Rotating wouldn't help, because it keeps the time of expiry."""
+
+
+def replace_hint(
+    name: str, scopes: Sequence[str], project_id: int | None, lifetime_s: float
+) -> str:
+    """Return how to create a key with the same rights. Rotating would keep the time of expiry."""
+    words = ["everbell", "credential", "create"]
+    if name:
+        words += ["--name", name]
+    for scope in scopes:
+        words += ["--scope", scope]
+    if project_id is not None:
+        words += ["--project", str(project_id)]
+    words += ["--expires-in", f"{round(lifetime_s * US / DAY_US)}d"]
+    return f"replace it with `{shlex.join(words)}`, then revoke the old key"
 
 
 def expires_soon(key: Credential, now_us: int) -> bool:

@@ -131,5 +131,4 @@ def repair_command(
         # This cuts a fraction of a second off, so the slot stays included.
         since = aware(since_us, zone or ZoneInfo("UTC"))
         words.append(f"--since {since.isoformat(timespec='seconds')}")
-    # Without a job or a project, the command reaches every project that its user sees.
-    return " ".join(words) + project_flag(project, names_default=job is None)
+    return " ".join(words) + project_flag(project)

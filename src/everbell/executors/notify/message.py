@@ -17,7 +17,7 @@ from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
-from everbell.domain.projects.hints import project_flag
+from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.repair_advice import Selection
 from everbell.domain.runs.work import FailedCount
@@ -306,7 +306,7 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     """Return the message for one event."""
     event = report.event
     run = report.run
-    facts = [("Project", project), *_about(report)]
+    facts = [("Project", project or DEFAULT_PROJECT), *_about(report)]
     if run is not None and report.definition is not None:
         facts.append(("Result", _result(run, report.definition)))
     elif event.on == "late":

@@ -14,6 +14,7 @@ from everbell.core.attempts.output import end_of_text
 from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare, read_cause
 from everbell.core.health.health import Examiner
+from everbell.core.projects import read_hint_project
 from everbell.core.runs import work_keys
 from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import (
@@ -88,7 +89,8 @@ class AlertReader:
         # A retry by hand has its own key. The key of the first run says which message it is.
         self._key = RunKey.parse(work.work_id) if work.work_id else work.run.key
         self._project = work.project_name
-        self._adviser = Adviser(store, work.project_name)
+        self._hint_project = work.project_name
+        self._adviser = Adviser(store, self._hint_project)
         self._zone = ZoneInfo("UTC")
         self._hosts: dict[str, str] = {}
         self._nodes: list[Node] = []
@@ -122,6 +124,8 @@ class AlertReader:
                 self._zone = ZoneInfo(alert.definition.timezone)
         self._nodes = await self._store.list_nodes()
         self._hosts = {node.id: node.host for node in self._nodes}
+        self._hint_project = await read_hint_project(self._store, run.project_id)
+        self._adviser = Adviser(self._store, self._hint_project)
         listed = self.events[:LISTED]
         assert isinstance(self._work.action, NotifyAction)
         mailed_bytes = MAILED_BYTES // len(listed) if "output" in self._work.action.on else 0
@@ -130,13 +134,13 @@ class AlertReader:
             undone = await self._undone_work(self.events)
             selection = summary_selection(reports, self.events)
             return several_events(
-                reports, self.events, self._project, self._zone, undone, selection=selection
+                reports, self.events, self._hint_project, self._zone, undone, selection=selection
             )
-        return one_event(reports[0], self._project, self._zone)._replace(note=self._note)
+        return one_event(reports[0], self._hint_project, self._zone)._replace(note=self._note)
 
     async def message_of(self, event: AlertEvent) -> Message:
         """Return a message about only one of ``events``. Raises StoreError."""
-        message = one_event(await self._report(event, 0), self._project, self._zone)
+        message = one_event(await self._report(event, 0), self._hint_project, self._zone)
         return message._replace(note=self._note)
 
     async def backlog(self, now_us: int) -> Backlog:

@@ -52,7 +52,7 @@ _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
     (
         apsw.IOError,
         "the disk that holds the database failed to read or write",
-        "check the disk and the system log; then run `PRAGMA integrity_check`",
+        "check the free space on that disk, and the system log; then run `everbell doctor`",
     ),
     (apsw.NoMemError, "SQLite is out of memory", "free memory, then try again"),
     (apsw.InterruptError, "the database call was interrupted", "try again"),

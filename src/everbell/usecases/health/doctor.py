@@ -16,12 +16,13 @@ from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
 from everbell.domain.health.health import Problem
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
+from everbell.domain.job import US
 from everbell.domain.jobs.holidays import day_of, running_out
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
 from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
-from everbell.domain.rights.key_expiry import REPLACE_HINT
+from everbell.domain.rights.key_expiry import replace_hint
 from everbell.domain.times import DAY_US
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
@@ -87,9 +88,12 @@ async def check_keys(store: Store, actor: Actor, now_us: int) -> list[Finding]:
     """Find API keys that expire soon."""
     findings = []
     for key in await credentials.expiring(store, actor, now_us):
-        day = day_of(key.expires_us or 0)
+        assert key.expires_us is not None
+        day = day_of(key.expires_us)
         text = f"the API key `{key.name or key.api_key}` expires on {day} (UTC)"
-        findings.append(Finding(WARN, "credentials", text, REPLACE_HINT))
+        lifetime_s = (key.expires_us - key.created_us) / US
+        hint = replace_hint(key.name, key.scopes, key.project_id, lifetime_s)
+        findings.append(Finding(WARN, "credentials", text, hint))
     return findings
 
 
@@ -117,7 +121,7 @@ async def _stopped(store: Store) -> list[Finding]:
         (
             JobFilter(held=True),
             "on hold",
-            "`everbell hold list`, `everbell hold release ID --missed once`",
+            "`everbell hold list`, `everbell hold release ID`",
         ),
     ):
         jobs, total = await store.list_jobs(where, Page(limit=NAMED))

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.projects import read_hint_project
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.database.stored import outline
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
@@ -207,8 +208,8 @@ def _reversal(current: Definition, wanted: Definition, in_project: str) -> Rever
 
 async def project_option(services: Services, job: Job) -> str:
     """Return the ``project_flag`` for the commands that notes about a job suggest."""
-    project = await services.store.get_project(job.project_id)
-    return project_flag(project.name)
+    project = await read_hint_project(services.store, job.project_id)
+    return project_flag(project)
 
 
 def restoring(

@@ -12,6 +12,7 @@ from shlex import quote
 
 import msgspec
 
+from everbell.core.projects import read_hint_project
 from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
 from everbell.domain.job import Job, Record
 from everbell.domain.jobs.deleted import DeletedJob
@@ -95,8 +96,8 @@ async def is_superseded(services: Services, deleted: DeletedJob) -> bool:
 async def _how_to_bring_back(services: Services, key: int | str, deletion: Deletion) -> str:
     for deleted in await kept_definitions.find(services, as_key(key), deletion.project_id):
         if deleted.deleted_us == deletion.at_us:
-            project = await services.store.get_project(deleted.project_id)
-            command = f"everbell job undelete {quote(str(key))}{project_flag(project.name)}"
+            project = await read_hint_project(services.store, deleted.project_id)
+            command = f"everbell job undelete {quote(str(key))}{project_flag(project)}"
             return f"`{command}` brings it back, without its versions and runs"
     return _HINT
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
 from everbell.core.pipelines.needed import needing
+from everbell.core.projects import read_hint_project
 from everbell.domain.job import Job
 from everbell.domain.jobs.gap_warning import NAMED_MAX, GapWarning
 from everbell.domain.jobs.job_rules import read_schedule
@@ -31,8 +32,8 @@ class _SkippedPeriod(NamedTuple):
 
 async def warning_for(services: Services, job: Job, edit: Edit, gap: EditGap) -> GapWarning:
     """Return the warning for a job as it is after the edit. Raises StoreError."""
-    project = await services.store.get_project(job.project_id)
-    warning = GapWarning(gap=gap, job=job, project=project.name, zone=ZoneInfo(edit.after.tz))
+    project = await read_hint_project(services.store, job.project_id)
+    warning = GapWarning(gap=gap, job=job, project=project, zone=ZoneInfo(edit.after.tz))
     if gap.kind == "missed":
         return replace(warning, can_backfill=await _can_backfill(services, job, gap))
     [slot_us] = gap.slots_us

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
+from everbell.core.projects import read_hint_project
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.job import HttpAction, Job
 from everbell.domain.jobs.carry_over import (
@@ -110,11 +111,14 @@ async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
     history_days = services.settings.engine.history_days
+    project = await read_hint_project(services.store, new.project_id)
 
     async def carry(old: Job, new: Job) -> Carried:
         past = await read_past(services.store, history_days, old, new, now_us)
         past = past._replace(skipped=await _skipped(services, old, now_us))
-        return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
+        return await services.offload.run(
+            lambda: carry_over(old, new, past, now_us, ranges=ranges, project=project)
+        )
 
     original = await carry(old, new)
     if old.definition.on_each and new.enabled:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from shlex import quote
 
+from everbell.core.projects import read_hint_project
 from everbell.domain.job import Job
+from everbell.domain.projects.hints import project_flag
 from everbell.domain.runs.run_rules import waits
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Services
@@ -22,8 +24,10 @@ async def waiting_retry_notes(services: Services, job: Job) -> tuple[str, ...]:
         return ()
     at_least = "at least " if len(runs) == _RUNS_MAX else ""
     subject = "1 run is" if count == 1 else f"{count:,} runs are"
+    project = await read_hint_project(services.store, job.project_id)
     note = (
         f"{at_least}{subject} waiting for a retry, and retries continue while a job is disabled;"
         f" to cancel retries and running runs: everbell run cancel --job {quote(job.name)}"
+        f"{project_flag(project)}"
     )
     return (note,)

@@ -8,6 +8,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from everbell.core.ledger import current_deleted_until_us
+from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements
 from everbell.domain.amounts import count
 from everbell.domain.errors import (
@@ -192,8 +193,8 @@ async def _check_earlier_schedules(
     planned = [slot for slot in earlier if slot.before != _NO_RUN]
     is_mixed = planned and (len(planned) < len(earlier) or other_runs)
     if is_mixed and has_periods(job.definition):
-        project = await services.store.get_project(job.project_id)
-        repair = repair_command(project.name, job.name, since_us=request.from_us, never_ran=True)
+        project = await read_hint_project(services.store, job.project_id)
+        repair = repair_command(project, job.name, since_us=request.from_us, never_ran=True)
         message = f"{change}, so the periods of these slots would overlap or leave gaps"
         raise ConflictError(
             message, hint=f"to run the undone slots as they were planned: `{repair}`"
@@ -220,9 +221,10 @@ async def _without_catch_ups(
     begun_plans = [planned for planned in plans if planned.created_us <= services.clock.now_us()]
     hold = held_by(job, [*await services.store.list_holds(), *begun_plans])
     if hold is not None:  # only its release decides which slots run
+        held = {"all": "all jobs", "project": "its whole project", "job": "only this job"}
         services.warn(
             "the job is on hold, and slots that the release catches up would run twice;"
-            f" release it with `everbell hold release {hold.id} --missed skip`"
+            f" `everbell hold release {hold.id}` releases {held[hold.scope]}"
         )
         return open_slots
     releases = await services.store.list_releases(job.id)

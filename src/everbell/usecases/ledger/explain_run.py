@@ -13,6 +13,7 @@ from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
 from everbell.core.owed import origin_of
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
+from everbell.core.projects import read_hint_project
 from everbell.core.results import recent_results
 from everbell.core.runs import read_work
 from everbell.core.waiting import full_limit, lingering_text
@@ -176,7 +177,8 @@ class _Explainer:
         """Return all that is known about an instant; with ``is_latest``, about its retry."""
         version = self._version_at(at_us)
         slot_us, before_us, after_us = await self._services.offload.run(self._around, at_us)
-        blocked = blocked_text(self._job, await self._store.list_holds())
+        project = await read_hint_project(self._store, self._job.project_id)
+        blocked = blocked_text(self._job, await self._store.list_holds(), project)
         slot = await self._outcome(slot_us, blocked)
         if slot is None:
             slot = await self._unscheduled(at_us, at_us + SLACK_US - 1)
@@ -539,8 +541,8 @@ class _Explainer:
         has_later_slot = next_slot_us is not None and next_slot_us <= self._now_us
         if origin == "slot" and has_later_slot and not owes_each_slot(self._job.definition):
             return Advice()  # the later slot does the same work
-        project = await self._store.get_project(self._job.project_id)
-        return advise(self._job, run, origin, project.name)
+        project = await read_hint_project(self._store, self._job.project_id)
+        return advise(self._job, run, origin, project)
 
     async def _hint(
         self, state: str, run: Run | None, retry: Run | None, repeat: Advice, *, is_blocked: bool
@@ -548,8 +550,8 @@ class _Explainer:
         """Return the command that helps most; "" = none does."""
         if run is not None and run.has_expired:
             return ""
-        project = await self._store.get_project(self._job.project_id)
-        name = quote(self._job.name) + project_flag(project.name)
+        project = await read_hint_project(self._store, self._job.project_id)
+        name = quote(self._job.name) + project_flag(project)
         if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
             if retry is not None and not has_given_up(retry):
                 return ""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
+from everbell.core.projects import read_hint_project
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import NotFoundError
@@ -176,8 +177,16 @@ async def _start_text(store: Store, run: Run, job: Job) -> str:
             starts += f"; {FEWER_CALLS}"
         return f"{starts}; last error: {previous.error}" if previous.error else starts
     starts = f"starts at {time_text(run.due_us)}"
-    blocked = blocked_text(job, await store.list_holds()) if has_chosen_time(run.key) else ""
+    if not has_chosen_time(run.key):
+        return starts
+    blocked = await _blocked_text(store, job, await store.list_holds(), planned=True)
     return f"{starts}, but {blocked}" if blocked else starts
+
+
+async def _blocked_text(store: Store, job: Job, holds: Iterable[Hold], *, planned: bool) -> str:
+    names_job = job.parked or not job.enabled  # the advice for other jobs needs no query
+    project = await read_hint_project(store, job.project_id) if names_job else ""
+    return blocked_text(job, holds, project, planned=planned)
 
 
 def _with_time_of_retry(run: Run, cause: Explanation) -> Explanation:
@@ -219,7 +228,7 @@ async def _has_left_queue(store: Store, key: RunKey) -> bool:
 async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return why no machine has claimed a due run: first the job's causes, then the machines'."""
     holds = holding(run, job, await store.list_holds())
-    if blocked := blocked_text(job, holds, planned=not ignores_stop(run)):
+    if blocked := await _blocked_text(store, job, holds, planned=not ignores_stop(run)):
         return Explanation(blocked)
     if earlier := await _runs_in_the_way(store, run, job, now_us):
         names = ", ".join(earlier[:NAMED_MAX])

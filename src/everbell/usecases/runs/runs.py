@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from everbell.core.pipelines.needed import needs_of
+from everbell.core.projects import read_hint_project
 from everbell.core.runs import Work, read_work, read_works, work_key
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
@@ -90,11 +91,11 @@ async def trigger(
 async def _warn_of_overlapping_period(services: Services, job: Job) -> None:
     """Warn about a manual run of a job whose runs each cover the time since their previous slot."""
     if has_periods(job.definition):
-        project = await services.store.get_project(job.project_id)
+        project = await read_hint_project(services.store, job.project_id)
         services.warn(
             "this run's period overlaps that of the next scheduled run; to fill a gap, use"
-            f" `{repair_command(project.name, job.name)}`, or for times that you choose,"
-            f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project.name)}`"
+            f" `{repair_command(project, job.name)}`, or for times that you choose,"
+            f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project)}`"
         )
 
 
@@ -287,8 +288,8 @@ async def _name_skipped_slot(services: Services, cancelled: Run) -> None:
         if not gave_way(slot, cancelled):
             continue
         job = await services.store.get_job(slot.key.job_id)
-        project = await services.store.get_project(job.project_id)
-        if command := advise(job, slot, "slot", project.name).command:
+        project = await read_hint_project(services.store, job.project_id)
+        if command := advise(job, slot, "slot", project).command:
             services.warn(
                 f"the run planned for {time_text(slot.key.slot_us)} was skipped because of this"
                 f" one; to run it now: `{command}`"

@@ -132,7 +132,7 @@ def test_a_backup_is_of_use_only_with_its_key(ready, tmp_path):
     assert "this database was created with another secret key" in ready.err
     assert "restore the .everbell file" in ready.err
     assert ready("doctor") == 1
-    assert "belongs to another secret key" in ready.out + ready.err
+    assert "created with another secret key" in ready.out + ready.err
 
 
 def test_the_key_can_be_changed(ready, tmp_path):

@@ -112,7 +112,7 @@ class MovePlan:
         jobs = importing.stored_jobs(self._api, None, {"owner": owner})
         why = "was imported into another project; add"
         return {
-            job[key]: why + project_flag(job["project"], names_default=True)
+            job[key]: why + project_flag(job["project"])
             for job in jobs
             if job["id"] not in self._ids
         }

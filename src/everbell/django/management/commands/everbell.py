@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shlex
 import sys
 from argparse import REMAINDER, ArgumentParser
 from collections.abc import Sequence
@@ -11,6 +9,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
+from everbell.cli.advice import typed_manage_command
 from everbell.cli.main import run
 from everbell.cli.messages import EXIT_OK, show_error
 from everbell.django.cli_state import ProjectState
@@ -37,23 +36,13 @@ class Command(BaseCommand):
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Run a command from the shell, and exit with its code."""
-        sys.exit(_run_command(argv[2:], _typed_beginning(argv)))
+        sys.exit(_run_command(argv[2:], typed_manage_command(argv)))
 
     def handle(self, *args: str, **_: Any) -> None:
         """Run a command for ``call_command``. Raises CommandFailed."""
         exit_code = _run_command(args, "manage.py")
         if exit_code != EXIT_OK:
             raise CommandFailed(exit_code)
-
-
-def _typed_beginning(argv: list[str]) -> str:
-    """Return the words in front of ``everbell``, such as ``python manage.py``."""
-    script = argv[0]
-    is_executable = os.sep in script and os.access(script, os.X_OK)
-    # With a `#!` line, Python's own arguments can't be told from those of `python ./manage.py`.
-    if argv != sys.argv or (is_executable and os.sep not in sys.orig_argv[0]):
-        return shlex.quote(script)
-    return shlex.join(sys.orig_argv[: 1 - len(argv)])
 
 
 def _run_command(args: Sequence[str], manage_command: str) -> int:

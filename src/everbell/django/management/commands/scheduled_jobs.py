@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
 import sys
 from argparse import ArgumentParser
 from collections.abc import Sequence
 from datetime import datetime
+from shlex import quote
 from typing import Any, get_args
 
 import msgspec
@@ -14,6 +16,11 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 from django.utils.timezone import localtime
 
+from everbell.cli.advice import advising_for, as_typed, typed_manage_command
+from everbell.cli.base import State
+from everbell.cli.hold_notes import release_choices
+from everbell.cli.main import COMMANDS
+from everbell.cli.messages import EXIT_USAGE
 from everbell.client.errors import ClientError, NotFound
 from everbell.client.records import Job
 from everbell.client.sync.client import Client
@@ -76,8 +83,7 @@ class Command(BaseCommand):
         release.add_argument(
             "--missed",
             choices=get_args(ReleaseChoice),
-            required=True,
-            help="for each job, run the missed runs once, run each of them, or skip them",
+            help="required: for each job, run the missed runs once, run each of them, or skip them",
         )
         source = add("import", "Import the jobs of another scheduler", job=False)
         source.add_argument("source", choices=SOURCES)
@@ -93,6 +99,13 @@ class Command(BaseCommand):
         )
         add("check", "Compare the jobs in the code with the stored ones, for CI", job=False)
 
+    def run_from_argv(self, argv: builtins.list[str]) -> None:
+        """Run a command from the shell, with advice that begins as the command did."""
+        place = State()
+        place.manage_command = typed_manage_command(argv)
+        with advising_for(place, COMMANDS):
+            super().run_from_argv(argv)
+
     def handle(self, *, action: str, **options: Any) -> None:
         """Call the method of a subcommand."""
         if options.get("name") == "":  # such as an unset variable; it must not mean all jobs
@@ -105,12 +118,12 @@ class Command(BaseCommand):
                 result = self.import_jobs(options)
             else:
                 changes = action in CHANGES
-                with connect("manage.py", changes=changes, warn=self.stderr.write) as client:
+                with connect("manage.py", changes=changes, warn=self._advise) as client:
                     result = getattr(self, action)(client, options)
         except ClientError as error:
             raise _refused(error, options.get("name")) from error
         except EverbellError as error:
-            raise command_error(error) from error
+            raise CommandError(as_typed(str(command_error(error)))) from error
         if options["json"]:
             self.stdout.write(msgspec.json.format(msgspec.json.encode(result)).decode())
 
@@ -202,16 +215,20 @@ class Command(BaseCommand):
         reason = options["reason"]
         if name:
             hold = client.jobs.hold(_job(client, name), reason=reason)
-            text = f"{name} is held; to release it: manage.py scheduled_jobs release {name}"
+            text = f"{name} is held; to release it"
         else:
             hold = hold_all(client, reason)
-            text = "all jobs are held; to release them: manage.py scheduled_jobs release"
-        self.say(options, f"{text} --missed once|each|skip")
+            text = "all jobs are held; to release them"
+        self.say(options, f"{text}: {_release_command(name)}")
         return hold
 
     def release(self, client: Client, options: dict[str, Any]) -> Any:
         """Release the hold of a job, or those of all jobs."""
-        job = _job(client, options["name"]) if options["name"] else None
+        name = options["name"]
+        if options["missed"] is None:
+            hint = release_choices(_release_command(name), f"job `{name}`" if name else "all jobs")
+            raise CommandError(f"missing option '--missed'\nhint: {hint}", returncode=EXIT_USAGE)
+        job = _job(client, name) if name else None
         released = release(client, options["missed"], job)
         if not released:
             raise CommandError(f"{options['name'] or 'the project'} is not held")
@@ -227,7 +244,7 @@ class Command(BaseCommand):
         arguments = {"database": options["database"], "dry_run": options["dry_run"]}
         program = project_jobs().program()
         changes = not options["dry_run"]
-        with connect("manage.py", program, changes=changes, warn=self.stderr.write) as client:
+        with connect("manage.py", program, changes=changes, warn=self._advise) as client:
             if options["source"] == "celery-beat":
                 keep_workers = options["keep_workers"]
                 imported = importing.import_celery_beat(
@@ -244,7 +261,7 @@ class Command(BaseCommand):
         self.say(options, f"unchanged: {imported.unchanged}")
         for text in imported.notes:
             label = "warning" if is_warning(text) else "note"
-            self.say(options, f"{label}: {text}")
+            self.say(options, f"{label}: {as_typed(text)}")
         return imported
 
     def check_jobs(self, options: dict[str, Any]) -> None:
@@ -274,11 +291,20 @@ class Command(BaseCommand):
     def _warn(self, client: Client, job: Job | None = None) -> None:
         """Say on standard error why no job starts."""
         if not runners(client):
-            self.stderr.write("no runner is connected: start `manage.py scheduled_jobs_runner`")
+            self._advise("no runner is connected: start `manage.py scheduled_jobs_runner`")
         for hold in held_by(client, job):
             subject = "the job is" if hold.scope == "job" else "all jobs are"
             why = f" ({hold.reason})" if hold.reason else ""
-            self.stderr.write(f"{subject} held by {hold.who}{why}: see `scheduled_jobs release`")
+            command = _release_command(job.name if job and hold.scope == "job" else None)
+            self.stderr.write(f"{subject} held by {hold.who}{why}: see `{command}`")
+
+    def _advise(self, text: str) -> None:
+        self.stderr.write(as_typed(text))
+
+
+def _release_command(job_name: str | None) -> str:
+    command = as_typed("manage.py scheduled_jobs release")
+    return f"{command} {quote(job_name)}" if job_name else command
 
 
 def _job(client: Client, name: str) -> Job:
@@ -318,6 +344,8 @@ def _refused(error: ClientError, name: str | None) -> CommandError:
     if name and isinstance(error, NotFound):
         from everbell.django.registry import close_to, project_jobs
 
-        hint = close_to(name, project_jobs().jobs) or "see `manage.py scheduled_jobs list`"
+        hint = close_to(name, project_jobs().jobs) or as_typed(
+            "see `manage.py scheduled_jobs list`"
+        )
         return CommandError(f"no scheduled job {name!r}\nhint: {hint}")
-    return CommandError(str(error))
+    return CommandError(as_typed(str(error)))

@@ -1,0 +1,97 @@
+"""Printed advice names its installation and project, and leaves choices to the user."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+from everbell.cli.advice import LOCAL_COMMANDS
+from support.pages import ROOT
+
+USERS_TEXT = "everbell job list"
+CONFIG = ("--config", "everbell.toml")
+
+
+def advised(cli, beginning):
+    """Return the arguments of the last printed command that begins with these words."""
+    commands = re.findall(f"everbell ({beginning}[^`\n]*)", cli.out + cli.err)
+    return shlex.split(commands[-1], comments=True)
+
+
+def data(cli, *args):
+    assert cli(*args, "-o", "json") == 0
+    return json.loads(cli.out)["data"]
+
+
+def test_only_advice_gets_the_typed_beginning(ready):
+    printed = {}
+    for command in (
+        ("job", "create", USERS_TEXT, "--description", USERS_TEXT, "--", *USERS_TEXT.split()),
+        ("hold", "job", USERS_TEXT, "--reason", f"see `{USERS_TEXT}`"),
+        ("job", "run", USERS_TEXT),
+        ("job", "get", USERS_TEXT),
+        ("job", "list"),
+        ("run", "get", "--job", USERS_TEXT),
+        ("logs", USERS_TEXT),
+        ("why", USERS_TEXT),
+        ("status",),
+        ("doctor",),
+    ):
+        ready(*CONFIG, *command)
+        printed[command] = ready.out + ready.err
+
+    for text in printed.values():
+        assert USERS_TEXT in text
+        assert "everbell.toml job list" not in text
+        assert not re.search("everbell (start|hold|job run)", text)
+    assert "--config" not in str(data(ready, *CONFIG, "why", USERS_TEXT))
+
+
+def test_local_commands_are_those_that_refuse_a_server():
+    source = "".join(path.read_text() for path in (ROOT / "src/everbell/cli").rglob("*.py"))
+    refusing = set(re.findall(r'load_here\(\s*"([a-z -]+?)(?: --[^"]*)?"', source))
+    # These work before there is an installation, so they don't load one with `load_here`.
+    assert refusing | {"config", "credential init", "init", "start"} == set(LOCAL_COMMANDS)
+
+
+@pytest.mark.parametrize(("project", "other"), [("default", "shop"), ("shop", "default")])
+def test_advice_stays_in_its_project(ready, monkeypatch, project, other):
+    ready("project", "create", "shop")
+    for name in (project, other):
+        ready("job", "create", "mail", "-p", name, "--every", "1h", "--disabled", "--", "true")
+    monkeypatch.setenv("EVERBELL_PROJECT", other)
+
+    ready("why", "mail", "-p", project)
+    assert ready(*advised(ready, "job enable")) == 0
+
+    assert data(ready, "job", "get", "mail", "-p", project)["enabled"]
+    assert not data(ready, "job", "get", "mail", "-p", other)["enabled"]
+    ready("job", "create", "dump", "-p", project, "--env", "DB=${secret.DB}", "--", "true")
+    assert advised(ready, "secret set") == ["secret", "set", "DB", "--project", project]
+
+
+def test_the_user_chooses_what_a_release_does(ready):
+    ready("hold", "all")
+    assert ready(*advised(ready, "hold release")) == 2
+    assert "all jobs" in ready.err
+    assert re.findall(r"everbell hold release 1 --missed (\w+)", ready.err) == [
+        "once",
+        "each",
+        "skip",
+    ]
+    assert ready(*advised(ready, "hold release")) == 0
+
+
+@pytest.mark.parametrize("command", ["status", "doctor", "start"])
+def test_no_new_key_is_offered_in_a_django_project(cli, tmp_path, command):
+    (tmp_path / "manage.py").touch()
+    assert cli(command) != 0
+    assert "manage.py scheduled_jobs_runner" in cli.out + cli.err
+    assert "`everbell init" not in cli.out + cli.err
+
+
+def test_a_wrong_key_is_named_with_its_source(ready, monkeypatch):
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", "another key of enough length")
+    assert ready("job", "list") != 0
+    assert "than the one in EVERBELL_SECRET_KEY" in ready.err
