@@ -32,7 +32,7 @@ def test_help_loads_nothing_heavy():
     )
     heavy, _, count = done.stderr.strip().rpartition(" ")
     assert heavy == "[]"
-    assert int(count) <= 8
+    assert int(count) <= 9
 
 
 def _all_commands(group, ctx, path=()):

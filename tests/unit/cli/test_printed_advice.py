@@ -7,6 +7,7 @@ import shlex
 import pytest
 
 from everbell.cli.advice import LOCAL_COMMANDS
+from everbell.domain.times import DAY_US
 from support.pages import ROOT
 
 USERS_TEXT = "everbell job list"
@@ -95,3 +96,26 @@ def test_a_wrong_key_is_named_with_its_source(ready, monkeypatch):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", "another key of enough length")
     assert ready("job", "list") != 0
     assert "than the one in EVERBELL_SECRET_KEY" in ready.err
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+def test_a_replacement_key_has_the_same_rights(ready, monkeypatch, command):
+    monkeypatch.setattr("everbell.domain.rights.key_expiry.NOTICE_US", 100 * DAY_US)
+    ready("project", "create", "shop")
+    old = data(
+        ready,
+        "credential",
+        "create",
+        "--name=my ci",
+        "--scope=read",
+        "--project=shop",
+        "--expires-in=90d",
+    )
+    ready(command)
+    replacement = advised(ready, "credential create")
+
+    new = data(ready, *replacement)
+
+    assert replacement[-2:] == ["--expires-in", "90d"]
+    for field in ("name", "scopes", "project_id"):
+        assert new[field] == old[field]

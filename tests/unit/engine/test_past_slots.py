@@ -69,7 +69,7 @@ def test_a_backfill_of_held_slots_warns_about_the_release():
         hold = await holds.add(small.services, LOCAL, "all")
         job = await outage(small, 3, "all")
         _, warnings = await fill(small, job)
-        assert f"everbell hold release {hold.id} --missed skip" in warnings
+        assert f"everbell hold release {hold.id}` releases all jobs" in warnings
         await holds.release(small.services, LOCAL, hold.id, "skip")
         small.boot()
         await passes(20)

@@ -148,7 +148,7 @@ def test_the_message_about_a_stall_says_since_when_and_where_to_look():
     message = one_event(Report(event), "default", ZoneInfo("UTC"))
     assert message.title == "a is stalled"
     assert ("Stalled since", "1970-01-01 00:01:00 UTC") in message.facts
-    assert [line for _, line in message.commands] == ["everbell why a"]
+    assert [line for _, line in message.commands] == ["everbell why a --project default"]
     assert message.events[0]["stalled"] is True
 
 

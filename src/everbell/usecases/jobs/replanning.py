@@ -133,7 +133,7 @@ async def _replanned(
             else:
                 skipped = await _skipped(services, copy, now_us)
                 notes = await services.offload.run(
-                    forgotten_notes, copy, original.job, skipped, now_us, {}
+                    forgotten_notes, copy, original.job, skipped, now_us, {}, project=project
                 )
             if notes:
                 return original._replace(notes=(*original.notes, *notes))
