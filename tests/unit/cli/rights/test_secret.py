@@ -77,7 +77,7 @@ def test_an_empty_variable_is_not_a_valid_secret_value(ready, data):
     assert ready.given(data, "secret", "set", "A") == 2
     assert "stdin is empty" in ready.err
     assert "is it an empty shell variable? nothing was changed" in ready.err
-    assert ready.given(b"\xff\xfe", "secret", "set", "A") == 2
+    assert ready.given(b"\xff\xd8", "secret", "set", "A") == 2
     assert "base64" in ready.err
     assert listed(ready) == before
 
