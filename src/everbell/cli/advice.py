@@ -24,7 +24,8 @@ LOCAL_COMMANDS = (
 PLACELESS_COMMANDS = ("agent start", "completion", "demo", "ping", "schedule", "service", "version")
 """The commands that use no installation, or are meant for another machine."""
 
-_PROGRAM = re.compile(r"(?<![^\s`(])(?:(?:python )?manage\.py (?=[a-z])(?:everbell )?|everbell )")
+_MANAGE = r"(?:python )?manage\.py (?:everbell |(?=dbshell|migrate|scheduled_jobs))"
+_PROGRAM = re.compile(rf"(?<![^\s`(])(?:{_MANAGE}|everbell )")
 _ADVICE_IN_EXPLANATION = re.compile(
     r"`everbell\s(?:backfill|failed|hold release|job (?:enable|resolve|run)|node resume"
     r"|run (?:cancel|retry)|status|verify|why)\b[^`]*`"
@@ -88,9 +89,11 @@ def explanation_as_typed(text: str) -> str:
 
 def _is_quoted_argument(before: str) -> bool:
     """Return whether the next word is in a quoted argument, or in a job's command after ``--``."""
-    command = before.rpartition("`")[2].rpartition("\n")[2].partition("everbell ")[2]
-    command = command.rpartition("; ")[2]
-    return " -- " in command or (" '" in command and command.count("'") % 2 == 1)
+    words = before.rpartition("`")[2].rpartition("\n")[2]
+    # A quote opens after a space, unlike the apostrophe in "can't".
+    _, opening, quoted = words.replace("'\"'\"'", "").rpartition(" '")
+    is_quoted = bool(opening) and "'" not in quoted
+    return is_quoted or " -- " in words.rpartition("; ")[2]
 
 
 def _rewritten(typed: _Typed, program: str, after: str) -> str:
@@ -100,10 +103,14 @@ def _rewritten(typed: _Typed, program: str, after: str) -> str:
         return f"{place.manage_command or program.rstrip()} {after}"
     rest = _REST_OF_COMMAND.match(after)
     assert rest is not None
-    words = [word.rstrip(".,:)") for word in rest[0].split()]
+    # The options of a later command in the same sentence don't belong to this one.
+    command = rest[0].partition(" everbell ")[0]
+    words = [word.rstrip(".,:)") for word in command.split()]
     is_command = bool(words) and words[0] in typed.commands
     names_its_place = not {"--config", "--server"}.isdisjoint(words)
-    if not is_command or names_its_place or _is_one_of(words, PLACELESS_COMMANDS):
+    # For example, a user without a key can't create the first one through the API.
+    is_for_server = after[rest.end() :].startswith(("` on the server", f"` {ON_NODE}"))
+    if not is_command or names_its_place or is_for_server or _is_one_of(words, PLACELESS_COMMANDS):
         return program + after
 
     if place.server_url and _is_one_of(words, LOCAL_COMMANDS):

@@ -68,6 +68,19 @@ class State:
         """The server that ``--server`` or EVERBELL_SERVER names; None = use the database here."""
         return self.server or os.environ.get("EVERBELL_SERVER") or None
 
+    def read_place(self, args: Sequence[str]) -> None:
+        """Take ``--config`` and ``--server`` from a line that can't be parsed, for its hint."""
+        words = takewhile(lambda word: word != "--", args)
+        for word in words:
+            option, _, value = word.partition("=")
+            if option == "-c":  # it may belong to a job's `sh -c`
+                value = next(words, "")
+                option = "--config" if os.path.isfile(value) else ""  # noqa: PTH113 - any length
+            if option == "--config":
+                self.config = self.config or value or next(words, None)
+            elif option == "--server":
+                self.server = self.server or value or next(words, None)
+
     def on_command(self, name: str) -> None:
         """Prepare for the command or group ``name``, before it reads its arguments."""
 
@@ -460,6 +473,7 @@ class LazyGroup(_WithLayout, click.Group):
         if command := self.get_command(ctx, name):
             check_for_list_guess(ctx, command, args)
         elif not name.startswith("-"):
+            ctx.ensure_object(State).read_place(args)
             raise self.unknown(ctx, name)
         return super().resolve_command(ctx, args)
 

@@ -237,7 +237,9 @@ def _run(args: Sequence[str] | None, at: State) -> int:
     except click.exceptions.Exit as exit_request:
         return exit_request.exit_code
     except click.ClickException as error:
-        return _show_click_error(error, sys.argv[1:] if args is None else args)
+        typed = sys.argv[1:] if args is None else args
+        at.read_place(typed)
+        return _show_click_error(error, typed)
     except EverbellError as error:
         return show_error(error)
     except (KeyboardInterrupt, click.Abort):

@@ -50,7 +50,17 @@ def test_advice_reaches_the_same_installation(typed, text, expected):
         "the user everbell can read /opt/everbell config",
         "everbell start --config other.toml",
         "there: everbell agent start",
+        "run `everbell credential create` on the server's machine",
+        "it can't start; write sh -c 'cd /srv; everbell backup f && python3 manage.py migrate'",
+        "can't read manage.py clearsessions",
     ],
 )
 def test_other_words_stay(typed, text):
     assert advised(typed, text) == text
+
+
+@pytest.mark.parametrize("guess", ["pause mail", "job edit mail --disable"])
+def test_the_hint_for_a_guess_keeps_a_later_option(cli, guess):
+    assert cli(*guess.split(), "--config", "other.toml") == 2
+
+    assert "`everbell --config other.toml " in cli.err
