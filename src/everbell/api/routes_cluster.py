@@ -14,7 +14,7 @@ from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answ
 from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError, invalid_fields_text
 from everbell.domain.fields import MAX_SCHEDULE
-from everbell.domain.schedule.parse import zone_of_weeks
+from everbell.domain.schedule.parse import zone_of_start
 from everbell.serving.problems import NotReady
 from everbell.shapes.overview import HeldBackOut, HoldEffectOut
 from everbell.shapes.records import (
@@ -246,7 +246,7 @@ async def preview_schedule(call: Call) -> Response:
             return None
 
     # A longer schedule is refused below.
-    bounds_zone = zone_of_weeks(body.schedule[:MAX_SCHEDULE]) or body.timezone
+    bounds_zone = zone_of_start(body.schedule[:MAX_SCHEDULE]) or body.timezone
     request = PreviewRequest(
         schedule=body.schedule,
         timezone=body.timezone,

@@ -75,12 +75,12 @@ def _layout(verb: str) -> Layout:
 
 def _parse(text: str, options: dict[str, Any], anchor_us: int | None = None) -> Schedule:
     from everbell.domain.schedule import parse_schedule
-    from everbell.domain.schedule.parse import check_new_text, zone_of_weeks
+    from everbell.domain.schedule.parse import check_new_text, zone_of_start
     from everbell.domain.schedule.zones import get_zone
 
     zone = options["tz"]
     get_zone(zone, zone, 0)  # its error points into the zone, not into the text
-    bounds_zone = zone_of_weeks(text) or zone
+    bounds_zone = zone_of_start(text) or zone
     start_us = _parse_time_us(options["start_at"], bounds_zone, "--start-at")
     end_us = _parse_time_us(options["end_at"], bounds_zone, "--end-at")
     check_new_text(text)

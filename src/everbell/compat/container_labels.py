@@ -18,7 +18,7 @@ from everbell.compat import ofelia
 from everbell.domain.job import ContainerAction
 from everbell.domain.jobs.script_hints import without_shell_warning
 from everbell.domain.machines.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
-from everbell.domain.schedule.phrases import counts_weeks
+from everbell.domain.schedule.phrases import counts_from_start
 from everbell.domain.shell.words import split_words
 
 PREFIX = "everbell."
@@ -239,7 +239,7 @@ def _body(fields: dict[str, str], action: dict[str, Any]) -> dict[str, Any]:
     """Return a job as the API takes it, without its name. Raises ValueError."""
     if "schedule" not in fields:
         raise ValueError("`schedule` is missing")
-    if counts_weeks(fields["schedule"]):
+    if counts_from_start(fields["schedule"]):
         raise ValueError("a label can't say which weeks are meant; use `everbell job create`")
     body: dict[str, Any] = {key: fields[key].strip() for key in _PLAIN if key in fields}
     if "retries" in fields:

@@ -12,7 +12,7 @@ from everbell.domain.job import INTERNAL, MAX_RETRIES, Action, Definition, HttpA
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.jobs.kinds import KINDS, default_run_on
 from everbell.domain.run import State
-from everbell.domain.schedule.parse import zone_of_weeks
+from everbell.domain.schedule.parse import zone_of_start
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
 from everbell.shapes.merge_patch import changes_kind, merged_job
@@ -188,7 +188,7 @@ def _checked(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -
 
 def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> Draft:
     job: Any = convert(_in_seconds(body, pointer), JobIn, pointer, caller_names)
-    zone = zone_of(zone_of_weeks(job.schedule or "") or job.timezone)
+    zone = zone_of(zone_of_start(job.schedule or "") or job.timezone)
     problems: list[FieldProblem] = []
     times: dict[str, int | None] = {}
     for attribute, name in _TIMES.items():

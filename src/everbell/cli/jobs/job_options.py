@@ -638,7 +638,7 @@ def _time(text: str, options: dict[str, Any], option: str) -> str:
     """Return a relative time, such as ``tomorrow 09:00``, as an absolute one."""
     if _ISO.fullmatch(text.strip()):
         return text
-    from everbell.domain.schedule.parse import zone_of_weeks  # --help can do without schedules
+    from everbell.domain.schedule.parse import zone_of_start  # --help can do without schedules
 
-    schedule_zone = zone_of_weeks(options.get("schedule") or "")
+    schedule_zone = zone_of_start(options.get("schedule") or "")
     return time_in(text, schedule_zone or options.get("tz") or options["zone"](), option)

@@ -9,7 +9,7 @@ from everbell.cli.connection import job_in_hint
 from everbell.cli.messages import UsageError
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.schedule.phrases import counts_weeks
+from everbell.domain.schedule.phrases import counts_from_start
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -42,7 +42,7 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
     body["exclude"] = list(dict.fromkeys(exclusions))
     if needed_job.get("on_day_off"):
         copied["on_day_off"] = needed_job["on_day_off"]
-    if counts_weeks(schedule):
+    if counts_from_start(schedule):
         copied["start_at"] = needed_job["start_at"]
     if _is_interval(schedule):
         copied["anchor_at"] = (

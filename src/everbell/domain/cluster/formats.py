@@ -19,6 +19,7 @@ from everbell.domain import job
 from everbell.domain.job import Definition, Record
 from everbell.domain.jobs.run_values import DAY_BEFORE, filled_names
 from everbell.domain.records import LIVING, Node
+from everbell.domain.schedule.parse import added_syntax
 
 R = TypeVar("R", bound=Record)
 
@@ -125,6 +126,8 @@ class Since:
 
     DAY_BEFORE: Final = 9
     """They fill in ``${run.slot:day_before}``."""
+    ADDED_SCHEDULES: Final = 9
+    """They read the schedules that ``added_syntax`` names."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))
@@ -198,6 +201,9 @@ def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
     yield from _new_fields(definition, fields_of(Definition), "", known)
     if known < Since.DAY_BEFORE and DAY_BEFORE in filled_names(definition):
         yield f"the reference `${{run.{DAY_BEFORE}}}`"
+    if known < Since.ADDED_SCHEDULES:
+        for text in filter(None, (definition.schedule, definition.override)):
+            yield from (f"a schedule with {syntax}" for syntax in added_syntax(text))
 
 
 def new_for_agent(definition: Definition, known: int) -> str:

@@ -36,7 +36,7 @@ from everbell.domain.schedule.occurrences import (
     occurrences,
 )
 from everbell.domain.schedule.ordinals import as_meant
-from everbell.domain.schedule.phrases import counts_days, counts_weeks
+from everbell.domain.schedule.phrases import counts_days, counts_from_start
 from everbell.domain.times import local_text, time_text
 
 PINS_MAX = 1000
@@ -202,8 +202,8 @@ def _readable(job: Job) -> Schedule | None:
 def _first_day(old: Job, new: Definition) -> int | None:
     """Return the day that a person chose as the start, if a new time zone gives other weeks."""
     start_us = new.start_us
-    has_weeks = counts_weeks(f"{new.schedule} {new.override}")
-    if start_us is None or start_us != old.definition.start_us or not has_weeks:
+    is_counted = any(counts_from_start(text or "") for text in (new.schedule, new.override))
+    if start_us is None or start_us != old.definition.start_us or not is_counted:
         return None
     # Without `run_on`, a job for each machine has the schedule of its copies.
     before = _readable(_with(old, run_on="", pins=()))

@@ -19,7 +19,7 @@ from everbell.domain.jobs.edits import has_same_run, reschedules
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import DAY_S
 from everbell.domain.schedule.occurrences import can_move, can_name, months_around, occurrences
-from everbell.domain.schedule.phrases import counts_weeks
+from everbell.domain.schedule.phrases import counts_from_start
 from everbell.domain.times import local_text
 
 FAR_US = 2 * DAY_S * US
@@ -118,7 +118,7 @@ def _occurrence(old: Job, new: Job, slot_us: int, now_us: int) -> tuple[str, int
     """Return the name of the occurrence at a slot, and its new time; None = it has none."""
     start_us = new.definition.start_us
     schedule_text = new.definition.override or new.definition.schedule or ""
-    if (start_us or 0) <= now_us and not counts_weeks(schedule_text):
+    if (start_us or 0) <= now_us and not counts_from_start(schedule_text):
         start_us = None  # it would hide an occurrence that moves into the past
     before, after = (_schedule(job, pins=(), repeat=True, start_us=start_us) for job in (old, new))
     if before is None or after is None or not (can_name(before) and can_name(after)):

@@ -12,7 +12,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Definition, compile_schedule
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.base import DAY_S, MAX_US, aware
-from everbell.domain.schedule.wall import WallSchedule
+from everbell.domain.schedule.joined import wall_parts
 
 
 def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -39,10 +39,10 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
 @lru_cache(maxsize=2048)  # enough for a job at each minute of the day
 def _text_warnings(text: str) -> tuple[str, ...]:
     try:
-        core, _ = parse_schedule(text, hash_key="-").core()
+        core, _ = parse_schedule(text, hash_key="-", start_us=0).core()
     except ScheduleError:
         return ()  # saving the job reports it
-    return core.text_warnings() if isinstance(core, WallSchedule) else ()
+    return tuple(dict.fromkeys(text for part in wall_parts(core) for text in part.text_warnings()))
 
 
 def _end_notes(job: Definition) -> list[str]:

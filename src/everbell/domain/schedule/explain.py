@@ -11,6 +11,7 @@ from everbell.domain.schedule.base import DAY_S, SECOND_US, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.intervals import EverySchedule
+from everbell.domain.schedule.joined import wall_parts
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, duration_words
 from everbell.domain.schedule.zones import Segment, Zone, get_zone
@@ -98,9 +99,9 @@ def _mark(core: Schedule, zone: Zone, at_s: int) -> tuple[Mark, str]:
     segment = zone.segment(at_s)
     if segment is None:
         return "", ""
-    if at_s == segment.start and isinstance(core, WallSchedule) and core.after_gap:
-        missed = core.match_in(at_s + segment.before, at_s + segment.offset)
-        if missed is not None:
+    for part in wall_parts(core) if at_s == segment.start else ():
+        missed = part.match_in(at_s + segment.before, at_s + segment.offset)
+        if part.after_gap and missed is not None:
             return "after_gap", f"{_clock(missed)} doesn't exist that day: runs right after the gap"
     local = _clock(at_s + segment.offset)
     if at_s >= segment.end - (segment.offset - segment.behind):
@@ -145,12 +146,20 @@ def _changes(zone: Zone, after_s: int) -> list[Segment]:
 
 def _at_change(schedule: Schedule, change: Segment) -> str:
     """Return what a schedule does when the clocks of its time zone change."""
-    core, shift = schedule.core()
+    core, _ = schedule.core()
     moved = change.offset - change.before
     if isinstance(core, EverySchedule):
         return f"the interval stays; local times move {_direction(moved)} {_duration(abs(moved))}"
-    if not isinstance(core, WallSchedule):
-        return "nothing"
+    parts = wall_parts(core)
+    low, high = sorted((change.start + change.before, change.start + change.offset))
+    affected = [part for part in parts if part.match_in(low, high) is not None]
+    texts = [_part_at_change(schedule, part, change) for part in affected or parts]
+    return "; in another part, ".join(dict.fromkeys(texts)) or "nothing"
+
+
+def _part_at_change(schedule: Schedule, core: WallSchedule, change: Segment) -> str:
+    _, shift = schedule.core()
+    moved = change.offset - change.before
     old = change.start + change.before
     new = change.start + change.offset
     local = core.match_in(min(old, new), max(old, new))

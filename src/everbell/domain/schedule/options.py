@@ -10,6 +10,11 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule.exclude import Calendar
 from everbell.domain.schedule.zones import Zone
 
+DAY_RANGE = "this range of the day"
+SEVERAL_PARTS = "several parts"
+COUNTED_DAYS = "counted days"
+OR_LAST_DAY = "a short month's last day"
+
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The checked arguments of ``parse_schedule``, for the parsers of all forms."""
@@ -27,6 +32,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...] = ()
     on_day_off: str | None = None
     first_day: int | None = None
+    additions: set[str] = msgspec.field(default_factory=set)
+    """The parsers add here what the text uses of the syntax that release 1.7 refuses."""
 
     def calendar(self) -> Calendar:
         """Parse the exclusions. Raises ExclusionError."""
