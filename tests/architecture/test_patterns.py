@@ -53,6 +53,7 @@ EXAMPLES = {
     ],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
+    "domain/schedule/hints.py respell": lambda module: [row.pattern for row in module._ROWS],
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [
         secret.pattern for secret in module._SECRETS
     ],

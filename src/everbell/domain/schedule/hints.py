@@ -1,0 +1,198 @@
+"""The table of hints for a refused schedule: what people write, and how Everbell spells it.
+
+Each row that matches rewrites the text, from top to bottom. The parser offers the result only if it
+is valid. It never accepts the result itself, because a row may have guessed wrong.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from everbell.domain.schedule.fields import MONTHS, WEEKDAYS
+from everbell.domain.schedule.words import join_words
+
+TEXT_MAX = 200
+"""Longer texts get no hint from this table."""
+
+_Words = str | Callable[[re.Match[str]], str]
+_TIME = r"(?:\d{1,2}(?::\d\d)? ?[ap]m|\d{1,2}:\d\d|noon|midnight)"
+_WEEKDAY = r"(?:mon|tue|wed|thu|fri|sat|sun)(?:day|sday|nesday|rsday|urday)?s?"
+_MONTH = f"(?:{'|'.join(MONTHS)})"
+_RANK = r"(?:\d{1,2}(?:st|nd|rd|th)|first|second|third|fourth|last)"
+_NUMBERS = {"two": 2, "three": 3, "four": 4, "five": 5, "six": 6, "ten": 10, "twelve": 12}
+_NUMBERS |= {"fifteen": 15, "twenty": 20, "thirty": 30}
+_ZONES = {
+    "America/New_York": "eastern est edt et",
+    "America/Los_Angeles": "pacific pst pdt pt",
+    "Europe/Berlin": "cet cest",
+    "UTC": "utc gmt",
+}
+_ZONE_BY_WORD = {word: zone for zone, words in _ZONES.items() for word in words.split()}
+
+
+class _Row(NamedTuple):
+    """Words that are replaced, and the option that takes over their meaning, if any."""
+
+    pattern: str
+    replacement: _Words
+    option: _Words = ""
+
+
+class Respelled(NamedTuple):
+    """A schedule in Everbell's words, which may still be invalid, and the options that it needs."""
+
+    text: str
+    options: tuple[str, ...]
+
+
+def _clock(time: str) -> tuple[int, int]:
+    """Return the hour and the minute of a ``_TIME``."""
+    time = time.lower().replace("noon", "12pm").replace("midnight", "12am")
+    hour, _, minute = time.rstrip("apm ").partition(":")
+    if time.endswith("m"):
+        return int(hour) % 12 + (12 if time.endswith("pm") else 0), int(minute or 0)
+    return int(hour), int(minute)
+
+
+def _from_aws(match: re.Match[str]) -> str:
+    """Convert AWS's six fields, which end with the year and count weekdays from 1 for Sunday."""
+    minute, hour, day, month, weekday, year = match[1].replace("?", "*").split()
+    weekday = "7" if weekday == "L" else re.sub(r"^(\w{1,3})/", r"\1-7/", weekday)
+    weekday = re.sub(r"(?<![#/])[1-7]", lambda day: WEEKDAYS[int(day[0]) - 1][:3].upper(), weekday)
+    fields = f"{minute} {hour} {day} {month} {weekday}"
+    return fields if year == "*" else f"0 {fields} {year}"
+
+
+def _before_last_day(match: re.Match[str]) -> str:
+    hour, minute = _clock(match["time"] or "00:00")
+    return f"{minute} {hour} L-{match['days'] or 1} * *"
+
+
+def _months(names: tuple[str, ...]) -> str:
+    return join_words([name.title() for name in names])
+
+
+def _month_range(match: re.Match[str]) -> str:
+    first = MONTHS.index(match[2].lower())
+    count = (MONTHS.index(match[3].lower()) - first) % 12 + 1
+    return f" in {_months((MONTHS * 2)[first : first + count])}{match[1] or ''}"
+
+
+def _every_months(match: re.Match[str]) -> str:
+    return f"{match[2] or 'the 1st'} of {_months(MONTHS[:: int(match[1])])}"
+
+
+def _excluded_hours(match: re.Match[str]) -> str:
+    times = ("{:02}:{:02}".format(*_clock(time)) for time in match.groups())
+    return f"--exclude {'-'.join(times)}"
+
+
+def _excluded_days(match: re.Match[str]) -> str:
+    words = match[1].lower().replace("weekend", "sat sun")
+    return f"--exclude {','.join(day[:3] for day in re.findall(_WEEKDAY, words))}"
+
+
+def _around_the_clock(match: re.Match[str]) -> str:
+    hour, minute = _clock(match[2])
+    last_hour, last_minute = divmod((hour * 60 + minute - 1) % (24 * 60), 60)
+    return f"{match[1]} from {hour:02}:{minute:02} to {last_hour:02}:{last_minute:02}"
+
+
+def _with_half_day(match: re.Match[str]) -> str:
+    part = match[1].lower()
+    is_after_midnight = part == "night" and int(match[2]) % 12 < 6
+    return match[0] + ("am" if part == "morning" or is_after_midnight else "pm")
+
+
+_EXCEPT = r",? (?:except|excluding|but not|skipping|skip)(?: on| for)?"
+_ROWS = (
+    _Row(r"^(?:cron\()?(?=(?:\S+ \S+ ){1,2}\? )((?:\S+ ){5}[\d*,/-]+)\)?$", _from_aws),
+    # What belongs into an option.
+    _Row(r",? (?:in )?([a-z]{4,10}/[\w/-]{4,30})(?: time)?", "", r"--tz \1"),
+    _Row(
+        rf" ({'|'.join(_ZONE_BY_WORD)})\b(?: time)?",
+        "",
+        lambda match: f"--tz {_ZONE_BY_WORD[match[1].lower()]}",
+    ),
+    _Row(r",? (?:until|ending)(?: on)? (\d{4}-\d\d-\d\d)", "", r"--end-at \1T23:59:59"),
+    _Row(r",? (?:starting|beginning|from)(?: on| from)? (\d{4}-\d\d-\d\d)", "", r"--start-at \1"),
+    _Row(r",? (?:starting|beginning) (?!at )(?:(?! at ).){1,40}", "", "--start-at YYYY-MM-DD"),
+    _Row(rf"{_EXCEPT} (?:between |from )?({_TIME})(?: and | to |-)({_TIME})", "", _excluded_hours),
+    _Row(
+        rf"{_EXCEPT} ((?:(?:{_WEEKDAY}|weekends?)\b(?:, | and | or )?){{1,6}})", "", _excluded_days
+    ),
+    _Row(rf"{_EXCEPT} (?:\w{{1,10}} ){{0,2}}holidays", "", "--exclude @HOLIDAYS.ics"),
+    _Row(rf"{_EXCEPT} (?:(?! at ).){{1,40}}", "", "--exclude DAYS"),
+    _Row(
+        r",? or the (?:friday before|previous (?:working|business) day).{0,60}",
+        "",
+        "--on-day-off previous",
+    ),
+    _Row(
+        r",? or the (?:monday after|next (?:working|business) day).{0,60}", "", "--on-day-off next"
+    ),
+    # Other words for the same.
+    _Row(rf"\b({'|'.join(_NUMBERS)})\b", lambda match: str(_NUMBERS[match[1].lower()])),
+    _Row(r"(\d) ?mins?\b", r"\1 minutes"),
+    _Row(r"(\d) ?(?:h|hrs?)\b", r"\1 hours"),
+    _Row(r"\bhalf[ -](?:an )?hour\b", "30 minutes"),
+    _Row(r"\bat (?:a )?quarter past\b(?: the hour)?", "at :15"),
+    _Row(r"\bat half past\b(?: the hour)?", "at :30"),
+    _Row(r"\bat (\d\d?)(?: minutes)? past\b(?: the hour)?", lambda match: f"at :{match[1]:0>2}"),
+    _Row(r"\b(?:during|in) (?:business|office|working) hours", "from 09:00 to 17:00 on weekdays"),
+    _Row(
+        r"^(?:once|twice|\d times) (?:an? |per )?(day|daily|hour|week|month|year)\b,?", r"every \1"
+    ),
+    _Row(
+        r"\b(morning|afternoon|evening|night)(?:s|ly)? at (1[0-2]|[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
+        _with_half_day,
+    ),
+    _Row(r"(day) (?:morning|afternoon|evening)(s?)", r"\1\2"),
+    _Row(r"\b(?:nightly|every (?:night|morning|afternoon|evening|daily))\b", "every day"),
+    _Row(
+        rf"^(?:every other|(?:every other week|biweekly|fortnightly) on) ({_WEEKDAY})\b",
+        r"every 2 weeks on \1",
+    ),
+    _Row(r"^(?:at )?(?:the )?end of (?:the |every |each )?month\b", "the last day of the month"),
+    _Row(rf"({_WEEKDAY})(?:/| & )(?=[a-z])", r"\1, "),
+    # Another order.
+    _Row(rf"( (?:[23468]|12) hours),? starting at ({_TIME})$", _around_the_clock),
+    _Row(rf"(?:from )?\b({_TIME})(?: ?- ?| until )({_TIME})", r"from \1 to \2"),
+    _Row(
+        rf"(minutes|hours?|hourly),? (\D{{3,40}}?),? ((?:from|between) {_TIME} \w{{2,3}} {_TIME})$",
+        r"\1 \3 \2",
+    ),
+    _Row(rf"^({_TIME}(?: and {_TIME})?),? (.{{1,80}})", r"\2 at \1"),
+    _Row(rf"\b({_WEEKDAY}|daily|days?|weekdays?|weekends?|month),? ({_TIME})(?! to )", r"\1 at \2"),
+    _Row(rf"( at {_TIME})(?:,? and|,) (?=\D{{3,40}} at )", r"\1; "),
+    _Row(rf"( at {_TIME})?,? (?:from )?({_MONTH}) (?:to|through) ({_MONTH})", _month_range),
+    # Months.
+    _Row(r"^(?:quarterly|every quarter)\b", "every 3 months"),
+    _Row(r"^every other month\b", "every 2 months"),
+    _Row(r"^every ([2346]) months$", r"0 0 1 */\1 *"),
+    _Row(rf"^every ([2346]) months(?: on (the {_RANK}(?: day)?))?", _every_months),
+    _Row(r"(last \D{3,15}) of (?:the|each|every) quarter", rf"\1 of {_months(MONTHS[2::3])}"),
+    _Row(r"\bof (?:the|each|every) quarter", f"of {_months(MONTHS[::3])}"),
+    _Row(r"\bof month\b", "of the month"),
+    _Row(
+        r"^(?:on )?(?:the )?(?:(?:second|2nd|next)[ -]to[ -]last day|(?P<days>\d\d?) days? before)"
+        rf" (?:(?:the end )?of (?:the|each|every) month|month end)(?: at (?P<time>{_TIME}))?$",
+        _before_last_day,
+    ),
+    _Row(rf"^((?:on )?(?:the )?{_RANK}) and ({_RANK}) ({_WEEKDAY})\b", r"\1 \3 and \2 \3"),
+    _Row(rf"^((?:on )?(?:the )?{_RANK}(?:(?! of ).){{0,40}}) at ", r"\1 of the month at "),
+)
+
+
+def respell(text: str) -> Respelled:
+    """Return a refused text after all rows that match it."""
+    text = " ".join(text.split())
+    options = []
+    for row in _ROWS:
+        pattern = re.compile(row.pattern, re.IGNORECASE | re.ASCII)  # rare, so not at the import
+        if row.option and (match := pattern.search(text)):
+            options.append(row.option(match) if callable(row.option) else match.expand(row.option))
+        text = pattern.sub(row.replacement, text)
+    return Respelled(text, tuple(options))

@@ -1,0 +1,72 @@
+"""The hint for a refused schedule, typed as it is printed, gives the times that were meant."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+from everbell.domain.schedule import hints
+
+FILLED_IN = {"YYYY-MM-DD": "2090-01-09", "DAYS": "--12-25", "@HOLIDAYS.ics": "--12-25"}
+MEANT = {
+    "0 12 * * ? *": "'0 12 * * *'",
+    "cron(0/15 8 ? * 2-6 *)": "'*/15 8 * * 1-5'",
+    "0 9 ? * 6L 2091": "'0 0 9 * * 5L 2091'",
+    "0 9 ? * 3#2 *": "'0 9 * * 2#2'",
+    "0 9 ? * 2/2 *": "'0 9 * * 1,3,5'",
+    "Mon/Wed 18:00 Europe/Berlin": "'0 18 * * 1,3' --tz Europe/Berlin",
+    "04:00 EST daily until 2090-01-05": "'0 4 1-5 1 *' --tz America/New_York --end-at 2090-02-01",
+    "daily at 9am starting 2090-01-04": "'0 9 * * *' --start-at 2090-01-04",
+    "daily at 9am starting next week": "'0 9 * * *' --start-at 2090-01-09",
+    "every six hrs starting at 8am": "'0 2,8,14,20 * * *'",
+    "hourly at quarter past except between 2am and 4am": "'15 0,1,4-23 * * *'",
+    "nightly at 1:30 except Sundays and Mondays": "'30 1 * * 2-6'",
+    "daily at 9am except public holidays": "'0 9 * * *' --exclude --12-25",
+    "daily at 9am except Christmas": "'0 9 * * *' --exclude --12-25",
+    "on the 25th at 8am, or the Friday before": "'0 8 25 * *' --on-day-off previous",
+    "25th of month at 8am or the next working day": "'0 8 25 * *' --on-day-off next",
+    "every 15 min during business hours": "'*/15 9-16 * * 1-5; 0 17 * * 1-5'",
+    "every half hour on weekdays 9am-4:30pm": "'*/30 9-16 * * 1-5'",
+    "every hour at half past": "'30 * * * *'",
+    "once an hour at 5 past": "'5 * * * *'",
+    "twice a day at 8am and 8pm": "'0 8,20 * * *'",
+    "every night at 11:30": "'30 23 * * *'",
+    "Friday afternoons at 4": "'0 16 * * 5'",
+    "every other Friday at 10am": "'every 2 weeks on fri at 10:00' --start-at 2090-01-09",
+    "end of the month at noon": "'0 12 L * *'",
+    "weekdays at 7am, weekends at 9:30am": "'0 7 * * 1-5; 30 9 * * 0,6'",
+    "Mondays at 6am from November to February": "'0 6 * 1,2,11,12 1'",
+    "every 3 months": "'0 0 1 1,4,7,10 *'",
+    "quarterly on the 15th at 9am": "'0 9 15 1,4,7,10 *'",
+    "every other month": "'0 0 1 1,3,5,7,9,11 *'",
+    "last day of each quarter at 7am": "'0 7 L 3,6,9,12 *'",
+    "first day of each quarter at 7am": "'0 7 1 1,4,7,10 *'",
+    "the second to last day of the month at 6pm": "'0 18 L-1 * *'",
+    "2nd and 4th Thursday at 2:30pm": "'30 14 * * 4#2,4#4'",
+}
+
+
+def times(cli, *words):
+    assert cli("schedule", "next", "--after", "2090-01-01", "-n", "50", "--json", *words) == 0, (
+        cli.err
+    )
+    return [slot["at"] for slot in json.loads(cli.out)["data"]]
+
+
+@pytest.mark.parametrize("text", MEANT)
+def test_a_hint_leads_to_the_right_times(cli, text):
+    assert cli("schedule", "next", text) == 2
+    schedule, *options = re.findall("`(.*?)`", cli.err.partition("hint: ")[2])
+    typed = [FILLED_IN.get(word, word) for word in " ".join(options).split()]
+
+    assert times(cli, schedule, *typed) == times(cli, *shlex.split(MEANT[text])) != []
+
+
+def test_each_row_has_an_example(monkeypatch):
+    rows = hints._ROWS
+    with_all = list(map(hints.respell, MEANT))
+
+    for row in rows:
+        monkeypatch.setattr(hints, "_ROWS", [other for other in rows if other != row])
+        assert list(map(hints.respell, MEANT)) != with_all, row.pattern
