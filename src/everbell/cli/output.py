@@ -278,6 +278,10 @@ def _optional_headings(headings: list[str], rows: list[list[str]]) -> Sequence[s
     return ["TAGS" if heading == "ZONE" else heading for heading in _OPTIONAL]
 
 
+_COMMAND = re.compile(r"`[^`]*`|(?:python3? )?(?:everbell|manage\.py) [^`;)\n]*")
+"""A command between backticks, or one that continues to the end of its clause."""
+
+
 def print_wrapped(text: str, indent: int = 0, hang: int = 2) -> None:
     """Print a text, wrapped on a terminal, but only between words and commands.
 
@@ -287,7 +291,7 @@ def print_wrapped(text: str, indent: int = 0, hang: int = 2) -> None:
     lines = [" " * indent + text]
     if sys.stdout.isatty():
         # NUL stands in for the spaces of a command, so that no line ends there.
-        protected = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+        protected = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), text)
         lines = textwrap.wrap(
             protected,
             max(40, _terminal_width()),

@@ -15,6 +15,7 @@ from everbell.cli.runs.outbox import outbox_of
 from everbell.client.errors import BadRequest, Conflict, Invalid, NotFound
 from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.marks import STATES
+from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,7 +26,7 @@ _MOST_RUNS = 1_000_000
 """How many runs one command cancels; an outbox can only be read with a limit."""
 
 
-def cancel_run(api: Api, run_id: str) -> dict[str, Any]:
+def cancel_run(api: Api, run_id: str, typed_project: str | None = None) -> dict[str, Any]:
     """Cancel a run, or a request in the application's outbox. Return the API's response."""
     outbox = outbox_of(api)
     stored_id = outbox.withdraw(run_id) if outbox else run_id
@@ -36,7 +37,8 @@ def cancel_run(api: Api, run_id: str) -> dict[str, Any]:
     except NotFound as error:
         if re.match(r"\d+-\d", stored_id):  # how the id of a run begins
             raise
-        hint = f"if that is a job: everbell run cancel --job {quote(run_id)}"
+        job = quote(run_id) + project_flag(typed_project)
+        hint = f"if that is a job: everbell run cancel --job {job}"
         raise NotFoundError(error.message, hint=hint) from None
 
 

@@ -448,7 +448,7 @@ def cancel(
         raise UsageError("--state needs --job", hint="leave it out to cancel the run with this ID")
     api = connect(state(), changes=True)
     if run_id is not None:
-        _show_cancelled(cancelling.cancel_run(api, run_id))
+        _show_cancelled(cancelling.cancel_run(api, run_id, project))
         return
     assert job_key is not None
     if job := stored_job(api, job_key, project):
