@@ -69,8 +69,8 @@ def _seconds_first(second: Field, minute: Field, hour: Field) -> list[str]:
     """Warn that six fields start with seconds here; elsewhere, the sixth is often a year."""
     if second.mask.bit_count() == 1 or (second.every and minute.every and hour.every):
         return []
-    first = f"six fields begin with seconds: this runs at {second.mask.bit_count()} seconds"
-    return [f"{first} of each matching minute; for minutes give five fields"]
+    first = f"six fields begin with seconds: this runs {second.mask.bit_count()} times"
+    return [f"{first} in each matching minute; for minutes give five fields"]
 
 
 def _days(day: Field, month: Field, weekday: Field) -> list[str]:

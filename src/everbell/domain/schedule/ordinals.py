@@ -21,6 +21,9 @@ _DATE = re.compile(rf"\b(?<!to )(?<!to the ){_ORDINAL}")
 _ORDINAL_LIST = re.compile(
     rf"\b(?:{_ORDINAL}|last)(?:{_AND}(?:{_ORDINAL}|last))*+(?P<noun>\s++weekday\b)?"
 )
+_BEFORE_LAST_WORKING_DAY = re.compile(
+    rf"\b(?!first|1st)({_ORDINAL}){_AND}last (?:working |business |work ?)day"
+)
 
 
 def as_meant(text: str) -> str:
@@ -42,6 +45,19 @@ def date_warnings(days: str) -> tuple[str, ...]:
             # The search ends inside the last ordinal, because that one has the noun.
             dates += _DATE.findall(text, ordinals.start(), ordinals.start("noun") - 1)
     return tuple(_date_warning(word) for word in dict.fromkeys(dates))
+
+
+def working_day_warnings(days: str) -> tuple[str, ...]:
+    """Warn about ``15th and last business day``, in lower case: a payroll means the date."""
+    match = _BEFORE_LAST_WORKING_DAY.search(days)
+    if match is None:
+        return ()
+    word = match[1]
+    warning = (
+        f"{word} counts working days here, and is not a date: write `{word} working day` to"
+        f" confirm that; for the date, write `{word} and last day` and add `--on-day-off previous`"
+    )
+    return (warning,)
 
 
 def _date_warning(word: str) -> str:
