@@ -10,7 +10,8 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from everbell.domain.schedule.fields import MONTHS, WEEKDAYS
+from everbell.domain.fields import WEEKDAYS
+from everbell.domain.schedule.fields import MONTHS
 from everbell.domain.schedule.words import join_words
 
 TEXT_MAX = 200
