@@ -23,6 +23,7 @@ from everbell.cli.connection import connect, get_job, job_in_hint
 from everbell.cli.hold_notes import hold_text, holds_in_list, is_held_at, note_holds, relevant_holds
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
+from everbell.cli.jobs.repeated_options import when_option
 from everbell.cli.jobs.rule_words import RULE_WORDS
 from everbell.cli.messages import UsageError, say, show_notes
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
@@ -342,7 +343,7 @@ def resolve(key: str, project: str | None) -> None:
 @job.command("run")
 @job_argument
 @project_option
-@click.option("--at", metavar="TIME", help="Run later: 2h, noon, friday 18:00, or ISO 8601.")
+@when_option("--at", metavar="TIME", help="Run later: 2h, noon, friday 18:00, or ISO 8601.")
 @click.option("--reason", default="", help="Reason, stored with the run.")
 @click.option("--data", metavar="JSON", help="Use this data instead of the job's. @FILE reads it.")
 @click.option(
@@ -470,7 +471,7 @@ def skip_next(**options: Any) -> None:
 @job_argument
 @project_option
 @_slot
-@click.option("--at", metavar="TIME", help="When to run instead (default: now).")
+@when_option("--at", metavar="TIME", help="When to run instead (default: now).")
 @_reason
 def run_instead(**options: Any) -> None:
     """Skip the next scheduled run of a job, and run it now or at another time instead."""

@@ -25,6 +25,7 @@ from everbell.cli.jobs.full_paths import use_full_paths
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
 from everbell.cli.jobs.job import schedule_in_words, show_changed_with_holds, show_urls
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place
+from everbell.cli.jobs.repeated_options import when_option
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
 from everbell.cli.values import (
@@ -91,15 +92,15 @@ RULES = (
 def _same_as(name: str, metavar: str, other: str) -> Callable[..., Any]:
     """Return an option that only repeats another one, so that the help leaves it out."""
     help_text = f"The same as `{other}`."
-    return click.option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=help_text)
+    return when_option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=help_text)
 
 
 _SCHEDULE = (
-    click.option(
+    when_option(
         "--schedule", metavar="TEXT", help='When to run: "daily at 02:00", or cron: "0 2 * * *".'
     ),
-    click.option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
-    click.option("--at", metavar="TIME", help="Once, such as 2026-12-24T18:00."),
+    when_option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
+    when_option("--at", metavar="TIME", help="Once, such as 2026-12-24T18:00."),
     click.option("--override", metavar="TEXT", help="Replaces the schedule until it is removed."),
     _same_as("--cron", "EXPR", "--schedule EXPR"),
     _same_as("--times", "LIST", '--schedule "times LIST"'),

@@ -44,9 +44,14 @@ def program_of(action: Action | Mapping[str, Any]) -> Program | None:
         return Program(" ".join(argv), list(shell_texts(argv)), variables)
     if not (text := fields.get("text")):
         return None
-    shebang = text[2:].partition("\n")[0] if text.startswith("#!") else ""
-    line = fields.get("interpreter") or shebang or "sh"
+    line = fields.get("interpreter") or interpreter_of(text)
     return Program(line, list(shell_texts([*line.split(), "-c", text])), variables)
+
+
+def interpreter_of(script: str) -> str:
+    """Return the command that runs a script whose job names no interpreter."""
+    shebang = script[2:].partition("\n")[0] if script.startswith("#!") else ""
+    return shebang or "sh"
 
 
 def hides_failures(action: Action) -> bool:

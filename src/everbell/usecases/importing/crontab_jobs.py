@@ -22,6 +22,7 @@ from everbell.domain.budget import check_budget
 from everbell.domain.errors import ConflictError
 from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.shell.lines import read_line
 from everbell.shapes.job import JobIn
 from everbell.usecases.files.exports import without_defaults
 from everbell.usecases.importing.twins import command_text
@@ -32,6 +33,9 @@ LONG_NAME = 32
 MAX_PROGRAMS = 20
 MAX_PATH_DIRECTORIES = 100
 """Limits of the search for a line's programs, which looks for each of them in each directory."""
+_EVERY_MINUTE = re.compile(r"(?:\*|0-59)(?:/1)? ")
+_DISPATCHERS = frozenset({"schedule:run", "scheduler:run", "cron:run", "runcrons"})
+"""Commands that run an application's due tasks, as those of Laravel, TYPO3, Magento and Django."""
 _FULL_PATH = re.compile(r"/[\w./+-]+")
 
 
@@ -99,6 +103,7 @@ def fit(  # noqa: PLR0913  (the options of an import)
         remarks += _new_boot_lines(bodies, jobs)
     if is_here:
         remarks += _missing_programs(bodies)
+    remarks += _overlapping_lines(bodies, jobs)
     remarks += _long_names(bodies, jobs)
     alerts = {alert["name"]: alert for body in bodies if (alert := alert_body(body))}
     missing = [wanted_alert for name, wanted_alert in alerts.items() if name not in jobs]
@@ -263,6 +268,28 @@ def _new_boot_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator
                 f"`{body['name']}` is a new job for an @reboot line, so its command may start twice"
             )
             yield Remark("warning", text, "if your init system starts it too, remove one of them")
+
+
+def _overlapping_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:
+    """Warn about new or changed lines that rely on overlapping runs, unless a policy was chosen."""
+    hint = "to start every run, type `everbell job edit JOB --overlap allow` after the import"
+    for body in bodies:
+        check_budget()
+        if "overlap" in body or not _EVERY_MINUTE.match(body["schedule"] or ""):
+            continue
+        job = jobs.get(body["name"])
+        if job and job["schedule"] == body["schedule"] and _line(job) == _line(body):
+            continue
+        if _sleeps_or_dispatches(command_of(body)):
+            text = f"`{body['name']}` may run into the next minute, whose run is then skipped"
+            yield Remark("warning", text, hint)
+
+
+def _sleeps_or_dispatches(line: str) -> bool:
+    return any(
+        PurePath(command.program).name == "sleep" or not _DISPATCHERS.isdisjoint(command.argv)
+        for command in read_line(line).commands
+    )
 
 
 def _long_names(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:

@@ -171,7 +171,7 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     prepared = await _prepare(services, actor, paste, only_adds=True)
     bodies = [body | {"owner": str(prepared.owner)} for body in prepared.fitted.bodies]
     remarks = list(prepared.fitted.remarks)
-    remarks += await services.offload.run(_advice, prepared.fitted.bodies)
+    remarks += await services.offload.run(_advice, prepared.fitted.bodies, services.clock.now_us())
     for alert in prepared.fitted.alerts:
         if problems := await services.offload.run(_alert_problems, services, alert):
             remarks.append(crontab_jobs.no_alert(alert, problems[0].message, problems[0].hint))
@@ -189,7 +189,7 @@ def _alert_problems(services: Services, alert: Body) -> list[FieldProblem]:
         return list(error.problems)
 
 
-def _advice(bodies: Sequence[Body]) -> list[Remark]:
+def _advice(bodies: Sequence[Body], now_us: int) -> list[Remark]:
     """Return the warnings that creating these jobs would give."""
     definitions = []
     for body in bodies:
@@ -198,7 +198,7 @@ def _advice(bodies: Sequence[Body]) -> list[Remark]:
         with contextlib.suppress(UserError):
             draft, _ = to_draft(body)
             definitions.append(draft.definition)
-    return [Remark("warning", text) for text in job_warnings.compute_advice(definitions)]
+    return [Remark("warning", text) for text in job_warnings.compute_advice(definitions, now_us)]
 
 
 async def convert(

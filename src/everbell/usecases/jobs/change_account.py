@@ -9,8 +9,9 @@ from everbell.domain.jobs.changes import FieldChange, field_changes
 from everbell.domain.jobs.edits import change_notes, reschedules, restarted, with_stored_parts
 from everbell.domain.jobs.gap_warning import GapWarning
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
-from everbell.domain.jobs.job_rules import read_schedule
-from everbell.domain.jobs.schedule_notes import schedule_notes
+from everbell.domain.jobs.job_rules import actions_of, read_schedule
+from everbell.domain.jobs.redirection_notes import redirection_notes
+from everbell.domain.jobs.schedule_notes import schedule_notes, start_notes
 from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.pipelines.chain import FAILED
@@ -74,6 +75,8 @@ async def account_for(
     notes = [*change_notes(old.definition, job.definition), *slot_notes]
     if not job.copy_of:
         notes += template_notes(old.definition, job.definition)
+        if list(actions_of(old.definition)) != list(actions_of(job.definition)):
+            notes += await services.offload.run(redirection_notes, old.definition, job.definition)
     gap_warning = None
     if reschedules(old.definition, job.definition):
         if old.definition.on_each and job.definition.on_each:
@@ -83,6 +86,7 @@ async def account_for(
         if not job.copy_of:
             notes += removed_exclusion_notes(old.definition, job.definition, day_of(now_us))
             notes += await services.offload.run(schedule_notes, old.definition, job.definition)
+            notes += await services.offload.run(start_notes, old.definition, job.definition, now_us)
     return ChangeAccount(
         old=old,
         job=job,

@@ -20,7 +20,8 @@ from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.notes import joined_notes
-from everbell.domain.jobs.schedule_notes import schedule_notes
+from everbell.domain.jobs.redirection_notes import redirection_notes
+from everbell.domain.jobs.schedule_notes import schedule_notes, start_notes
 from everbell.domain.jobs.script_hints import hides_failures
 from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.ledger.why import is_retired
@@ -89,18 +90,20 @@ def _of_definitions(services: Services, jobs: Sequence[Job]) -> list[list[str]]:
 async def of_new(services: Services, definitions: Sequence[Definition]) -> list[str]:
     """Return advice that is given only once, when jobs are created."""
     try:
-        return await services.offload.run(compute_advice, definitions)
+        return await services.offload.run(compute_advice, definitions, services.clock.now_us())
     except LimitError:
         return []  # the jobs may be stored already, so advice must not fail the request
 
 
-def compute_advice(definitions: Iterable[Definition]) -> list[str]:
+def compute_advice(definitions: Iterable[Definition], now_us: int) -> list[str]:
     """Return the advice of ``of_new``. It parses scripts, so don't call it on the event loop."""
     advice = []
     for definition in definitions:
         name = f"job `{definition.name:.80}`"
         action = definition.action
         advice += schedule_notes(None, definition)
+        advice += start_notes(None, definition, now_us)
+        advice += redirection_notes(None, definition)
         advice += template_notes(None, definition)
         if definition.expect is None and hides_failures(action):
             advice.append(

@@ -1,0 +1,169 @@
+"""What is accepted, but probably not meant, gets one note, and the advice in that note works."""
+
+import json
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+PAYDAY = "the 15th and last business day of every month at 9am"
+START = "2090-01-09T09:00:00Z"
+PLAIN = {"name": "a", "schedule": "0 9 * * *", "action": {"kind": "command", "argv": ["true"]}}
+TRAPS = {
+    "one interval after": {"schedule": "@every 168h", "start_at": START},
+    "not a date": {"schedule": PAYDAY},
+    "no summer time": {"timezone": "EST"},
+    "dash": {"action": {"kind": "script", "text": "a &> log\nb &>> log"}},
+    "3 times in each matching minute": {"schedule": "*/20 * * * * *"},
+}
+
+
+def notes(cli, command, words):
+    assert cli(*shlex.split(command)) == 0, cli.err
+    return [line for line in cli.err.splitlines() if words in line]
+
+
+def quoted(note):
+    return re.findall("`([^`]+)`", note)
+
+
+def stored(cli):
+    assert cli("job", "get", "a", "-o", "json") == 0
+    answer = json.loads(cli.out)
+    return answer.get("data", answer)
+
+
+def apply(cli, fields, words):
+    Path("jobs.json").write_text(json.dumps({"jobs": [PLAIN | fields]}))
+    return notes(cli, "apply -f jobs.json", words)
+
+
+@pytest.mark.parametrize("is_edit", [False, True])
+@pytest.mark.parametrize("words", TRAPS)
+def test_only_the_change_that_adds_a_trap_gets_its_note(ready, words, is_edit):
+    if is_edit:
+        assert apply(ready, {}, words) == []
+
+    assert len(apply(ready, TRAPS[words], words)) == 1
+    assert apply(ready, TRAPS[words] | {"jitter": 1}, words) == []
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--every 1w --start-at 2020-01-01 -- true",
+        f"--every 1w --start-at {START} --anchor-at {START} -- true",
+        f"--schedule '0 9 * * *' --start-at {START} -- true",
+        "--every 1h --tz EST -- true",
+        "--schedule 'the 1st and last working day of the month at 9am' -- true",
+        "--every 1h -- echo --every 2h",
+        "-- bash -c 'a &> log'",
+        "-- sh -c 'echo \"&>\"'",
+    ],
+)
+def test_similar_jobs_get_no_note(ready, options):
+    assert notes(ready, f"job create a {options}", "warning:") == []
+    assert not any(words in ready.err for words in TRAPS)
+
+
+def test_the_advised_anchor_gives_a_run_at_the_start(ready):
+    [note] = notes(ready, f"job create a --every 1w --start-at {START} -- true", "anchor")
+    assert stored(ready)["next_run"] == "2090-01-16T09:00:00Z"
+
+    assert notes(ready, f"job edit a {quoted(note)[-1]}", "one interval after") == []
+
+    assert stored(ready)["next_run"] == START
+
+
+def test_the_advised_zone_has_summer_time(ready):
+    create = "job create a --schedule '0 9 * * *' --tz EST --start-at 2090-07-01 -- true"
+    [note] = notes(ready, create, "summer")
+    assert stored(ready)["next_run"] == "2090-07-01T14:00:00Z"
+
+    assert notes(ready, f"job edit a --tz {quoted(note)[-1]}", "summer") == []
+
+    assert stored(ready)["next_run"] == "2090-07-01T13:00:00Z"
+
+
+def test_both_readings_of_a_payday_can_be_written_as_advised(ready):
+    create = f"job create a --schedule '{PAYDAY}' --start-at {START} -- true"
+    [note] = notes(ready, create, "not a date")
+    *_, confirmed, dates, option = quoted(note)
+    counted = PAYDAY.replace("15th", confirmed)
+    dated = PAYDAY.replace("15th and last business day", dates)
+
+    assert notes(ready, f"job edit a --schedule '{counted}'", "not a date") == []
+    assert stored(ready)["next_run"] == "2090-01-20T09:00:00Z"
+    assert notes(ready, f"job edit a --schedule '{dated}' {option}", "not a date") == []
+    assert stored(ready)["next_run"] == "2090-01-13T09:00:00Z"  # the 15th is a Sunday
+
+
+@pytest.mark.parametrize(("operator", "log"), [("&>", "new\n"), ("&>>", "old\nnew\n")])
+def test_the_advised_redirection_keeps_the_failure_and_the_output(ready, operator, log):
+    Path("FILE").write_text("old\n")
+    [note] = notes(ready, f"job create a -- sh -c 'false {operator} FILE'", "dash")
+
+    line = f"(echo new >&2; false) {quoted(note)[-1]}"
+    result = subprocess.run(["sh", "-c", line], check=False)
+
+    assert result.returncode == 1
+    assert Path("FILE").read_text() == log
+
+
+@pytest.mark.parametrize(
+    ("option", "first", "last"),
+    [("--schedule", "@daily", "@weekly"), ("--every", "1h", "2h"), ("--at", "2091-01-01", START)],
+)
+def test_the_last_of_a_repeated_option_counts_with_a_warning(ready, option, first, last):
+    [warning] = notes(ready, f"job create a {option} {first} {option}={last} -- true", "warning:")
+
+    assert option in warning
+    assert last in stored(ready)["schedule"]
+
+
+def test_repeated_schedules_can_be_joined_as_advised(ready):
+    create = f"job create a --schedule '0 8 * * 2' --schedule '0 10 * * 6' --start-at {START} true"
+    [warning] = notes(ready, create, "warning:")
+
+    assert notes(ready, f"job edit a {quoted(warning)[-1]}", "only the last") == []
+
+    assert stored(ready)["schedule"] == "0 8 * * 2; 0 10 * * 6"
+    assert stored(ready)["next_run"] == "2090-01-10T08:00:00Z"
+
+
+@pytest.mark.parametrize("options", ["", "--dry-run"])
+@pytest.mark.parametrize(
+    ("text", "words", "count"),
+    [
+        ("0 3 * * * false &> /dev/null", "dash", 1),
+        ("0 3 * * * cat &> /dev/null %input", "dash", 1),
+        ("SHELL=/bin/bash\n0 3 * * * cat &> /dev/null %input", "dash", 0),
+        ("CRON_TZ=EST\n0 3 * * * true", "no summer time", 1),
+        ("* * * * * for i in 1 2; do date; sleep 30; done", "next minute", 1),
+        ("*/1 * * * * cd /srv && php artisan schedule:run", "next minute", 1),
+        ("0 * * * * sleep 30; date", "next minute", 0),
+        ("* * * * * echo sleep", "next minute", 0),
+    ],
+)
+def test_an_import_gives_each_note_once(ready, text, words, count, options):
+    Path("tab").write_text(f"{text}\n")
+
+    assert len(notes(ready, f"import crontab tab {options}", words)) == count
+
+
+def test_the_advised_overlap_survives_the_next_import(ready):
+    Path("tab").write_text("# a\n* * * * * sleep 60\n")
+    [hint] = notes(ready, "import crontab tab", "--overlap allow")
+
+    assert ready(*quoted(hint)[-1].replace("JOB", "a").split()[1:]) == 0
+
+    assert notes(ready, "import crontab tab", "next minute") == []
+    assert stored(ready)["overlap"] == "allow"
+
+
+def test_a_manual_run_with_two_times_gets_the_warning(ready):
+    assert ready("job", "create", "a", "--", "true") == 0
+
+    assert len(notes(ready, "job run a --at 1h --at 2h", "--at is given 2 times")) == 1
