@@ -107,9 +107,16 @@ def _with_half_day(match: re.Match[str]) -> str:
     return match[0] + ("am" if part == "morning" or is_after_midnight else "pm")
 
 
+_UNSURE = re.compile(
+    r"(?:months|other month|quarter).{1,60}(?:starting|beginning|from)|and last.{1,30}quarter"
+)
+"""Texts in which the rows would choose the wrong months."""
 _EXCEPT = r",? (?:except|excluding|but not|skipping|skip)(?: on| for)?"
 _ROWS = (
     _Row(r"^(?:cron\()?(?=(?:\S+ \S+ ){1,2}\? )((?:\S+ ){5}[\d*,/-]+)\)?$", _from_aws),
+    _Row(r"\b(tue|wed|thu)(?:s|rs?)\b", r"\1"),
+    _Row(r"\bm-f\b", "weekdays"),
+    _Row(r"(\d)\.(\d\d ?[ap]m)", r"\1:\2"),
     # What belongs into an option.
     _Row(r",? (?:in )?([a-z]{4,10}/[\w/-]{4,30})(?: time)?", "", r"--tz \1"),
     _Row(
@@ -119,10 +126,16 @@ _ROWS = (
     ),
     _Row(r",? (?:until|ending)(?: on)? (\d{4}-\d\d-\d\d)", "", r"--end-at \1T23:59:59"),
     _Row(r",? (?:starting|beginning|from)(?: on| from)? (\d{4}-\d\d-\d\d)", "", r"--start-at \1"),
-    _Row(r",? (?:starting|beginning) (?!at )(?:(?! at ).){1,40}", "", "--start-at YYYY-MM-DD"),
+    _Row(
+        r",? (?:starting|beginning) (?!at |\d\d?[:ap])(?:(?! at ).){1,40}",
+        "",
+        "--start-at YYYY-MM-DD",
+    ),
     _Row(rf"{_EXCEPT} (?:between |from )?({_TIME})(?: and | to |-)({_TIME})", "", _excluded_hours),
     _Row(
-        rf"{_EXCEPT} ((?:(?:{_WEEKDAY}|weekends?)\b(?:, | and | or )?){{1,6}})", "", _excluded_days
+        rf"{_EXCEPT} ((?:(?:{_WEEKDAY}|weekends?)\b(?:, | and | or )?){{1,6}})(?= at |$)",
+        "",
+        _excluded_days,
     ),
     _Row(rf"{_EXCEPT} (?:\w{{1,10}} ){{0,2}}holidays", "", "--exclude @HOLIDAYS.ics"),
     _Row(rf"{_EXCEPT} (?:(?! at ).){{1,40}}", "", "--exclude DAYS"),
@@ -138,16 +151,19 @@ _ROWS = (
     _Row(rf"\b({'|'.join(_NUMBERS)})\b", lambda match: str(_NUMBERS[match[1].lower()])),
     _Row(r"(\d) ?mins?\b", r"\1 minutes"),
     _Row(r"(\d) ?(?:h|hrs?)\b", r"\1 hours"),
+    _Row(r"\bon the half[ -]hour\b", "at :30"),
     _Row(r"\bhalf[ -](?:an )?hour\b", "30 minutes"),
     _Row(r"\bat (?:a )?quarter past\b(?: the hour)?", "at :15"),
     _Row(r"\bat half past\b(?: the hour)?", "at :30"),
     _Row(r"\bat (\d\d?)(?: minutes)? past\b(?: the hour)?", lambda match: f"at :{match[1]:0>2}"),
     _Row(r"\b(?:during|in) (?:business|office|working) hours", "from 09:00 to 17:00 on weekdays"),
     _Row(
-        r"^(?:once|twice|\d times) (?:an? |per )?(day|daily|hour|week|month|year)\b,?", r"every \1"
+        r"^(?:once|(?:twice|\d times)(?=.{1,40} and )) (?:an? |per )?"
+        r"(day|daily|hour|week|month|year)\b,?",
+        r"every \1",
     ),
     _Row(
-        r"\b(morning|afternoon|evening|night)(?:s|ly)? at (1[0-2]|[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
+        r"\b(morning|afternoon|evening|night)(?:s|ly)? at (1[0-2]|0?[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
         _with_half_day,
     ),
     _Row(r"(day) (?:morning|afternoon|evening)(s?)", r"\1\2"),
@@ -158,8 +174,10 @@ _ROWS = (
     ),
     _Row(r"^(?:at )?(?:the )?end of (?:the |every |each )?month\b", "the last day of the month"),
     _Row(rf"({_WEEKDAY})(?:/| & )(?=[a-z])", r"\1, "),
+    _Row(r"^every other hour\b", "every 2 hours"),
     # Another order.
-    _Row(rf"( (?:[23468]|12) hours),? starting at ({_TIME})$", _around_the_clock),
+    _Row(r"^(at :\d\d) (every hour)", r"\2 \1"),
+    _Row(rf"( (?:[23468]|12) hours),? starting (?:at )?({_TIME})$", _around_the_clock),
     _Row(rf"(?:from )?\b({_TIME})(?: ?- ?| until )({_TIME})", r"from \1 to \2"),
     _Row(
         rf"(minutes|hours?|hourly),? (\D{{3,40}}?),? ((?:from|between) {_TIME} \w{{2,3}} {_TIME})$",
@@ -190,6 +208,8 @@ _ROWS = (
 def respell(text: str) -> Respelled:
     """Return a refused text after all rows that match it."""
     text = " ".join(text.split())
+    if _UNSURE.search(text.lower()):
+        return Respelled(text, ())
     options = []
     for row in _ROWS:
         pattern = re.compile(row.pattern, re.IGNORECASE | re.ASCII)  # rare, so not at the import

@@ -32,6 +32,11 @@ MEANT = {
     "once an hour at 5 past": "'5 * * * *'",
     "twice a day at 8am and 8pm": "'0 8,20 * * *'",
     "every night at 11:30": "'30 23 * * *'",
+    "Tues & Thurs 7.15 pm": "'15 19 * * 2,4'",
+    "M-F 06:00": "'0 6 * * 1-5'",
+    "every other hour on the half hour": "'30 */2 * * *'",
+    "at quarter past every hour": "'15 * * * *'",
+    "every evening at 06:30": "'30 18 * * *'",
     "Friday afternoons at 4": "'0 16 * * 5'",
     "every other Friday at 10am": "'every 2 weeks on fri at 10:00' --start-at 2090-01-09",
     "end of the month at noon": "'0 12 L * *'",
@@ -70,3 +75,20 @@ def test_each_row_has_an_example(monkeypatch):
     for row in rows:
         monkeypatch.setattr(hints, "_ROWS", [other for other in rows if other != row])
         assert list(map(hints.respell, MEANT)) != with_all, row.pattern
+
+
+@pytest.mark.parametrize(
+    ("text", "wrong"),
+    [
+        ("twice a day", "`every day"),
+        ("every morning", "00:00"),
+        ("every 3 months starting February at 9am", "January"),
+        ("first and last day of every quarter at 9am", "March"),
+        ("daily at 9am except Mon-Fri", "--exclude mon`"),
+        ("daily at 9am except Sundays and holidays", "--exclude sun`"),
+    ],
+)
+def test_a_hint_does_not_drop_a_part_of_the_wish(cli, text, wrong):
+    assert cli("schedule", "next", text) == 2
+
+    assert wrong not in cli.err.partition("hint: ")[2]
