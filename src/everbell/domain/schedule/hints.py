@@ -163,7 +163,8 @@ _ROWS = (
         r"every \1",
     ),
     _Row(
-        r"\b(morning|afternoon|evening|night)(?:s|ly)? at (1[0-2]|0?[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
+        r"\b(morning|afternoon|evening|night)(?:s|ly)? at "
+        r"(1[0-2]|0?[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
         _with_half_day,
     ),
     _Row(r"(day) (?:morning|afternoon|evening)(s?)", r"\1\2"),
