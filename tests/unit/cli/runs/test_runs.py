@@ -237,4 +237,4 @@ def test_the_hint_for_cancelling_names_the_project(ready):
     assert ready("job", "create", "a", "-p", "shop", "--", "true") == 0
     assert ready("job", "run", "a") == 0
     assert ready("run", "cancel", "--job", "a") == 0
-    assert "--state queued --project shop" in ready.err
+    assert "--project shop --state queued" in ready.err
