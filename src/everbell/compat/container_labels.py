@@ -240,7 +240,9 @@ def _body(fields: dict[str, str], action: dict[str, Any]) -> dict[str, Any]:
     if "schedule" not in fields:
         raise ValueError("`schedule` is missing")
     if counts_from_start(fields["schedule"]):
-        raise ValueError("a label can't say which weeks are meant; use `everbell job create`")
+        raise ValueError(
+            "a label can't say which weeks or days are meant; use `everbell job create`"
+        )
     body: dict[str, Any] = {key: fields[key].strip() for key in _PLAIN if key in fields}
     if "retries" in fields:
         if not re.fullmatch(r"[0-9]{1,9}", fields["retries"].strip()):

@@ -15,6 +15,7 @@ from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NameTaken, SecretRefused, UserError
 from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.jobs.action_rules import SECRET_REFERENCE
+from everbell.domain.jobs.carry_over import kept_first_day
 from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.domain.rights.masking import unmasked
 from everbell.domain.times import MINUTE_US, duration_text, parse_duration
@@ -413,6 +414,7 @@ def _preview_request(definition: Definition, job: Job | None) -> preview.Preview
         week_start=definition.week_start,
         on_day_off=definition.on_day_off,
         anchor_us=anchor_us,
+        first_day=None if job is None else kept_first_day(job, definition),
     )
     return request if definition.repeat else replace(request, count=1)
 
@@ -427,7 +429,7 @@ async def _preview(visit: Visit, job: Job | None) -> dict[str, Any]:
     try:
         stored = _NEW if job is None else job.definition
         wanted = await services.offload.run(_with_typed_schedule, visit, stored)
-        request = _preview_request(wanted, job)
+        request = await services.offload.run(_preview_request, wanted, job)
         if request is None:
             return blank
         seen = await services.offload.run(preview.preview, services, request)

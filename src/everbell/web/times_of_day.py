@@ -27,6 +27,9 @@ def controls_of(schedule: str) -> Controls | None:
     match [field.split(",") for field in schedule.split()]:
         case [["times"], times]:
             controls = Controls(", ".join(times))
+        case [days, ["at"], *_]:
+            _, _, listed = schedule.partition(" at ")
+            controls = Controls(listed.replace(" and ", ", "), days)
         case [minutes, hours, ["*"], ["*"], days] if len(minutes) * len(hours) <= SHOWN_TIMES_MAX:
             times = [f"{hour:0>2}:{minute:0>2}" for hour in hours for minute in minutes]
             controls = Controls(", ".join(times), DAYS if days == ["*"] else days)
@@ -55,7 +58,7 @@ def schedule_of(controls: Controls) -> str:
         hour_field = ",".join(map(str, hours))
         day_field = "*" if len(days) == 7 else ",".join(days)
         return f"{minute_field} {hour_field} * * {day_field}"
+    clocks = [f"{hour:02d}:{minute:02d}" for hour, minute in times]
     if len(days) < 7:
-        hint = "use the same minutes in each hour, or create a job for each time"
-        raise invalid("schedule", "these times can only be used on all days", hint)
-    return "times " + ",".join(f"{hour:02d}:{minute:02d}" for hour, minute in times)
+        return f"{','.join(days)} at {', '.join(clocks[:-1])} and {clocks[-1]}"
+    return "times " + ",".join(clocks)

@@ -8,6 +8,7 @@ import pytest
 from django.core.management import call_command
 from django.test import override_settings
 
+from support.schedule_texts import ADDED
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"
@@ -101,6 +102,23 @@ def test_an_override_replaces_the_schedule_until_it_is_cleared():
 
 def opened_in(response):
     return unescape(re.search(r'name="opened" value="([^"]*)"', response.content.decode())[1])
+
+
+@pytest.mark.parametrize("override", ADDED)
+def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(override):
+    from everbell.django.client import connect
+
+    admin = visitor()
+    with connect() as client:
+        client.jobs.change("report", {"override": override, "start_at": "2020-01-01T00:00:00Z"})
+    opened = opened_in(admin.get(page_of("report")))
+
+    save(admin, "report", opened=opened, notify_on_success="on")
+
+    stored = job("report")
+    with connect() as client:
+        client.jobs.change("report", {"override": None, "start_at": None, "tags": []})
+    assert (stored.override, stored.tags) == (override, ("mail-output",))
 
 
 def test_an_old_page_undoes_no_change_of_an_operator():

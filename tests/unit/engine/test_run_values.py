@@ -24,6 +24,7 @@ from everbell.usecases.runs import runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.effort import EFFORT
 from support.engine_bench import passes
+from support.schedule_texts import ADDED
 from support.small_cluster import DONE, FAILED, on_small_cluster
 
 URL = "https://shop.example/export?from=${run.previous_slot}&to=${run.slot}"
@@ -143,7 +144,14 @@ async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
 @pytest.mark.parametrize("seed", range(3 * EFFORT))
 @pytest.mark.parametrize(
     "text",
-    ["30 2 * * *", "0 9,17 * * 1-5", "0 0 L * *", "@every 31h", "every 2 weeks on monday at 09:00"],
+    [
+        "30 2 * * *",
+        "0 9,17 * * 1-5",
+        "0 0 L * *",
+        "@every 31h",
+        "every 2 weeks on monday at 09:00",
+        *ADDED,
+    ],
 )
 @on_small_cluster()
 async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holidays(

@@ -33,8 +33,8 @@ def _has_other_times(text: str, zone: str, other_zone: str) -> bool:
 
     now_us = SystemClock().now_us()
     try:
-        schedule = parse_schedule(text, zone, anchor_us=now_us)
-        other = parse_schedule(text, other_zone, anchor_us=now_us)
+        schedule = parse_schedule(text, zone, anchor_us=now_us, start_us=0)
+        other = parse_schedule(text, other_zone, anchor_us=now_us, start_us=0)
     except ScheduleError:  # a newer server may know more forms
         return False
     samples_us = range(now_us, now_us + _STEPS * _STEP_US, _STEP_US)

@@ -55,7 +55,10 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
 def _depends_on_job(schedule: str) -> bool:
     """Return whether the times depend on the hash key of a job, by trying many keys."""
     try:
-        rules = [parse_schedule(schedule, "UTC", hash_key=key).rule() for key in ascii_letters]
+        rules = [
+            parse_schedule(schedule, "UTC", hash_key=key, start_us=0).rule()
+            for key in ascii_letters
+        ]
     except ScheduleError:
         return False
     return any(rule != rules[0] for rule in rules[1:])

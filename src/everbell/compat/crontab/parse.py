@@ -28,6 +28,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.schedule import Schedule, parse_schedule
+from everbell.domain.schedule.parse import added_syntax
 
 _SETTING = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([^\s="']+))\s*=\s*(.*)\Z""", re.DOTALL)
 _VALUE = re.compile(r"""(?:"([^"]*)"|'([^']*)')\s*\Z""")
@@ -444,6 +445,11 @@ class _Reader:
         return command
 
     def _schedule(self, when: re.Match[str], text: str) -> Schedule:
+        # No cron runs such a line, so importing it would start a command that has never run.
+        if syntax := added_syntax(text):
+            message = f"cron doesn't support a schedule with {syntax[0]}"
+            hint = "import a plain schedule, then change it with `everbell job edit`"
+            raise _Refused("bad_schedule", message, when.start(1) + 1, hint)
         added = "0 " if len(text.split()) > len(when[1].split()) else ""
         try:
             return parse_schedule(

@@ -64,7 +64,7 @@ def schedule_words(job: Job, schedule: str | None) -> str:
     """Return a schedule of a job in words, with its time zone if that isn't the current one."""
     if schedule is None:
         return "no schedule"
-    # The words don't depend on the start, but a schedule that counts weeks needs one.
+    # The words don't depend on the start, but a schedule that counts days or weeks needs one.
     core, _ = parse_schedule(schedule, job.timezone, start_us=0, hash_key=job.uuid).core()
     words = core.describe()
     return words.removesuffix(f" ({get_current_timezone_name()})")

@@ -101,7 +101,7 @@ def carry_over(
     ``ranges`` False = one row for each slot. Raises ScheduleError for an invalid new schedule, and
     LimitError if too many slots are due.
     """
-    first_day = _first_day(old, new.definition)
+    first_day = kept_first_day(old, new.definition)
     notes: list[str] = []
     before = _readable(old)
     if before is None and not reschedules(old.definition, new.definition):
@@ -199,8 +199,8 @@ def _readable(job: Job) -> Schedule | None:
         return None
 
 
-def _first_day(old: Job, new: Definition) -> int | None:
-    """Return the day that a person chose as the start, if a new time zone gives other weeks."""
+def kept_first_day(old: Job, new: Definition) -> int | None:
+    """Return the day that a person chose as the start, if a new time zone gives other dates."""
     start_us = new.start_us
     is_counted = any(counts_from_start(text or "") for text in (new.schedule, new.override))
     if start_us is None or start_us != old.definition.start_us or not is_counted:

@@ -135,7 +135,7 @@ def _previous_slot_us(schedule: Schedule, slot_us: int) -> int:
     previous_us = unbounded.previous_us(slot_us)
     if previous_us is not None:
         return previous_us + jitter_us
-    # Intervals and counted weeks have no slots before their origin, so repeat their first period.
+    # Intervals and counted dates have no slots before their origin, so repeat their first period.
     first_us = unbounded.next_us(slot_us - 1) or slot_us
     second_us = unbounded.next_us(first_us) or first_us
     return slot_us - (second_us - first_us) + jitter_us

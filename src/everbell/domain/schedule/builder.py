@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Self
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import WEEKDAYS
@@ -50,7 +51,7 @@ class When:
         """Return the schedule with a time zone, such as ``Europe/Stockholm``."""
         return When(self.text, timezone)
 
-    def __call__(self) -> When:
+    def __call__(self) -> Self:
         """Return itself."""
         return self
 
@@ -122,9 +123,26 @@ class Period(When):
                 position=0,
                 hint="make a job for each, or use cron(...)",
             )
-        clocks = [_clock(time) for time in times]
-        listed = ",".join(f"{hour:02}:{minute:02}:{second:02}" for hour, minute, second in clocks)
+        listed = ",".join(map(_clock_text, times))
         return When(f"times {listed}", self.timezone)
+
+
+class DayInterval(When):
+    """An interval in days; with ``at``, it counts dates from the job's start instead."""
+
+    __slots__ = ()
+
+    def at(self, *times: str) -> When:
+        """Return the schedule at local times of day. The job needs a ``start``."""
+        daily = Period("daily").at(*times)  # also checks the times
+        if self.text == "every 1 days":
+            return daily
+        if self.text.startswith("@every"):
+            message = "a time of day needs a whole number of days"
+            hint = 'write every(4).days.at("07:00")'
+            raise ScheduleError(message, text=self.text, position=0, hint=hint)
+        listed = ", ".join(map(_clock_text, times))
+        return When(f"{self.text} at {listed}")
 
 
 class Count:
@@ -155,9 +173,9 @@ class Count:
         return self._of("hour", 3600)
 
     @property
-    def days(self) -> When:
-        """This many times 24 hours, regardless of clock changes; for dates, see ``every.day``."""
-        return self._of("day", 86_400)
+    def days(self) -> DayInterval:
+        """This many times 24 hours, regardless of clock changes; for dates, add ``at``."""
+        return DayInterval(self._of("day", 86_400).text)
 
     @property
     def weeks(self) -> When:
@@ -231,9 +249,10 @@ class On:
         """Select several weekdays."""
         return Days(names)
 
-    def day(self, *numbers: int) -> MonthDays:
-        """Select days of the month."""
-        return MonthDays(",".join(str(number) for number in numbers))
+    def day(self, *numbers: int, or_last: bool = False) -> MonthDays:
+        """Select days of the month. With ``or_last``, a shorter month runs on its last day."""
+        days = [f"{day}L" if or_last and day in {29, 30, 31} else str(day) for day in numbers]
+        return MonthDays(",".join(days))
 
     @property
     def last_day(self) -> MonthDays:
@@ -273,6 +292,12 @@ def cron(text: str, timezone: str | tzinfo | None = None) -> When:
 def at(time: str | datetime) -> When:
     """Return a schedule with a single run. A time without an offset is in the job's time zone."""
     return When(f"@at {time.isoformat() if isinstance(time, datetime) else time}")
+
+
+def _clock_text(text: str) -> str:
+    """Return a time of day as ``HH:MM:SS``. Raises ScheduleError."""
+    hour, minute, second = _clock(text)
+    return f"{hour:02}:{minute:02}:{second:02}"
 
 
 def _clock(text: str) -> tuple[int, int, int]:

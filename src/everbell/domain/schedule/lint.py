@@ -104,5 +104,8 @@ def _short_months(day: Field, month: Field) -> list[str]:
             return ["29 February exists in leap years only: L is the last day"]
         if short_months:
             months = "every month" if month.every else f"all of month {month.text}"
-            return [f"day of month {number} does not exist in {months}: L is the last day"]
+            advice = f"{number}L runs on the last day of a shorter month"
+            if number == 31:
+                advice = "L is the last day"
+            return [f"day of month {number} does not exist in {months}: {advice}"]
     return []

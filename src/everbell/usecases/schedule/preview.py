@@ -37,6 +37,8 @@ class PreviewRequest(msgspec.Struct, frozen=True, kw_only=True):
     week_start: str = "monday"
     on_day_off: OnDayOff | None = None
     anchor_us: int | None = None
+    first_day: int | None = None
+    """The day (since 1970) from which days or weeks count; None = the date of ``start_us``."""
 
 
 class Preview(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,6 +85,7 @@ def preview(services: Services, request: PreviewRequest) -> Preview:
             week_start=request.week_start.lower(),
             exclude=request.exclude,
             on_day_off=request.on_day_off,
+            first_day=request.first_day,
         )
     except ScheduleError as error:
         raise at_field(error, "/schedule") from None

@@ -9,6 +9,7 @@ import pytest
 from everbell.domain.job import Action, Dst, Expect, Misfire, Needs, NotifyAction, OnFailure, Retry
 from everbell.shapes.job import Fallbacks, JobIn, as_body, patched, to_draft
 from everbell.web.job_fields import FIELDS, patch_of, texts_of
+from support.schedule_texts import ADDED
 
 COMMAND = {"kind": "command", "argv": ["true"]}
 HTTP = {"kind": "http", "url": "https://a.example/"}
@@ -220,7 +221,12 @@ def shown_values(page, name):
 
 @pytest.mark.parametrize(
     ("times", "days"),
-    [("04:05, 16:05", "mon fri"), ("08:00, 17:30", "mon tue wed thu fri sat sun")],
+    [
+        ("04:05, 16:05", "mon fri"),
+        ("08:00, 17:30", "mon tue wed thu fri sat sun"),
+        ("09:00, 17:30", "mon tue wed thu fri"),
+        ("09:00, 12:15, 17:30", "sun"),
+    ],
 )
 async def test_times_of_day_reopen_with_the_same_controls(world, admin, times, days):
     await world.job(action=COMMAND)
@@ -256,3 +262,32 @@ async def test_the_next_run_names_the_readers_zone_if_the_job_has_another(world,
     await world.job(action=COMMAND, schedule="0 12 * * *", timezone="Asia/Tokyo")
     text = (await admin.open("jobs/1")).text
     assert "12:00, Asia/Tokyo. Next: Mon 2 Feb 03:00 UTC," in text
+
+
+@pytest.mark.parametrize("schedule", ADDED)
+async def test_added_syntax_has_a_preview_and_survives_an_edit(world, admin, schedule):
+    await world.job(action=COMMAND, schedule=schedule, start_at="2020-01-01T00:00:00Z")
+    before = await stored(world)
+
+    page = await admin.open("jobs/1/edit")
+    await admin.press("Save", description="new")
+
+    assert re.search(r"<b>(\d\d:\d\d)", page.html)[1] == before["next_run"][11:16]
+    after = await stored(world)
+    assert after["description"] == "new"
+    assert (after["schedule"], after["next_run"]) == (schedule, before["next_run"])
+
+
+async def test_the_preview_keeps_counted_days_in_a_new_zone(world, admin):
+    async def previewed_days():
+        page = await admin.open("jobs/1/edit")
+        return re.findall(r"<li><b>([^<]+)", page.html)
+
+    start = {"start_at": "2020-01-01", "timezone": "Europe/Berlin"}
+    await world.job(action=COMMAND, schedule="every 300 days at 09:00", **start)
+    days = await previewed_days()
+
+    await world.local.patch("/jobs/1", {"timezone": "Europe/London"})
+
+    assert days
+    assert await previewed_days() == days

@@ -140,6 +140,8 @@ def test_nicknames_are_kept_and_reboot_is_explained():
         ("0 \t24 * * * tool", "bad_schedule", 4, "24"),
         ("0 0 30 2 * tool", "bad_schedule", 5, "30 2"),
         ("0 22-2 * * * tool", "bad_schedule", 6, "2 "),
+        ("0 0 30L * * tool", "bad_schedule", 1, "0 0 30L"),
+        ("@daily;@hourly tool", "bad_schedule", 1, "@daily;"),
         ("@dayly tool", "bad_schedule", 1, "@dayly"),
         ("* * * *", "bad_line", 1, "*"),
         ("hello", "bad_line", 1, "hello"),

@@ -294,6 +294,17 @@ def test_a_new_time_zone_keeps_the_weeks(start):
     assert it.job.definition.first_day is None
 
 
+def test_a_new_time_zone_keeps_counted_days():
+    model = Model(
+        "every 4 days at 09:00", timezone="Europe/Berlin", start_us=us("2026-12-07T23:00")
+    )
+    days = [at // DAY_US for at in model.schedule.slots_us(model.now, 3)]
+
+    model.change(timezone="Europe/London")
+
+    assert [at // DAY_US for at in model.schedule.slots_us(model.now, 3)] == days
+
+
 def test_a_run_stays_decided_when_its_row_is_deleted():
     it = payday("2027-03-24T12:00")
     new = replace(it.job, definition=replace(it.job.definition, exclude=("2027-03-24",)))

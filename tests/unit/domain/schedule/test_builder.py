@@ -30,6 +30,10 @@ CASES = [
     (on.weekdays.at("9:00"), "monday,tuesday,wednesday,thursday,friday at 9:00"),
     (on.day(1, 15).at("03:30"), "30 3 1,15 * *"),
     (on.day(1).at("12:00AM"), "0 0 1 * *"),
+    (on.day(15, 30, or_last=True).at("08:00"), "0 8 15,30L * *"),
+    (every(4).days.at("07:00"), "every 4 days at 07:00:00"),
+    (every(2).days().at("7:00", "5PM"), "every 2 days at 07:00:00, 17:00:00"),
+    (every(1).day.at("07:00"), "daily at 07:00"),
     (on.last_day.at("23:59:30"), "30 59 23 L * *"),
     (cron("*/5 * * * *"), "*/5 * * * *"),
     (at(datetime(2027, 1, 1, tzinfo=UTC)), "@at 2027-01-01T00:00:00+00:00"),
@@ -40,7 +44,7 @@ CASES = [
 @pytest.mark.parametrize(("built", "text"), CASES, ids=[text for _, text in CASES])
 def test_what_is_built_is_a_text_of_the_dialect(built, text):
     assert built.text == str(built) == text
-    parse_schedule(built.text, "Europe/Stockholm")
+    parse_schedule(built.text, "Europe/Stockholm", start_us=0)
 
 
 @pytest.mark.parametrize(
@@ -53,6 +57,10 @@ def test_what_is_built_is_a_text_of_the_dialect(built, text):
         lambda: on.monday.at(""),
         lambda: on("mundag"),
         lambda: on.day(32),
+        lambda: on.day(32, or_last=True),
+        lambda: every(1.5).days.at("07:00"),
+        lambda: every(timedelta(seconds=4)).days.at("07:00"),
+        lambda: every(4).days.at(),
         lambda: on.day(1).at("noon"),
         lambda: every.week.at("01:00", "02:00"),
         lambda: every.day.at(),

@@ -15,6 +15,7 @@ from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.exclude import ExclusionError
 from support.cpu import cpu_cost
 from support.effort import EFFORT
+from support.schedule_texts import ADDED
 
 STO = "Europe/Stockholm"
 US = 1_000_000
@@ -203,14 +204,14 @@ entry = st.one_of(
 @settings(max_examples=50 * EFFORT, deadline=None)
 @given(
     entries=st.lists(entry, min_size=1, max_size=4),
-    text=st.sampled_from(["*/30 * * * *", "15 */5 * * *", "@every 7h", "30 2 * * *"]),
+    text=st.sampled_from(["*/30 * * * *", "15 */5 * * *", "@every 7h", "30 2 * * *", *ADDED]),
     tz=st.sampled_from(["UTC", STO, "Australia/Lord_Howe", "America/Havana", "Pacific/Chatham"]),
     day=dates,
 )
 def test_equals_the_rule_read_slowly_forward_and_backward(entries, text, tz, day):
-    plain = parse_schedule(text, tz)
+    plain = parse_schedule(text, tz, start_us=0)
     try:
-        schedule = parse_schedule(text, tz, exclude=[_text(*one) for one in entries])
+        schedule = parse_schedule(text, tz, start_us=0, exclude=[_text(*one) for one in entries])
     except ScheduleError as error:
         assert "nothing is left" in error.message
         return

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
+from support.schedule_texts import ADDED
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +29,7 @@ item = st.one_of(
     st.builds("{}-{}".format, st.integers(0, 12), st.integers(12, 23)),
     st.sampled_from(["H", "H/7", "H(2-9)", "~", "3~9"]),
 )
-day = st.sampled_from(["*", "?", "1", "L", "LW", "15W", "L-3", "31", "*/2", "1-7", "29,30"])
+day = st.sampled_from(["*", "?", "1", "L", "LW", "15W", "L-3", "31", "*/2", "1-7", "29,30", "30L"])
 weekday = st.sampled_from(["*", "?", "MON", "1-5", "7", "5L", "2#3", "*/2", "SAT,SUN", "fri#5"])
 month = st.sampled_from(["*", "2", "JAN-MAR", "*/3", "11,12"])
 year = st.sampled_from(["", "", "", " *", " 2028/4", " 2020-2040"])
@@ -42,6 +43,7 @@ other = st.sampled_from(
         "times 00:00,02:30,23:59:59", "sunday at 2:30AM", "interval 05:30", "@hourly", "@yearly",
     ]
 )  # fmt: skip
+added = st.one_of(st.sampled_from(ADDED), st.builds("{}; {}".format, cron, st.sampled_from(ADDED)))
 zones = st.sampled_from(
     [
         "UTC", "Europe/Stockholm", "America/New_York", "Australia/Lord_Howe", "Pacific/Chatham",
@@ -52,6 +54,8 @@ instants = st.integers(LOW, HIGH)
 
 
 def read(text, tz, **options):
+    if "days at" in text:
+        options |= {"start_us": LOW, "first_day": 0}
     try:
         return parse_schedule(text, tz, **options)
     except ScheduleError:
@@ -60,7 +64,7 @@ def read(text, tz, **options):
 
 @settings(max_examples=150 * EFFORT, deadline=None)
 @given(
-    text=st.one_of(cron, cron, other),
+    text=st.one_of(cron, cron, other, added),
     tz=zones,
     at=instants,
     gap=st.sampled_from(["run_after", "skip"]),
@@ -91,12 +95,12 @@ def test_strictly_after_rising_and_inverse(text, tz, at, gap, overlap, jitter):
 
 
 @settings(max_examples=50 * EFFORT, deadline=None)
-@given(text=st.one_of(cron, other), tz=zones, at=instants, width=st.integers(0, 10**14))
+@given(text=st.one_of(cron, other, added), tz=zones, at=instants, width=st.integers(0, 10**14))
 def test_bounds_are_inclusive_and_cut_nothing_else(text, tz, at, width):
     plain = read(text, tz)
     inside = plain.slots_us(at - 1, 6)
     assume(inside)
-    bounded = parse_schedule(text, tz, start_us=inside[0], end_us=inside[-1])
+    bounded = parse_schedule(text, tz, start_us=inside[0], end_us=inside[-1], first_day=0)
     assert bounded.slots_us(LOW, 100)[: len(inside)] == inside
     assert bounded.next_us(inside[-1]) is None
     assert bounded.previous_us(inside[0]) is None
@@ -116,7 +120,8 @@ def test_any_text_is_read_or_refused_with_a_position(text, tz):
 
 pieces = st.sampled_from(
     ["*", "/", "-", ",", "5", "0", "L", "W", "#", "H", "(", ")", "~", "?", " ", "@every ", "1h",
-     "MON", "TZ=", "CRON_TZ=UTC", "times ", "at ", "12:00", "PM", "every ", "@at ", "99999", "\t"]
+     "MON", "TZ=", "CRON_TZ=UTC", "times ", "at ", "12:00", "PM", "every ", "@at ", "99999", "\t",
+     ";", "30L", "4 days ", "20 minutes ", "from ", " to ", "between ", " and "]
 )  # fmt: skip
 
 

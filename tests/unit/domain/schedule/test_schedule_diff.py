@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.diff import SHOWN_MAX, SLOTS_MAX, TOTAL_MAX, loads, moves
 from everbell.domain.schedule.edit_gap import Edit
+from support.schedule_texts import ADDED
 
 pytestmark = pytest.mark.slow
 
@@ -125,13 +126,13 @@ def test_a_busy_schedule_is_compared_over_a_shorter_time_and_says_so():
 
 TEXTS = st.sampled_from(
     ["* * * * *", "*/5 * * * *", "2-59/5 * * * *", "0 2 * * *", "30 0 * * 1-5", "0 0 1 * *",
-     "@every 7m", "times 02:00,14:30", "0 0 29 2 *", "* * * * * *"]
+     "@every 7m", "times 02:00,14:30", "0 0 29 2 *", "* * * * * *", *ADDED]
 )  # fmt: skip
 
 
 @given(TEXTS, TEXTS, st.integers(us("2026-01-01T00:00"), us("2027-01-01T00:00")))
 def test_every_slot_is_kept_gone_or_new_and_the_seam_is_true(before, after, now):
-    old, new = parse_schedule(before), parse_schedule(after)
+    old, new = (parse_schedule(text, start_us=0) for text in (before, after))
     found = moves(old, new, now, now + DAY, gap_of(old, new, now))
     olds = set(old.slots_us(now, SLOTS_MAX + 1, found.until_us))
     news = set(new.slots_us(now, SLOTS_MAX + 1, found.until_us))

@@ -103,6 +103,7 @@ async def test_every_key_has_its_field(services):
         ("command", "echo \0", "NUL"),
         ("command", "echo ${sec''ret.KEY}", "can't refer to a secret"),
         ("schedule", "every 2 weeks on Monday at 09:00", "can't say which weeks"),
+        ("schedule", "every 4 days at 09:00", "which weeks or days"),
         ("timeout", "soon", "timeout `soon`"),
         ("retries", "101", "retry/max"),
         ("ok-codes", "0 or 1", "not a list of exit codes"),
