@@ -23,8 +23,8 @@ from everbell.config.schema import Engine, Settings
 from everbell.domain.job import CommandAction, Definition, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.ports.store import NewJob

@@ -12,8 +12,8 @@ from everbell.config.schema import Callbacks, Settings
 from everbell.domain.job import US, Definition, HttpAction, Retry, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.times import iso
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.output import BoundedSink

@@ -14,7 +14,7 @@ from everbell import Everbell
 from everbell.domain.job import US
 from everbell.domain.records import Hold
 from everbell.domain.run import NewRun, RunKey
-from everbell.engine import rest
+from everbell.engine.upkeep import rest
 from everbell.ports.store import JobFilter, Page
 from everbell.stores.sqlite import SqliteStore, checkup, migration_source
 from everbell.telemetry.clock import SystemClock

@@ -14,8 +14,8 @@ from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ConflictError, StoreUnavailable
 from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, ScriptAction
 from everbell.domain.run import FINAL, RunKey
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.registry import build_executors

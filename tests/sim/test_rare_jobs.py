@@ -17,8 +17,8 @@ from everbell.domain.run import Run, RunKey, Settlement
 from everbell.domain.runs.keys import INSTEAD, retry_key
 from everbell.domain.runs.summaries import KEPT
 from everbell.domain.times import DAY_US, HOUR_US
-from everbell.engine.retention import Retention
-from everbell.engine.successors import Successors
+from everbell.engine.results.successors import Successors
+from everbell.engine.upkeep.retention import Retention
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.alerts.health_alerts import check_failing, report_health
 from everbell.usecases.health.job_health import last_successes

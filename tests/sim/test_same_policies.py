@@ -11,7 +11,7 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.job import Definition, HttpAction, Job, Misfire, Retry
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
-from everbell.engine import claims
+from everbell.engine.running import claims
 from everbell.ports.work import WorkFilter
 from everbell.shapes.job import Draft
 from everbell.usecases import holds

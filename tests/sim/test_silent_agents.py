@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import US
-from everbell.engine import recovery
+from everbell.engine.upkeep import recovery
 from everbell.ports.agents import Boot
 from everbell.usecases import agents
 from everbell.usecases.context import LOCAL

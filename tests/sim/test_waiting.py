@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
-from everbell.engine import claims
+from everbell.engine.running import claims
 from everbell.shapes.job import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from everbell.api.app import create_app
 from everbell.config.schema import Execution
 from everbell.domain.agents.agents import Token
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import ProjectSinks
 from everbell.testing.virtual import SimLoad

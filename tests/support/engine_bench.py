@@ -15,10 +15,10 @@ from everbell.domain.records import Hold, Project
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.runs.run_rules import Moment
-from everbell.engine.dependencies import NodeDependencies, Transports
-from everbell.engine.heartbeat import Heartbeat, Identity
-from everbell.engine.node_clock import NodeClock
-from everbell.engine.peer_notifier import PeerNotifier
+from everbell.engine.base.dependencies import NodeDependencies, Transports
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.cluster.heartbeat import Heartbeat, Identity
+from everbell.engine.cluster.peer_notifier import PeerNotifier
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.run_parts import RunParts
 from everbell.ports.executor import AttemptRequest, OutputSink

@@ -29,10 +29,10 @@ from everbell.domain.machines.machines import (
     directory_label,
     labels_of,
 )
-from everbell.engine.dependencies import NodeDependencies, Transports
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies, Transports
+from everbell.engine.base.node_clock import DatabaseClock
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
-from everbell.engine.node_clock import DatabaseClock
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.output import ProjectSinks
 from everbell.executors.process.users import check_may_change_user, user_labels

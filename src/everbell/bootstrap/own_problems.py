@@ -25,8 +25,8 @@ from everbell.domain.job import Job, NotifyAction
 from everbell.domain.records import Node, Project
 from everbell.domain.run import Run, RunKey
 from everbell.domain.secrets.signing import signing_secrets
+from everbell.engine.base.service import Wakeup
 from everbell.engine.node import NodeEngine
-from everbell.engine.service import Wakeup
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.notify.message import about_node
 from everbell.ports.executor import AttemptRequest

@@ -28,26 +28,26 @@ from everbell.engine.agents.dispatch import Dispatcher
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
 from everbell.engine.agents.silent import SilentAgents
-from everbell.engine.answer_encryption import AnswerEncryption
-from everbell.engine.catalog_cleanup import CatalogCleanup
-from everbell.engine.change_watcher import ChangeWatcher
-from everbell.engine.clock_correction import ClockCorrection
-from everbell.engine.dependencies import NodeDependencies, look_ahead_us
-from everbell.engine.heartbeat import Heartbeat, Identity
-from everbell.engine.holds import HoldEnds
-from everbell.engine.intake import Intake
-from everbell.engine.lanes import LocalRun
-from everbell.engine.node_clock import NodeClock
-from everbell.engine.peer_notifier import PeerNotifier
-from everbell.engine.placement import Placement
-from everbell.engine.reconciler import Reconciler
-from everbell.engine.recovery import Recovery
-from everbell.engine.reporter import Reporter
-from everbell.engine.rest import Rest
-from everbell.engine.retention import Retention
+from everbell.engine.base.dependencies import NodeDependencies, look_ahead_us
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.base.service import Service
+from everbell.engine.cluster.clock_correction import ClockCorrection
+from everbell.engine.cluster.heartbeat import Heartbeat, Identity
+from everbell.engine.cluster.peer_notifier import PeerNotifier
+from everbell.engine.cluster.placement import Placement
+from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.run_parts import RunParts
-from everbell.engine.service import Service
+from everbell.engine.running.change_watcher import ChangeWatcher
+from everbell.engine.running.intake import Intake
+from everbell.engine.running.lanes import LocalRun
+from everbell.engine.running.reconciler import Reconciler
+from everbell.engine.running.reporter import Reporter
+from everbell.engine.upkeep.answer_encryption import AnswerEncryption
+from everbell.engine.upkeep.holds import HoldEnds
+from everbell.engine.upkeep.recovery import Recovery
+from everbell.engine.upkeep.rest import Rest
+from everbell.engine.upkeep.retention import Retention
 from everbell.ports.observer import Change
 from everbell.ports.registry import ProcessInfo
 

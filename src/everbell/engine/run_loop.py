@@ -41,24 +41,24 @@ from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.records import Hold
 from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
 from everbell.domain.runs.turns import TOO_MANY_REQUESTS
-from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
-from everbell.engine.due_jobs import DueJobReader
-from everbell.engine.inflight import Attempt
-from everbell.engine.lanes import LocalRun
-from everbell.engine.late_slots import (
+from everbell.engine.base.dependencies import NodeDependencies, RunEvents, planner_options
+from everbell.engine.base.service import Service, until_available
+from everbell.engine.cluster.peer_notifier import PeerNotifier
+from everbell.engine.planning.due_jobs import DueJobReader
+from everbell.engine.planning.late_slots import (
     with_held_catch_ups,
     with_late_runs,
     with_listed_marks,
     with_reported_slots,
     with_stranded_runs,
 )
-from everbell.engine.missed_slots import report_missed
-from everbell.engine.pacing import Pacer
-from everbell.engine.peer_notifier import PeerNotifier
-from everbell.engine.queued_runs import NEVER_US, QueuedRuns
+from everbell.engine.planning.missed_slots import report_missed
+from everbell.engine.planning.slot_planner import SlotPlanner
 from everbell.engine.run_parts import RunParts
-from everbell.engine.service import Service, until_available
-from everbell.engine.slot_planner import SlotPlanner
+from everbell.engine.running.inflight import Attempt
+from everbell.engine.running.lanes import LocalRun
+from everbell.engine.running.pacing import Pacer
+from everbell.engine.running.queued_runs import NEVER_US, QueuedRuns
 from everbell.ports.clock import Clock
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.ports.store import Finish, Finished, Share

@@ -8,25 +8,25 @@ from collections.abc import Callable
 from everbell.config.schema import Settings
 from everbell.core.batching import batching
 from everbell.domain.runs.shared_rates import Senders
-from everbell.engine.admission import new_admission
-from everbell.engine.attempt import AttemptRunner
-from everbell.engine.blocked_lanes import BlockedLanes
-from everbell.engine.catalog import Catalog
-from everbell.engine.claims import Claims
-from everbell.engine.decided_jobs import DecidedJobs
-from everbell.engine.dependencies import NodeDependencies, RunEvents
-from everbell.engine.earlier_jobs import EarlierJobs
-from everbell.engine.finisher import Finisher
-from everbell.engine.inflight import InFlight
-from everbell.engine.lanes import LocalRun
-from everbell.engine.lingering import LingeringWork
-from everbell.engine.loads import Loads
-from everbell.engine.needs import WaitingRuns
-from everbell.engine.peer_notifier import PeerNotifier
-from everbell.engine.planned_holds import PlannedHolds
-from everbell.engine.preloader import Preloader
-from everbell.engine.quarantine import Quarantine
-from everbell.engine.successors import Successors
+from everbell.engine.base.dependencies import NodeDependencies, RunEvents
+from everbell.engine.base.loads import Loads
+from everbell.engine.cluster.peer_notifier import PeerNotifier
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.job_cache.decided_jobs import DecidedJobs
+from everbell.engine.job_cache.earlier_jobs import EarlierJobs
+from everbell.engine.job_cache.planned_holds import PlannedHolds
+from everbell.engine.job_cache.preloader import Preloader
+from everbell.engine.job_cache.quarantine import Quarantine
+from everbell.engine.results.finisher import Finisher
+from everbell.engine.results.needs import WaitingRuns
+from everbell.engine.results.successors import Successors
+from everbell.engine.running.admission import new_admission
+from everbell.engine.running.attempt import AttemptRunner
+from everbell.engine.running.blocked_lanes import BlockedLanes
+from everbell.engine.running.claims import Claims
+from everbell.engine.running.inflight import InFlight
+from everbell.engine.running.lanes import LocalRun
+from everbell.engine.running.lingering import LingeringWork
 from everbell.ports.clock import Clock
 
 

@@ -2,7 +2,7 @@
 
 Each table is in ``RUN_TABLES``, ``rules`` or ``WITHOUT_RULE``; a test fails for any other table. In
 the statements, ``$1`` is the instant before which rows expire, and ``$2`` is the size of a batch.
-``engine.retention`` chooses that instant, and repeats each deletion until no batch is full.
+``engine.upkeep.retention`` chooses that instant, and repeats each deletion until no batch is full.
 """
 
 from __future__ import annotations

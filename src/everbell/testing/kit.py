@@ -37,8 +37,8 @@ from everbell.domain.errors import UserError
 from everbell.domain.job import US, Job, PythonAction
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.run import Outcome, Run, RunKey
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.python import calls

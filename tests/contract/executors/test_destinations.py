@@ -12,7 +12,7 @@ from everbell.domain.runs import admission, destinations
 from everbell.domain.runs.admission import Step
 from everbell.domain.runs.lanes import callback_lane, target_of
 from everbell.domain.runs.shared_rates import Senders
-from everbell.engine.admission import new_admission
+from everbell.engine.running.admission import new_admission
 from everbell.executors.http.executor import HttpExecutor
 from everbell.telemetry.clock import SystemClock
 from support.executor_contract import ListSink, assignment

@@ -21,8 +21,8 @@ from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.owed import Dismissal
 from everbell.domain.secrets.answers import RequestAnswer
 from everbell.domain.times import DAY_US
-from everbell.engine import retention
-from everbell.engine.retention import Retention
+from everbell.engine.upkeep import retention
+from everbell.engine.upkeep.retention import Retention
 from everbell.ports.store import Store
 from everbell.stores import expiry
 from everbell.stores.dialect import SQLITE

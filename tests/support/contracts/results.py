@@ -10,7 +10,12 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ContentRefused
 from everbell.domain.run import NewRun, Run, RunKey
-from everbell.engine.result_writer import REFUSED_TEXT, TEXT_MAX, ResultWriter, storable_result
+from everbell.engine.results.result_writer import (
+    REFUSED_TEXT,
+    TEXT_MAX,
+    ResultWriter,
+    storable_result,
+)
 from everbell.ports.store import Finish, RunFilter, Store
 from support.contracts.making import NOW, SEC, add_job, claim, decision, end, new_run
 

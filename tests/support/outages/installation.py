@@ -28,8 +28,8 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
 from everbell.domain.job import US
 from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US
-from everbell.engine.change_watcher import ChangeWatcher
-from everbell.engine.placement import Placement
+from everbell.engine.cluster.placement import Placement
+from everbell.engine.running.change_watcher import ChangeWatcher
 from everbell.executors.registry import build_executors
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.offload import InPlace

@@ -14,8 +14,8 @@ from everbell.config.schema import Role, Settings
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US
 from everbell.domain.records import Node
-from everbell.engine.dependencies import NodeDependencies, Transports
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies, Transports
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.ports.observer import Change
 from everbell.testing.virtual import OWNER, SimClock, SimEntropy, SimLoad, VirtualLoop

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from everbell.config.schema import Settings
 from everbell.domain.job import US, Action, Definition, HttpAction, Job
 from everbell.domain.run import Outcome, Run
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.heartbeat import Identity
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import NewJob

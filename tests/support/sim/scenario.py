@@ -14,7 +14,7 @@ from everbell.config.schema import Agents, Engine, Execution, NodeSettings, Role
 from everbell.domain.job import US
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.run import Run
-from everbell.engine.node_clock import CONFIRM_S
+from everbell.engine.base.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import Services

@@ -12,7 +12,7 @@ from everbell.domain.job import US, Definition, Needs, NotifyAction, OnFailure, 
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import iso
-from everbell.engine import retention
+from everbell.engine.upkeep import retention
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction, Then
-from everbell.engine.catalog_cleanup import CatalogCleanup
+from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
 from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

@@ -14,7 +14,7 @@ from everbell.domain.job import US, Needs, Then
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
 from everbell.domain.times import DAY_US
-from everbell.engine.retention import Retention
+from everbell.engine.upkeep.retention import Retention
 from everbell.usecases import holds
 from everbell.usecases.alerts.alerts import report_stalls
 from everbell.usecases.context import LOCAL

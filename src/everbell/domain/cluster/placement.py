@@ -2,7 +2,7 @@
 
 Jobs are assigned by *shard*, a fixed group of jobs whose *load* is the sum of their weights.
 Placement only balances the load: any node may decide an overdue job, so no job has to wait for its
-owner. The oldest scheduler calls ``place`` (``engine/assigner.py``).
+owner. The oldest scheduler calls ``place`` (``engine/cluster/assigner.py``).
 
 The formula:
 

@@ -30,10 +30,10 @@ from everbell.engine.agents.hints import AgentHints, is_for, runs_for_labels
 from everbell.engine.agents.orders import ORDERS_MAX, OrderWriter
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
-from everbell.engine.catalog import Catalog
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.node_clock import NodeClock
-from everbell.engine.planned_holds import PlannedHolds
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.ports.agents import FRESH_S, MAX_REPORTS, MAX_WAIT_S, Claim, Orders, Stop, Sync
 from everbell.ports.store import RunFilter
 

@@ -12,8 +12,8 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from everbell.domain.agents.agents import Agent, may_be_sent
-from everbell.engine.catalog import Catalog
-from everbell.engine.service import IDLE_S, Service
+from everbell.engine.base.service import IDLE_S, Service
+from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
 from everbell.ports.store import BoundRun, Store
 

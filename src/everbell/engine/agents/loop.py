@@ -23,7 +23,7 @@ from everbell.core.attempts.stop_signals import StopSignals
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.agents.attempt import AgentAttempt, Workplace
 from everbell.engine.agents.room import Sizing
-from everbell.engine.service import Wakeup
+from everbell.engine.base.service import Wakeup
 from everbell.ports.agents import MAX_REPORTS, Claim, Orders, Refused, Result, ServerLink, Sync
 
 log = logging.getLogger(__name__)

@@ -24,9 +24,9 @@ from everbell.domain.records import Hold, Project
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import awaits_retry, holding
 from everbell.engine.agents.results import AgentResults
-from everbell.engine.catalog import Catalog
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.planned_holds import PlannedHolds
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.ports.agents import Order
 from everbell.ports.clock import Clock
 

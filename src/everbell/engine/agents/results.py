@@ -21,12 +21,12 @@ from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
-from everbell.engine.catalog import Catalog
-from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.needs import WaitingRuns
-from everbell.engine.node_clock import NodeClock
-from everbell.engine.result_writer import ResultWriter, storable_result
-from everbell.engine.successors import Successors
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.results.needs import WaitingRuns
+from everbell.engine.results.result_writer import ResultWriter, storable_result
+from everbell.engine.results.successors import Successors
 from everbell.ports.agents import Report, Result
 from everbell.ports.store import Finish, Finished, OutputChunk
 

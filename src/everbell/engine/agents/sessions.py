@@ -25,7 +25,7 @@ from everbell.domain.errors import ConflictError, StoreConflict, StoreError, Sto
 from everbell.domain.job import US
 from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic
-from everbell.engine.heartbeat import Heartbeat
+from everbell.engine.cluster.heartbeat import Heartbeat
 from everbell.ports.agents import Sync
 from everbell.ports.store import Store
 

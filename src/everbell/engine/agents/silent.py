@@ -35,7 +35,7 @@ from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import LIVING
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.engine.agents.results import AgentResults
-from everbell.engine.heartbeat import Heartbeat
+from everbell.engine.cluster.heartbeat import Heartbeat
 from everbell.ports.store import Store, Verdict
 
 log = logging.getLogger(__name__)

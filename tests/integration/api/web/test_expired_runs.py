@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain.times import DAY_US
-from everbell.engine.retention import Retention
+from everbell.engine.upkeep.retention import Retention
 from support.contracts.making import decision, end
 from support.diamond import job_body
 

@@ -1,0 +1,436 @@
+"""Renews the node's lease, and watches its load and clock.
+
+A *lease* is the time for which other nodes treat this node as alive. Each heartbeat extends it.
+After it has expired, they may declare the node dead and take over its runs. A *finishing* node only
+completes its running runs after a restart. A node *rests* while it is alone and has nothing to do;
+it then takes a longer lease, and sends fewer heartbeats.
+
+Every node runs this service. The node's other parts ask it whether they may claim and start runs,
+and whether they can judge the leases of other nodes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Literal
+
+from msgspec.structs import replace
+
+from everbell.config.schema import NodeSettings
+from everbell.domain.cluster.formats import FORMAT
+from everbell.domain.errors import StoreError
+from everbell.domain.job import US, Record
+from everbell.domain.records import FINISHING_ROLE, Node
+from everbell.domain.runs.waiting import Wait
+from everbell.engine.base.dependencies import NodeDependencies
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.base.service import Service
+from everbell.engine.cluster.peer_times import PeerTimes
+from everbell.engine.cluster.placement import Placement
+from everbell.engine.results.waits import extend_after_outage, note_finishing
+from everbell.engine.running.claims import Claims
+from everbell.engine.running.inflight import InFlight
+from everbell.ports.cluster import UNSEEN_MAX_S
+
+log = logging.getLogger(__name__)
+
+MEMORY_SHARE = 0.7
+"""Share of ``max_memory`` at which a node takes no new work (Scheduler0's documented rule)."""
+SMOOTHING = 0.2
+"""Weight of the newest reading in the CPU use that other nodes see."""
+FINISHING = "finishing its runs after a restart"
+REST_S = 28.0
+"""How much longer the lease of a resting node is, and the time until its next heartbeat.
+
+Heartbeats are all that it writes, which wears out an SD card. It has no runs that another node
+would have to take over, and its lock file still shows at once if it was killed.
+"""
+
+
+class Identity(Record, frozen=True):
+    """How a node describes itself to other nodes.
+
+    ``program_labels`` returns the labels of its Python program, which may change while it runs.
+    """
+
+    name: str
+    host: str
+    pid: int
+    version: str
+    workers: int
+    address: str = ""
+    roles: tuple[str, ...] = ("scheduler", "worker", "api")
+    tzdata: str = ""
+    labels: tuple[str, ...] = ()
+    program_labels: Callable[[], tuple[str, ...]] = tuple
+
+
+class _SmoothedCpu:
+    """The machine's average CPU use over some heartbeats. It leaves out the first reading."""
+
+    def __init__(self) -> None:
+        self._readings = 0
+        self._percent = 0.0
+
+    def update(self, percent: float) -> float:
+        """Add a reading, and return the average."""
+        self._readings += 1
+        if self._readings <= 2:  # the second reading replaces the first, and begins the average
+            self._percent = percent
+        else:
+            self._percent += SMOOTHING * (percent - self._percent)
+        return self._percent
+
+
+class Heartbeat(Service):
+    """Renews the lease with which this node claims and starts runs.
+
+    ``throttled`` and ``drained`` say why the node takes no new work; "" = it does. It is throttled
+    while its load is too high, and drained by an operator or because of a wrong clock. At each
+    heartbeat, a drained or finishing node returns runs that haven't started, such as retries.
+    """
+
+    name = "heartbeat"
+    clock: NodeClock
+
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
+        self,
+        clock: NodeClock,
+        *,
+        dependencies: NodeDependencies,
+        identity: Identity,
+        settings: NodeSettings,
+        claims: Claims,
+        inflight: InFlight,
+        wake_loop: Callable[[], None],
+        start_ready: Callable[[], None],
+        abandon_runs: Callable[[], None],
+        placement: Placement,
+    ) -> None:
+        super().__init__(clock)
+        self._store = dependencies.store
+        self._load = dependencies.load
+        self._entropy = dependencies.entropy
+        self._transports = dependencies.transports
+        self._identity = identity
+        self._settings = settings
+        self._margin_s = min(settings.heartbeat, settings.lease / 4)
+        """How long before its end this node stops relying on its lease."""
+        self._claims = claims
+        self._inflight = inflight
+        self._wake_loop = wake_loop
+        self._start_ready = start_ready
+        self._abandon_runs = abandon_runs
+        self._placement = placement
+        # After an outage, nodes check leases as soon as the database is back: renew before that.
+        self.retry_max_s = min(settings.heartbeat / 2, self.retry_max_s)
+        self.node_id = ""
+        self.started_us = clock.now_us()
+        self._peer_times = PeerTimes(clock, settings)
+        """The times that the other nodes run by, which may differ from this node's time."""
+        self._machine_cpu = _SmoothedCpu()
+
+        # Below, times named ``_s`` are monotonic, and times named ``_us`` are by the wall clock.
+        # A lease always lasts ``settings.lease``, and usually *begins* when its heartbeat is sent.
+        # The long lease of a rest counts as a lease that begins ``REST_S`` in the future.
+        self._is_resting = False
+
+        # The last heartbeat that was sent, whether or not the database has confirmed it.
+        self.last_sent: Node | None = None
+        self._sent_s = clock.monotonic()
+        self._sent_begins_s = clock.monotonic()
+        """When its lease begins: at ``_sent_s``, or later during a rest."""
+
+        # When the last lease that the database has confirmed begins, by both clocks.
+        self._renewed_s = clock.monotonic()
+        self._stored_us = 0
+
+        # One moment by both clocks. If they advance differently from it, the wall clock has jumped.
+        self._steady_us = clock.now_us()
+        self._steady_s = clock.monotonic()
+
+        self.reliable_from_s = clock.monotonic()
+        """From when this node can judge the leases of others; see ``lease_checks_reliable``."""
+
+        # Why the node takes no new work.
+        self.throttled = ""
+        self.overload: Wait | None = None
+        """The limit that has throttled the node."""
+        self.drained = ""
+        self._is_stopping = False
+        self.is_finishing = False
+
+        self._schema: int | None = None
+        """The version of the database's tables at the first heartbeat."""
+        self.newer_schema = ""
+        """A warning that the tables were upgraded since then; "" = they weren't."""
+
+    def take_new_id(self) -> None:
+        """Continue as a new node. Other nodes take over the claims of the old id."""
+        self.node_id = "n" + self._entropy.token_bytes(8).hex()
+
+    def announce_stop(self) -> None:
+        """Show the node as ``draining`` from the next heartbeat on."""
+        self._is_stopping = True
+
+    def announce_finishing(self, pid: int) -> None:
+        """Show the node as finishing, without a port and with the pid of its own process."""
+        roles = (*self._identity.roles, FINISHING_ROLE)
+        self._identity = replace(self._identity, pid=pid, address="", roles=roles)
+        self._is_stopping = True
+        self.is_finishing = True
+        self.wake()
+
+    def pause_polls(self) -> None:
+        """Take the long lease of a rest from the next heartbeat on; heartbeats never pause."""
+        self._is_resting = True
+
+    def resume_polls(self) -> None:
+        """Return to the usual lease now, before the node has runs again."""
+        self._is_resting = False
+        has_long_lease = self._sent_begins_s > self._sent_s
+        if has_long_lease:
+            self.wake()
+
+    def join(self, nodes: Sequence[Node]) -> None:
+        """Note the nodes that started before this one. Their clocks may show other times."""
+        self.on_nodes_seen(nodes)
+        self._peer_times.on_joined(nodes)
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
+        """Remember the time of the other live nodes: they check this node's lease by it."""
+        self._peer_times.on_nodes_seen(nodes, self.node_id)
+
+    def lease_times_us(self) -> tuple[int, int]:
+        """Return the time of a heartbeat that is stored now, and when its lease starts."""
+        # While this node's clock is wrong, ``lag_us`` converts its time to the database's.
+        now_us = self.clock.now_us() + self.clock.lag_us()
+        return now_us, self._peer_times.lease_start_us(now_us)
+
+    def lease_holds(self) -> bool:
+        """Return whether the lease is certainly valid, by the monotonic clock.
+
+        The node stops relying on it one heartbeat before other nodes consider it expired, or at
+        once if they may have seen this process die.
+        """
+        # ``unseen_s``: for how long other nodes may have considered this process dead.
+        if self._store.unseen_s >= UNSEEN_MAX_S:
+            return False
+        return self.lease_age_s() < self._settings.lease - self._margin_s
+
+    def lease_age_s(self) -> float:
+        """Return the seconds since the lease was renewed, without the extra time of a rest."""
+        return max(self.clock.monotonic() - self._renewed_s, 0.0)
+
+    def sent_age_s(self) -> float:
+        """Return the seconds since ``last_sent`` was sent."""
+        return self.clock.monotonic() - self._sent_s
+
+    def needs_new_heartbeat(self) -> bool:
+        """Return whether the lease is in doubt, even after the reply to ``last_sent``."""
+        age_s = self.clock.monotonic() - self._sent_begins_s
+        return age_s >= self._settings.lease - self._margin_s
+
+    def lease_checks_reliable(self) -> bool:
+        """Return whether this node can judge if leases of other nodes have expired.
+
+        It can't while its clock is wrong. It also can't for the duration of one lease after the
+        clock jumped or this node couldn't renew its own lease: live nodes would seem dead, too.
+
+        This is more than a query. It first handles a jump of the clock, because the caller must
+        not judge leases by a jump that happened since the last heartbeat.
+        """
+        self._handle_clock_jump()
+        has_waited = self.clock.monotonic() >= self.reliable_from_s
+        return self.lease_holds() and has_waited and self.clock.agrees_with_database()
+
+    def _handle_clock_jump(self) -> None:
+        """If the clock has jumped, log that, suspend lease checks, and request a heartbeat now."""
+        passed_us = (self.clock.monotonic() - self._steady_s) * US
+        drift_us = abs(self.clock.now_us() - self._steady_us - passed_us)
+        if drift_us > self._margin_s * US:
+            log.warning(
+                "the clock jumped by %.1f s; other nodes' leases are checked again in %.0f s",
+                drift_us / US,
+                self._settings.lease,
+            )
+            self._note_steady_clock()
+            self.reliable_from_s = self.clock.monotonic() + self._settings.lease
+            self.wake()
+
+    def lease_check_time_us(self) -> int:
+        """Return the time (us) to compare the leases of other nodes with; 0 = none has expired."""
+        return self._peer_times.lease_check_time_us()
+
+    def _note_steady_clock(self) -> None:
+        self._steady_us = self.clock.now_us()
+        self._steady_s = self.clock.monotonic()
+
+    async def step(self) -> float:
+        """Renew the lease; return the seconds until the next heartbeat."""
+        took_work = self._takes_work()
+
+        # 1. Send the heartbeat.
+        now_us, _ = self.lease_times_us()
+        await self._store_before_heartbeat(now_us)
+        rss_bytes = self._load.rss_bytes()
+        cpu_percent = self._load.cpu_percent()
+        self._check_load(rss_bytes, cpu_percent)
+        extra_s = REST_S if self._is_resting else 0.0
+        sent_s = self.clock.monotonic()
+        self._sent_s = sent_s
+        self._sent_begins_s = sent_s + extra_s
+        # After a rest, this heartbeat shortens the lease, even if its reply is lost.
+        self._renewed_s = min(self._renewed_s, self._sent_begins_s)
+        self.last_sent = self._node(rss_bytes, cpu_percent, extra_s)
+        reply = await self._store.heartbeat(self.last_sent)
+        if not reply.accepted:
+            await self._rejoin()
+            return 0.0
+
+        # 2. Rely on the new lease. After a gap, check the claims first: some may be gone.
+        self.clock.compare(sent_s, reply.store_us, elsewhere=reply.elsewhere)
+        if not self.lease_holds():
+            await self._claims.verify()
+            self.reliable_from_s = self.clock.monotonic() + self._settings.lease
+        self._renewed_s = sent_s + extra_s
+        self._stored_us = now_us + int(extra_s * US)
+        if self.lease_checks_reliable():
+            self._note_steady_clock()
+
+        # 3. Act on the database's reply.
+        self._placement.on_epoch(reply.epoch)
+        self._check_schema(reply.schema)
+        self._check_drain(reply.drained)
+        if self.drained or self.is_finishing:
+            await self._return_unstarted()
+        self._start_ready()
+        if not took_work and self._takes_work():
+            self._wake_loop()
+        return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat + extra_s
+
+    def _takes_work(self) -> bool:
+        return not (self.throttled or self.drained) and self.lease_holds()
+
+    async def _store_before_heartbeat(self, now_us: int) -> None:
+        """Store what other nodes must know before they see the next heartbeat."""
+        # After a gap, this heartbeat may be the first of any node, and so end an outage.
+        follows_gap = now_us - self._stored_us > self._settings.lease * US
+        if follows_gap and (self._settings.is_scheduler or self._settings.is_worker):
+            await extend_after_outage(self._store, self._settings, now_us)
+        has_sent_finishing = self.last_sent is not None and self.last_sent.is_finishing
+        if self.is_finishing and not has_sent_finishing:
+            await note_finishing(self._store, self.node_id, now_us)
+
+    async def _rejoin(self) -> None:
+        """Continue as a new node after being declared dead. All runs belong to other nodes now."""
+        log.error("this node was declared dead while it could not renew its lease; it rejoins")
+        # End the lease: claims made before the database knows the new id would have no live node.
+        self._renewed_s = self.clock.monotonic() - self._settings.lease
+        self._abandon_runs()
+        self.take_new_id()
+        self._wake_loop()
+        self.on_nodes_seen(await self._store.current_nodes())
+
+    async def _return_unstarted(self) -> None:
+        try:
+            await self._claims.verify()
+            await self._claims.return_all()
+        except StoreError as error:
+            log.warning("could not return claims, retrying at the next heartbeat: %s", error)
+
+    def _check_schema(self, schema: int | None) -> None:
+        if self._schema is None:
+            self._schema = schema
+        elif schema is not None and schema > self._schema and not self.newer_schema:
+            self.newer_schema = (
+                f"the database has schema {schema}, but this program expects"
+                f" {self._schema}: upgrade it"
+            )
+            log.warning("schema: %s", self.newer_schema)
+
+    def _check_drain(self, drained: str) -> None:
+        if not drained and self.clock.problem:
+            drained = f"clock: {self.clock.problem}"
+        if drained and not self.drained:
+            log.warning("drained, taking no new work: %s", drained)
+        elif self.drained and not drained:
+            log.warning("no longer drained, taking work again")
+        if bool(drained) != bool(self.drained):
+            # Show it to the other nodes now, not a heartbeat later.
+            self.wake()
+        self.drained = drained
+
+    def _state_and_reason(self) -> tuple[Literal["up", "draining", "throttled"], str]:
+        """Return the state that other nodes and users see, and its explanation; "" = none."""
+        if self.is_finishing:
+            return "draining", FINISHING
+        if self._is_stopping or self.drained:
+            return "draining", self.drained
+        if self.throttled:
+            return "throttled", self.throttled
+        redis_problem = self._transports.problem
+        return "up", f"redis: {redis_problem}" if redis_problem else ""
+
+    def _node(self, rss_bytes: int, cpu_percent: float, extra_s: float) -> Node:
+        """Return the row that a heartbeat stores. ``extra_s`` is added to the usual lease."""
+        lag_us = self.clock.lag_us()
+        now_us = self.clock.now_us() + lag_us
+        lease_us = int((self._settings.lease + extra_s) * US)
+        inflight = self._inflight
+        state, reason = self._state_and_reason()
+        total_bytes, free_bytes = self._load.memory_bytes()
+        offset_s = self.clock.offset_s
+        # The earliest time that it can be now, from which nodes that start later continue.
+        # It is 0 if nothing has confirmed this node's clock, and must then stay 0.
+        confirmed_us = self.clock.confirmed_us()
+        certain_us = confirmed_us + lag_us if confirmed_us else 0
+        machine_cpu = self._machine_cpu.update(cpu_percent)
+        return Node(
+            id=self.node_id,
+            name=self._identity.name,
+            host=self._identity.host,
+            pid=self._identity.pid,
+            version=self._identity.version,
+            started_us=self.started_us,
+            heartbeat_us=now_us,
+            lease_until_us=self._peer_times.lease_start_us(now_us) + lease_us,
+            state=state,
+            workers=self._identity.workers,
+            running=len(inflight.running),
+            queued=inflight.unstarted(),
+            rss_bytes=rss_bytes,
+            cpu_percent=cpu_percent,
+            address=self._identity.address,
+            reason=reason,
+            roles=self._identity.roles,
+            cores=self._load.cores(),
+            machine_cpu=round(machine_cpu, 1),
+            memory_total_bytes=total_bytes,
+            memory_free_bytes=free_bytes,
+            tzdata=self._identity.tzdata,
+            labels=(*self._identity.labels, *self._identity.program_labels()),
+            format=FORMAT,
+            schema=self._schema or 0,
+            clock_offset_s=None if offset_s is None else round(offset_s, 3),
+            certain_us=certain_us,
+        )
+
+    def _check_load(self, rss_bytes: int, cpu_percent: float) -> None:
+        """Throttle the node while its memory or CPU use is above the limit."""
+        limits = self._settings
+        reason = ""
+        self.overload = None
+        if limits.max_memory and rss_bytes >= MEMORY_SHARE * limits.max_memory * 1024 * 1024:
+            limit = f"{MEMORY_SHARE * 100:.0f} % of node.max_memory ({limits.max_memory:g} MiB)"
+            reason = f"memory {rss_bytes >> 20} MiB is above {limit}"
+            self.overload = Wait.MEMORY
+        elif limits.max_cpu and cpu_percent > limits.max_cpu:
+            reason = f"CPU {cpu_percent:.0f} % is above node.max_cpu ({limits.max_cpu:g} %)"
+            self.overload = Wait.CPU
+        if reason and not self.throttled:
+            log.warning("taking no new work: %s", reason)
+        elif self.throttled and not reason:
+            log.warning("taking work again")
+        self.throttled = reason

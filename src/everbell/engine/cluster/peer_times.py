@@ -1,0 +1,81 @@
+"""Estimates which time the other nodes believe it is, from the times in their heartbeats.
+
+A *lease* is the time for which a node counts as alive after its heartbeat. Each node checks the
+leases of the others by its own clock, and clocks can differ: after an administrator sets the clock,
+one node may follow it ten minutes before another. So ``heartbeat.py`` counts this node's lease from
+the latest time that any node has, and a new node judges the other leases by the earliest one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.config.schema import NodeSettings
+from everbell.domain.job import US
+from everbell.domain.ledger.rewind import LEASE_MAX_US
+from everbell.domain.records import LIVING, Node
+from everbell.engine.base.node_clock import STEP_S
+from everbell.ports.clock import Clock
+
+
+class PeerTimes:
+    """The times of the other live nodes. Agents don't count, because they check no leases."""
+
+    def __init__(self, clock: Clock, settings: NodeSettings) -> None:
+        self._clock = clock
+        self._settings = settings
+        self._first_seen_s: dict[int, float] = {}
+        """When (monotonic) this node first saw the latest heartbeat of each peer, by its time."""
+        self._joined_s = clock.monotonic()
+        self._oldest_beat_us: int | None = None
+        """The oldest heartbeat of the nodes that were alive when this one joined."""
+        self._settling_s = 2 * settings.lease
+        """How long after joining all live nodes must have seen this node, and renewed."""
+
+    def on_joined(self, nodes: Sequence[Node]) -> None:
+        """Note the nodes that started before this one."""
+        self._joined_s = self._clock.monotonic()
+        peers = _living(nodes)
+        if not peers:
+            return
+        self._oldest_beat_us = min(peer.heartbeat_us for peer in peers)
+        longest_lease_us = max(peer.lease_until_us - peer.heartbeat_us for peer in peers)
+        self._settling_s = max(self._settling_s, min(longest_lease_us, LEASE_MAX_US) / US)
+
+    def on_nodes_seen(self, nodes: Sequence[Node], own_id: str) -> None:
+        """Note the latest heartbeats of the other nodes."""
+        now_s = self._clock.monotonic()
+        beats_us = [peer.heartbeat_us for peer in _living(nodes) if peer.id != own_id]
+        known_s = self._first_seen_s
+        self._first_seen_s = {beat_us: known_s.get(beat_us, now_s) for beat_us in beats_us}
+
+    def lease_start_us(self, now_us: int) -> int:
+        """Return the time (us) of the node that is furthest ahead; a lease must count from it."""
+        now_s = self._clock.monotonic()
+        latest_us = 0
+        for beat_us, seen_s in self._first_seen_s.items():
+            peer_now_us = beat_us + round((now_s - seen_s) * US)
+            latest_us = max(latest_us, peer_now_us)
+        if latest_us <= now_us + STEP_S * US:
+            return max(now_us, latest_us)
+        # That clock is clearly ahead. Its heartbeat may have been old when it was first seen.
+        return latest_us + int(self._settings.heartbeat * US)
+
+    def lease_check_time_us(self) -> int:
+        """Return the time (us) to compare the leases of other nodes with; 0 = none has expired.
+
+        A lease that looks expired to a new node may belong to a live node with an earlier time.
+        So no lease expires during the first lease of this node. Then time counts from the oldest
+        heartbeat, until all live nodes must have seen this node and renewed by its time.
+        """
+        since_joined_s = self._clock.monotonic() - self._joined_s
+        now_us = self._clock.now_us()
+        if since_joined_s < self._settings.lease:
+            return 0
+        if since_joined_s < self._settling_s and self._oldest_beat_us is not None:
+            return min(now_us, self._oldest_beat_us + round(since_joined_s * US))
+        return now_us
+
+
+def _living(nodes: Sequence[Node]) -> list[Node]:
+    return [node for node in nodes if node.state in LIVING and not node.is_agent]

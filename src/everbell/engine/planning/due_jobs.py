@@ -1,0 +1,119 @@
+"""Reads the jobs whose next slot comes soon: step 1 of the run loop.
+
+Usually that is one read. In a *burst*, more jobs are due than fit into one batch. The node then
+keeps to its own share of the jobs, and lets those jobs go first that the burst would delay.
+
+A *share* is the set of jobs that a node decides first; ``placement.py`` assigns it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from functools import partial
+
+from everbell.domain.job import US
+from everbell.domain.ledger.decision import DueJob
+from everbell.engine.base.loads import Loads
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.results.finisher import Finisher
+from everbell.engine.running.queued_runs import NEVER_US
+from everbell.ports.clock import Clock
+from everbell.ports.store import Share, Store
+
+FAIR_SHARE_DIVISOR = 10
+"""A project with more than a tenth of the due jobs must not delay the others."""
+RECENT_US = 2 * US
+"""A slot that is at most this late goes ahead of a burst; older ones wait for their turn."""
+
+
+class DueJobReader:
+    """Reads batches of due jobs, and remembers whether the last batch was part of a burst."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        store: Store,
+        *,
+        catalog: Catalog,
+        loads: Loads,
+        finisher: Finisher,
+        look_ahead_us: int,
+    ) -> None:
+        self._clock = clock
+        self._store = store
+        self._catalog = catalog
+        self._loads = loads
+        self._finisher = finisher
+        # Twice in each look-ahead is often enough to claim those jobs before they are due.
+        self._overtaking_period_s = look_ahead_us / US / 2
+        self._next_overtaking_s = 0.0
+        self._burst_slot_us = NEVER_US
+        """The last slot of the last batch, if that batch was full."""
+        self.read_until_us = 0
+        """The time (us) up to which the last read searched; 0 = it found no jobs."""
+
+    async def read(
+        self, until_us: int, batch_size: int, share: Share | None, labels: Collection[str] | None
+    ) -> list[DueJob]:
+        """Return jobs whose next slot is due by ``until_us``, those of ``share`` first."""
+        # Jobs that this node can't plan stay due, and must not fill the batch.
+        size = batch_size + len(self._catalog.unusable)
+        read_share = partial(self._store.due, until_us, size, labels=labels)
+
+        # In a burst, help others only after this share, or all nodes would plan the same jobs.
+        own_share = None if share is None else share.own_from(self._burst_slot_us, until_us)
+        self._finisher.on_read()
+        due = await read_share(own_share)
+        if not due and own_share != share:
+            due = await read_share(share)
+        self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
+        self.read_until_us = until_us if due else 0
+
+        # A run that has ended, but isn't stored yet, must not make its job skip the next slot.
+        if self._finisher.outdated(due):
+            await self._finisher.flush()
+            self._finisher.on_read()
+            due = await read_share(share)
+
+        now_s = self._clock.monotonic()
+        is_burst = len(due) >= size
+        if not is_burst or now_s < self._next_overtaking_s:
+            return due
+        self._next_overtaking_s = now_s + self._overtaking_period_s
+        overtaking = await self._overtaking_jobs(due, until_us, size, share, labels)
+        jobs_by_id = {job.id: job for job in (*overtaking, *due)}
+        return list(jobs_by_id.values())
+
+    async def _overtaking_jobs(
+        self,
+        burst: list[DueJob],
+        until_us: int,
+        size: int,
+        share: Share | None,
+        labels: Collection[str] | None,
+    ) -> list[DueJob]:
+        """Return the due jobs that go ahead of a burst. A job may appear more than once."""
+        read = partial(self._store.due, until_us, size, share, labels=labels)
+        jobs: list[DueJob] = []
+
+        # Jobs of the projects that haven't caused the burst.
+        if self._catalog.has_several_projects:
+            counts = Counter(job.project_id for job in burst)
+            busy_projects = [
+                project_id
+                for project_id, count in counts.items()
+                if count * FAIR_SHARE_DIVISOR > len(burst)
+            ]
+            jobs += await read(without=busy_projects)
+
+        # Frequent jobs, which would lose slots while they wait.
+        frequent_ids = self._loads.more_frequent(burst[-1].id, size)
+        if frequent_ids:
+            jobs += await read(among=frequent_ids)
+
+        # If the burst is already late: later slots, which can still start on time.
+        now_us = self._clock.now_us()
+        if self._burst_slot_us < now_us:
+            jobs += await read(after_us=max(self._burst_slot_us, now_us - RECENT_US))
+        return jobs

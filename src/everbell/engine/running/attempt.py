@@ -1,0 +1,391 @@
+"""Runs one attempt: prepares it, runs the check, calls the executor, settles the outcome.
+
+The run loop calls ``perform`` in the task of each attempt. An attempt has up to two *steps*: an
+optional *check*, which skips the run if it finds nothing to do, and the *action*. A *permit* is the
+room under the node's limits that one step has taken. A *sink* captures the output. To *settle* an
+outcome means to decide whether the run ends or gets another attempt. The *finisher* writes starts,
+output and results to the database.
+
+A run can be *dropped* from this node whenever its attempt waits, for example because its job was
+deleted. So the attempt checks that again after each wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from functools import partial
+
+from msgspec.structs import replace
+
+from everbell.config.schema import Settings
+from everbell.core.attempts.outcomes import (
+    OVERRUN_GRACE_S,
+    outcome_of_error,
+    result_of,
+    settle_attempt,
+)
+from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
+from everbell.core.attempts.sequence import Worker, perform
+from everbell.core.attempts.stop_signals import StopSignals
+from everbell.core.defaults import job_defaults
+from everbell.core.secrets.redaction import RedactedSink
+from everbell.core.waiting import must_queue_again
+from everbell.domain.attempts.settle import stores_its_start, wants_check
+from everbell.domain.errors import Bug
+from everbell.domain.job import Job
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.machines.accounts import ends_with_account
+from everbell.domain.records import Project
+from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.runs.run_rules import holding
+from everbell.domain.secrets.signing import signing_secrets
+from everbell.engine.base.dependencies import NodeDependencies, RunEvents
+from everbell.engine.base.service import until_available
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.results.finisher import Finisher
+from everbell.engine.running.inflight import Attempt, InFlight
+from everbell.engine.running.lanes import LocalRun
+from everbell.engine.running.retry_turns import RetryTurns
+from everbell.ports.clock import Clock
+from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
+from everbell.ports.observer import LOG_HIDES
+from everbell.ports.store import Finish, NewRun, OutputChunk, Store
+
+RESUMED_MAX = 20
+"""The database answers many attempts at once. Only this many continue in one turn of the event
+loop, so that other runs start on time."""
+CHECK_AGAIN_S = 0.1
+"""Pause between checks of the lease."""
+
+
+class AttemptRunner:
+    """Runs the attempts of one node. The state of each is in its ``Attempt``."""
+
+    def __init__(  # noqa: PLR0913  (names each part that it uses)
+        self,
+        clock: Clock,
+        *,
+        store: Store,
+        dependencies: NodeDependencies,
+        settings: Settings,
+        catalog: Catalog,
+        finisher: Finisher,
+        inflight: InFlight,
+        events: RunEvents,
+        labels: tuple[str, ...],
+    ) -> None:
+        self._clock = clock
+        self._store = store
+        self._catalog = catalog
+        self._finisher = finisher
+        self._executors = dependencies.executors
+        self._inflight = inflight
+        self._admission = inflight.ready.admission
+        self._turns = asyncio.Semaphore(RESUMED_MAX)
+        self._overrun_s = settings.execution.kill_grace + OVERRUN_GRACE_S
+        defaults = job_defaults(settings)
+        keys = (*dependencies.encryption_keys, dependencies.secret_key)
+        self._preparation = Preparation(store, keys, defaults)
+        self._secret_key = dependencies.secret_key
+        self._defaults = defaults
+        self._retry_turns = (
+            RetryTurns(clock, store, catalog, defaults) if settings.callbacks.adapt else None
+        )
+        self._events = events
+        self._labels = labels
+        self._observer = dependencies.observer
+        self._tracer = dependencies.tracer
+        self.stop_signals = StopSignals(clock)
+
+    async def perform(self, attempt: Attempt, job: Job, project: Project) -> Outcome | None:
+        """Run one attempt and return its outcome.
+
+        Return None if the run has to wait again: the database refused its start, the run was
+        dropped in the meantime, or its next step wasn't admitted.
+        """
+        # The job may have changed since the run was admitted.
+        if not self._admit_next_step(attempt, job):
+            return None
+        if kind_of(job.definition.action).runs_elsewhere:
+            self._inflight.release(attempt)  # it only waits for a report, so it needs no permit
+        # 1. Prepare it: needs, secrets and input.
+        run = attempt.run
+        if job.definition.check is not None and _may_repeat_check(attempt.local, job):
+            await self._skip_stored_output(attempt.local)
+            if not await self.may_continue(attempt):
+                return Outcome(state="cancelled")
+        has_secrets = self._catalog.has_secrets(job)
+        if reads_database(run, job, has_secrets=has_secrets):
+            prepare = until_available(self._clock, run, self._preparation.prepare)
+            prepared = await prepare(
+                run, job, project, has_secrets=has_secrets, labels=self._labels
+            )
+            await self._wait_for_turn()
+            if not await self.may_continue(attempt):
+                return Outcome(state="cancelled")
+        else:
+            prepared = await self._preparation.prepare(
+                run, job, project, has_secrets=False, labels=self._labels
+            )
+        if prepared.unmet is not None:  # the jobs in its ``needs`` haven't succeeded
+            return prepared.unmet
+        if prepared.refusal is not None:  # it can't be prepared, which counts as an attempt
+            attempt.started_us = self._clock.now_us()
+            return prepared.refusal
+        # 2. From here on, secrets are hidden in the run's output and log lines.
+        if prepared.redaction is not None:
+            attempt.redaction = prepared.redaction
+            attempt.sink = RedactedSink(attempt.sink, prepared.redaction)
+            LOG_HIDES.set(prepared.redaction.text)
+        check = None if attempt.local.is_checked else prepared.check
+        # 3. Some runs store their start before their action, in case this node dies. A check can
+        #    be repeated, so it comes first.
+        attempt.is_marked = stores_its_start(run, job.definition)
+        if attempt.is_marked and check is None and not await self._store_start(attempt, job):
+            return None
+        # Up to here, stopping the job stops the run. Don't wait between this and the executor.
+        attempt.started_us = self._clock.now_us()
+        work = self._begin_request(attempt, job, project, prepared, attempt.started_us)
+        # 4. Its check and its action.
+        worker = Worker(
+            call=partial(self._call, attempt),
+            sink=attempt.sink,
+            redaction=attempt.redaction,
+            clock=self._clock,
+            cancel=attempt.cancel,
+            may_continue=partial(self.may_continue, attempt),
+            after_check=None if check is None else partial(self._after_check, attempt, job),
+            stop_signals=self.stop_signals,
+            on_interrupted=partial(attempt.stop, "node_stopped"),
+        )
+        return await perform(worker, work, check, job.definition.expect)
+
+    async def _skip_stored_output(self, local: LocalRun) -> None:
+        """Let new output follow what an earlier claim of this attempt has stored."""
+        run = local.run
+        read_output = until_available(self._clock, run, self._store.read_output)
+        for last_byte in await read_output(run.key, run.attempt, -1, 1):
+            local.output_offset = last_byte.offset + len(last_byte.data)
+            local.earlier_bytes = local.output_offset
+        await self._wait_for_turn()
+
+    def _begin_request(
+        self, attempt: Attempt, job: Job, project: Project, prepared: Prepared, started_us: int
+    ) -> AttemptRequest:
+        """Return what the executor receives, and begin the trace of the attempt."""
+        salts = self._catalog.salts.get(project.id)
+        secret, old_secret = signing_secrets(self._secret_key, project.uuid, salts, started_us)
+        work = AttemptRequest(
+            run=attempt.run,
+            job_uuid=job.uuid,
+            job_name=job.name,
+            project_uuid=project.uuid,
+            project_name=project.name,
+            action=prepared.action,
+            data=prepared.data,
+            timeout_s=prepared.timeout_s,
+            leftovers=prepared.leftovers,
+            ends_with_account=ends_with_account(job.definition),
+            owner=job.definition.owner,
+            webhook_secret=secret,
+            old_webhook_secret=old_secret,
+            secrets=prepared.secrets,
+            unfilled_addresses=prepared.unfilled_addresses,
+            parent=prepared.parent,
+            work_id=prepared.work_id,
+            counted_slot_us=prepared.counted_slot_us,
+            holds=partial(self._may_still_start, attempt),
+            kill=attempt.kill,
+            runs_once=job.definition.delivery == "at_most_once",
+        )
+        if self._tracer is not None:
+            attempt.trace = self._tracer.begin(attempt.run, job, project, started_us)
+            work = replace(work, traceparent=attempt.trace.traceparent)
+        return work
+
+    async def _wait_for_turn(self) -> None:
+        """Continue in a later turn of the event loop; see ``RESUMED_MAX``."""
+        async with self._turns:
+            await self._clock.sleep(0)
+
+    def _admit_next_step(self, attempt: Attempt, job: Job) -> bool:
+        """Exchange the permit if the next step needs another one.
+
+        Return False if the limits have no room for that step, so that the run has to wait.
+        """
+        local = attempt.local
+        steps = self._catalog.steps(attempt.run, job, is_checked=local.is_checked)
+        if steps == local.steps:
+            return True
+        local.steps = steps
+        self._inflight.release(attempt)
+        now_s = self._clock.monotonic()
+        if self._admission.refusal(steps, now_s) is not None:
+            return False
+        attempt.permit = self._admission.admit(attempt.run.key, steps[0], now_s)
+        return True
+
+    async def _after_check(self, attempt: Attempt, job: Job) -> bool:
+        """Return whether the action may follow its check now."""
+        attempt.local.is_checked = True
+        may_follow = self._admit_next_step(attempt, job)
+        if may_follow and attempt.is_marked:
+            may_follow = await self._store_start(attempt, job)
+        if not may_follow:
+            self.store_output(attempt, last=True)  # the action gets a new sink
+            attempt.local.earlier_bytes += attempt.sink.total_bytes
+        return may_follow
+
+    async def _store_start(self, attempt: Attempt, job: Job) -> bool:
+        """Mark the run as running in the database; return False if it must not start."""
+        started_us = attempt.started_us or self._clock.now_us()
+        # Other runs that store their start may be retries, which continue under a hold.
+        checks_holds = job.definition.delivery == "at_most_once"
+        if not await self._finisher.begin(attempt.run, started_us, checks_holds=checks_holds):
+            if not attempt.is_dropped:
+                self._events.on_refused()
+            return False
+        await self.may_continue(attempt)
+        return not attempt.is_dropped
+
+    def _may_still_start(self, attempt: Attempt) -> bool:
+        """Return whether this node still has its lease, and has just polled for changes."""
+        return attempt.stop_reason != "fenced" and self._events.may_start()
+
+    async def must_wait(self, run: Run, job: Job) -> bool:
+        """Return whether a hold, or another run in its place, makes this retry wait.
+
+        The node claimed the retry without checking either. A first attempt returns False.
+        """
+        if run.attempt == 1:
+            return False
+        holds = await until_available(self._clock, run, self._store.list_holds)()
+        check_place = until_available(self._clock, run, must_queue_again)
+        must_wait = bool(holding(run, job, holds)) or await check_place(self._store, run, job)
+        await self._wait_for_turn()
+        return must_wait
+
+    async def may_continue(self, attempt: Attempt) -> bool:
+        """Wait until this node may start runs; return False if the run was stopped meanwhile.
+
+        Call this after each wait for the database. The run keeps its permit: on a slow database,
+        one that starts over could be too late every time.
+        """
+        while not attempt.is_dropped and not attempt.cancel.is_set():
+            if self._events.may_start():
+                return True
+            await self._clock.sleep(CHECK_AGAIN_S)
+        return False
+
+    async def _call(self, attempt: Attempt, work: AttemptRequest, sink: OutputSink) -> Outcome:
+        """Run the action with its executor. Errors and timeouts become outcomes."""
+        timeout_s = work.timeout_s
+        tag = work.action.__struct_config__.tag
+        executor = self._executors.get(str(tag))
+        if executor is None:
+            return Outcome(
+                state="failed", error=f"this node has no executor for {tag!r}", retryable=False
+            )
+        permit = attempt.permit
+        if permit is not None and permit.ticket is not None:
+            work = replace(work, ticket=permit.ticket)
+        attempt.deadline_s = self._clock.monotonic() + timeout_s + self._overrun_s
+        try:
+            outcome = await executor.run(work, attempt.cancel, sink)
+        except asyncio.CancelledError:
+            # If only ``stop_overrun`` has cancelled the task, that is a timeout. ``uncancel``
+            # returns how many other requests to cancel it are left.
+            task = asyncio.current_task()
+            if not attempt.is_overrun or task is None or task.uncancel():
+                raise
+            return outcome_of_error(TimeoutError(), work)
+        except (Bug, LeaseInDoubt):
+            raise
+        except Exception as error:  # noqa: BLE001  (executor boundary)
+            return outcome_of_error(error, work)
+        finally:
+            attempt.deadline_s = math.inf
+        if permit is not None:
+            self._admission.on_outcome(permit, outcome, self._clock.monotonic())
+        if self._observer is not None:
+            self._observer.called(work.action, outcome)
+        return outcome
+
+    def settle(
+        self, attempt: Attempt, outcome: Outcome, job: Job | None, now_us: int
+    ) -> Settlement:
+        """Decide whether the run ends with this outcome, or gets another attempt."""
+        stopped = ""
+        if attempt.cancel.is_set():
+            stopped = attempt.stop_reason or "cancelled"
+        run = attempt.run
+        if outcome.state == "succeeded" and job is not None and self._retry_turns is not None:
+            self._retry_turns.on_accepted(run, job)
+        return settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
+
+    async def paced(
+        self, run: Run, job: Job, outcome: Outcome, settlement: Settlement
+    ) -> Settlement:
+        """Put off the retry of a refused callback until its turn. May wait for the database."""
+        if self._retry_turns is None:
+            return settlement
+        return await self._retry_turns.paced(run, job, outcome, settlement)
+
+    def result(
+        self,
+        attempt: Attempt,
+        outcome: Outcome,
+        settlement: Settlement,
+        then: tuple[NewRun, ...],
+        now_us: int,
+    ) -> Finish:
+        """Return what is stored about an attempt that ended at ``now_us``."""
+        measured = replace(
+            outcome,
+            started_us=outcome.started_us or attempt.started_us,
+            reason=attempt.stop_reason or outcome.reason,
+            output_bytes=attempt.local.earlier_bytes + attempt.sink.total_bytes,
+            truncated=attempt.sink.truncated,
+        )
+        return result_of(attempt.run, measured, settlement, then, now_us)
+
+    def stop_overrun(self, attempt: Attempt) -> None:
+        """Abandon the executor of a run that is still running long after its timeout.
+
+        Call this regularly: a timer for each run would cost more than all its other bookkeeping.
+        """
+        is_late = self._clock.monotonic() > attempt.deadline_s
+        if is_late and not attempt.is_overrun and attempt.task is not None:
+            attempt.is_overrun = True
+            attempt.task.cancel()
+
+    def store_output(self, attempt: Attempt, *, last: bool = False) -> None:
+        """Pass new output to the finisher."""
+        if not attempt.sink.total_bytes:
+            return
+        pieces = attempt.sink.finish() if last else attempt.sink.drain()
+        if not pieces:
+            return
+        now_us = self._clock.now_us()
+        chunks: list[OutputChunk] = []
+        for stream, data in pieces:
+            chunks.append(
+                OutputChunk(
+                    key=attempt.run.key,
+                    attempt=attempt.run.attempt,
+                    offset=attempt.local.output_offset,
+                    stream=stream,
+                    at_us=now_us,
+                    data=data,
+                )
+            )
+            attempt.local.output_offset += len(data)
+        self._finisher.output(chunks)
+
+
+def _may_repeat_check(local: LocalRun, job: Job) -> bool:
+    """Return whether a run may have gone back to the queue between its check and its action."""
+    run = local.run
+    was_claimed_ahead = (run.claimed_us or 0) < run.due_us
+    return not (was_claimed_ahead or local.is_checked) and wants_check(job.definition, run)

@@ -1,0 +1,85 @@
+"""Gives the retry of a refused callback its turn; ``domain.runs.turns`` has the rule."""
+
+from __future__ import annotations
+
+import math
+
+from msgspec.structs import replace
+
+from everbell.core.batching.store import RUNS_OF_JOB_MAX
+from everbell.domain.attempts.settle import Defaults, retry_delay_s
+from everbell.domain.job import US, HttpAction, Job
+from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.runs.turns import Turns
+from everbell.engine.base.service import until_available
+from everbell.engine.job_cache.catalog import Catalog
+from everbell.ports.clock import Clock
+from everbell.ports.store import RunFilter, Store
+
+CALL_S = 1.0
+"""The time that a turn leaves for its call before the job's next slot."""
+
+
+class RetryTurns:
+    """Learns from the callbacks of jobs with retries. Batches aren't paced."""
+
+    def __init__(self, clock: Clock, store: Store, catalog: Catalog, defaults: Defaults) -> None:
+        self._clock = clock
+        self._store = store
+        self._catalog = catalog
+        self._default_retry = defaults.retry
+        self._turns = Turns()
+
+    def on_accepted(self, run: Run, job: Job) -> None:
+        """Count a call that has succeeded."""
+        url = self._paced_url(job)
+        if url is not None:
+            self._turns.on_accepted(run, url, self._clock.monotonic())
+
+    async def paced(
+        self, run: Run, job: Job, outcome: Outcome, settlement: Settlement
+    ) -> Settlement:
+        """Return the settlement of a refused call, with a retry that waits for its turn."""
+        url = self._paced_url(job)
+        due_us = settlement.next_due_us
+        if url is None or due_us is None:
+            return settlement
+        # A retry keeps its place in its job and its shared limits, so its turn would block others.
+        if job.definition.limits or await self._is_place_wanted(run, job):
+            return settlement
+        # The retries that are left need time too, at least as much as this one.
+        retry = job.definition.retry or self._default_retry
+        retry_after_s = outcome.retry_after_s or 0.0
+        delay_s = max(retry_delay_s(retry, run), retry_after_s)
+        later_retries = retry.max - run.used_retries - 1
+        room_s = self._room_s(job, due_us) - later_retries * delay_s
+        wait_s = self._turns.take(run, url, retry_after_s, room_s, self._clock.monotonic())
+        return replace(settlement, next_due_us=due_us + int(wait_s * US))
+
+    def _paced_url(self, job: Job) -> str | None:
+        """Return the URL of a callback with retries and without batches; None for other jobs."""
+        action = job.definition.action
+        retry = job.definition.retry or self._default_retry
+        if not retry.max or not isinstance(action, HttpAction) or action.batch:
+            return None
+        return action.url
+
+    async def _is_place_wanted(self, run: Run, job: Job) -> bool:
+        """Return whether another due run of the job waits for a place. Waits for the database."""
+        if job.definition.active_limit is None:
+            return False
+        # Rounded up to a second, because only equal filters share a query.
+        soon_us = (self._clock.now_us() // US + 1) * US
+        where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=soon_us)
+        list_runs = until_available(self._clock, run, self._store.list_runs)
+        queued = await list_runs(where, RUNS_OF_JOB_MAX)
+        # A queued retry has its own place.
+        return any(other.attempt == 1 and other.due_us <= soon_us for other in queued)
+
+    def _room_s(self, job: Job, due_us: int) -> float:
+        """Return how long a retry can be put off without getting in the way of the next slot."""
+        entry = self._catalog.latest(job.id)
+        if entry is None or entry.schedule is None or job.definition.active_limit is None:
+            return math.inf
+        slot_us = entry.schedule.next_us(self._clock.now_us())
+        return math.inf if slot_us is None else (slot_us - due_us) / US - CALL_S

@@ -1,0 +1,191 @@
+"""Deletes old history: ended runs, audit entries, credentials and the rows of stopped nodes.
+
+*Work* is a run together with its retries. The database lists *failed work* until it is *settled*:
+until one of its runs has done it, or its runs are gone. Each retry is *linked* to its first run.
+
+``stores.expiry`` has the rule of each table.
+
+Every scheduler and worker runs this service. It doesn't matter which of them deletes a row.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from everbell.core.ledger import note_deletion
+from everbell.core.lookup import nodes_without_history_until_us
+from everbell.core.runs import link_earlier_runs
+from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import StoreError
+from everbell.domain.jobs.deleted import KEPT_US
+from everbell.domain.records import name_scope
+from everbell.domain.run import RunKey
+from everbell.domain.times import DAY_US
+from everbell.engine.base.node_clock import NodeClock
+from everbell.engine.base.service import Service
+from everbell.engine.upkeep.summarizer import Summarizer
+from everbell.ports.audit import PURGE_MAX
+from everbell.ports.store import Store
+
+log = logging.getLogger(__name__)
+
+BATCH_PAUSE_S = 0.1
+"""Pause before the next batch, if there is one."""
+WRONG_CLOCK_S = 5.0
+"""Pause while the clock is wrong."""
+ERROR_PAUSE_S = 60.0
+"""Pause after an error. Deleting isn't urgent, but the problem should end soon after its cause."""
+
+
+class Retention(Service):
+    """Deletes ended runs and audit entries that are older than the settings allow.
+
+    It uses the earliest possible time: a clock that is ahead would delete recent history.
+    An error doesn't stop the node, because jobs can run without this service.
+    """
+
+    name = "retention"
+    clock: NodeClock
+    period_s = 3600.0
+    """A step reads all failed work and all nodes, and history expires only once a day."""
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        store: Store,
+        history_days: float,
+        audit_days: float,
+        is_database_down: Callable[[], bool] = lambda: False,
+    ) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._history_us = int(history_days * DAY_US)
+        self._audit_us = int(audit_days * DAY_US)
+        self._is_database_down = is_database_down
+        self.problem = ""
+        """The latest error, if the work of a period has failed twice and isn't done yet."""
+        self._has_failed = False
+        self._noted_us = 0
+        """The start of the history that this node has last stored."""
+        self._summarizer: Summarizer | None = None
+        """That of the present period, once its settled work is forgotten."""
+        self._is_history_purged = False
+        """Whether only other tables have batches left in this period."""
+        self._last_work: RunKey | None = None
+        """Where the next page of failed work begins; None = at the first page."""
+
+    async def step(self) -> float:
+        """Delete one batch; return the seconds until the next one."""
+        try:
+            pause_s = await self.delete_batch()
+        except StoreError as error:
+            log.warning("can't delete old history: %s", error)
+            self._note_failure(error.message)
+        except Exception as error:  # service loop: reported as a problem of the server
+            log.exception("can't delete old history")
+            self._note_failure(f"{type(error).__name__}; see the node's log")
+        else:
+            if pause_s == self.period_s:  # until then, the part that has failed may still come
+                self._has_failed = False
+                self.problem = ""
+            return pause_s
+        return min(ERROR_PAUSE_S, self.period_s)
+
+    def _note_failure(self, detail: str) -> None:
+        # A table that keeps failing must not end the work on the history.
+        self._summarizer = None
+        if self._is_database_down():  # that is reported as a problem of its own
+            return
+        if self._has_failed:  # a single failure may be a lost connection
+            self.problem = detail
+        self._has_failed = True
+
+    async def delete_batch(self) -> float:
+        """Do the work of ``step``. Raises StoreError."""
+        if not self.clock.agrees_with_database():
+            return min(WRONG_CLOCK_S, self.period_s)
+        now_us = self.clock.certain_us()
+
+        # 1. Settled work. First, because work whose successful retry was deleted would count as
+        #    expired.
+        if self._summarizer is None:
+            self._is_history_purged = False
+            has_more_work = await self._forget_settled_work()
+            if has_more_work:
+                return BATCH_PAUSE_S
+            self._summarizer = Summarizer(self._store, self._history_start_us(now_us))
+
+        # 2. Summaries of the runs that are about to expire.
+        summarizer = self._summarizer
+        if not summarizer.is_done:
+            await summarizer.do_batch(now_us)
+        if not summarizer.is_done:
+            return BATCH_PAUSE_S
+
+        # 3. Expired rows. A new day must wait for its summaries, and the clock may have gone back.
+        day_start_us = min(summarizer.before_us, self._history_start_us(now_us))
+        if await self._purge(day_start_us, now_us) >= PURGE_MAX:
+            return BATCH_PAUSE_S
+        self._summarizer = None
+
+        # 4. Nodes.
+        await self._prune_nodes(now_us)
+        return self.period_s
+
+    def _history_start_us(self, now_us: int) -> int:
+        # The settings allow millions of years, which don't fit into the databases' numbers.
+        start_us = max(now_us - self._history_us, 0)
+        # In whole days (UTC), because some databases can drop these at once.
+        return start_us - start_us % DAY_US
+
+    async def _purge(self, day_start_us: int, now_us: int) -> int:
+        """Delete a batch from each table; return the size of the largest batch."""
+        audit_start_us = max(now_us - self._audit_us, 0)
+        if day_start_us != self._noted_us:
+            await note_deletion(self._store, day_start_us, now_us)
+            self._noted_us = day_start_us
+        history_rows = 0
+        if not self._is_history_purged:  # a new purge would wait for refused locks again
+            history_rows = await self._store.purge(day_start_us, PURGE_MAX)
+            self._is_history_purged = history_rows < PURGE_MAX
+        return max(
+            history_rows,
+            await self._store.purge_audit(audit_start_us, PURGE_MAX),
+            await self._store.purge_credentials(now_us, PURGE_MAX),
+            await self._store.purge_deleted_jobs(now_us - KEPT_US, PURGE_MAX),
+        )
+
+    async def _forget_settled_work(self) -> bool:
+        """Check the next page of failed work, and return whether there is more."""
+        if self._last_work is None:
+            await self._link_runs_after_upgrade()
+        page = await self._store.settled_work(PURGE_MAX, self._last_work)
+        if settled := [key for key, is_settled in page.items() if is_settled]:
+            await self._store.forget_work(settled)
+        has_more = len(page) == PURGE_MAX
+        self._last_work = list(page)[-1] if has_more else None
+        return has_more
+
+    async def _link_runs_after_upgrade(self) -> None:
+        """Link the retries that releases before 1.3 have stored, if the upgrade was recent."""
+        nodes = await self._store.list_nodes()  # also those that stopped within the last day
+        if any(node.format < Since.LINKED_RUNS and not node.is_agent for node in nodes):
+            await link_earlier_runs(self._store)
+
+    async def _prune_nodes(self, now_us: int) -> None:
+        """Delete the nodes that stopped over a day ago, but keep what the history needs of them."""
+        before_us = now_us - DAY_US
+        for node in await self._store.list_nodes():
+            if node.heartbeat_us < before_us:
+                # Its runs only have its id, and should still show its name.
+                await self._store.remember(name_scope(node.id), node.name, b"", now_us)
+        await self._store_end_of_history_gap()
+        await self._store.prune_nodes(before_us)
+
+    async def _store_end_of_history_gap(self) -> None:
+        """Store until when nodes of 1.0 or earlier ran, because only their rows show that time.
+
+        Those nodes didn't keep the earlier actions of jobs, so the history may have gaps.
+        """
+        await nodes_without_history_until_us(self._store, keep=True)

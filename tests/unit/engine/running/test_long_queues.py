@@ -1,0 +1,54 @@
+"""Whole nodes on virtual time: a queue whose blocked runs take many calls to read."""
+
+from __future__ import annotations
+
+import pytest
+
+from everbell.engine.running.queued_runs import TRAVERSAL_PAUSE_FACTOR
+from support.engine_bench import passes
+from support.small_cluster import run_on_small_cluster
+
+CALLS_IN_TRAVERSAL = 50
+CALL_S = 0.005
+TRAVERSAL_S = CALLS_IN_TRAVERSAL * CALL_S
+
+
+def lengthen_queue(small) -> list[int]:
+    """Let only the last call of each traversal reach the queued runs; return all calls."""
+    calls = []
+    proxy = small.cluster.lives[0].store
+    take_queued = proxy.take_queued
+
+    async def take_part(*arguments, **named):
+        await passes(CALL_S)
+        calls.append(len(calls) + 1)
+        small.store.is_queue_searched = len(calls) % CALLS_IN_TRAVERSAL == 0
+        return await take_queued(*arguments, **named) if small.store.is_queue_searched else []
+
+    proxy.take_queued = take_part
+    return calls
+
+
+def test_a_search_continues_at_once_until_it_reaches_the_end():
+    async def tell(small):
+        job = await small.job("a")
+        lengthen_queue(small)
+        await small.start(job)
+        await passes(2 * TRAVERSAL_S)
+        assert small.calls == [("a", "work", 1)]
+
+    run_on_small_cluster(tell)
+
+
+def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
+    async def tell(small):
+        job = await small.job("a", overlap="queue")
+        small.script["a", "work"] = [(600, None)]
+        for _ in range(2):
+            await small.start(job)
+        await passes(1)
+        calls = lengthen_queue(small)
+        await passes(30)
+        return len(calls) * CALL_S / 30
+
+    assert run_on_small_cluster(tell) == pytest.approx(1 / (1 + TRAVERSAL_PAUSE_FACTOR), abs=0.1)
