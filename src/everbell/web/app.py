@@ -30,8 +30,9 @@ from everbell.serving.problems import MethodError, answer_error
 from everbell.shapes.records import Problem
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.offload import InPlace, Offload
-from everbell.web import cookies, live, render, sign_in
+from everbell.web import cookies, live, render
 from everbell.web.forms import read_form
+from everbell.web.rights import sign_in
 from everbell.web.table import ROUTES
 from everbell.web.visit import Route, Visit
 

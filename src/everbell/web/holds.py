@@ -17,8 +17,8 @@ from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, jobs
 from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.projects import projects
-from everbell.web.job_actions import reason
-from everbell.web.overview import job_row
+from everbell.web.health.overview import job_row
+from everbell.web.jobs.job_actions import reason
 from everbell.web.render import page
 from everbell.web.rows import named_plans
 from everbell.web.sheets import submit

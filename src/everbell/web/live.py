@@ -17,8 +17,9 @@ from everbell.usecases.context import Services
 from everbell.usecases.jobs.changes import EVERY_S, Changes
 from everbell.usecases.runs import runs
 from everbell.usecases.runs.output_lines import Splitter, chunks
-from everbell.web import log, sign_in
+from everbell.web import log
 from everbell.web.render import part
+from everbell.web.rights import sign_in
 from everbell.web.visit import Handler, Route, Visit
 
 POLL_S = 0.5

@@ -1,6 +1,6 @@
 """Shows a job in the text fields of a form, and turns the edited fields into a patch.
 
-``web.job_fields`` and ``web.alert_fields`` have the tables of fields.
+``web.jobs.job_fields`` and ``web.alerts.alert_fields`` have the tables of fields.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS, refuse_too_many
-from everbell.web.job_actions import offer_undo
-from everbell.web.jobs import job_filter
+from everbell.web.jobs.job_actions import offer_undo
+from everbell.web.jobs.jobs import job_filter
 from everbell.web.render import page
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit, invalid

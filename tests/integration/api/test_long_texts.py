@@ -12,7 +12,7 @@ import zlib
 import pytest
 import pytest_asyncio
 
-from everbell.web import job_fields
+from everbell.web.jobs import job_fields
 from support.cpu import loop_s
 from support.effort import EFFORT
 from support.long_texts import api_inputs, judge, page_inputs, syntax

@@ -8,7 +8,7 @@ from functools import partial
 from unittest import mock
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
-from everbell.web import job_fields, job_form
+from everbell.web.jobs import job_fields, job_form
 from everbell.web.table import ROUTES
 from everbell.web.visit import Visit
 from support.long_texts.api_inputs import MAX_IN_ADDRESS

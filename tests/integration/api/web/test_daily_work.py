@@ -30,7 +30,7 @@ async def test_a_key_of_one_project_sees_only_its_next_runs(world, admin, with_k
 
 async def test_a_cut_list_has_the_soonest_runs_of_all_pages(world, admin, monkeypatch):
     monkeypatch.setattr(outlook, "PAGE", replace(outlook.PAGE, limit=2))
-    monkeypatch.setattr("everbell.web.next_runs.SHOWN", 2)
+    monkeypatch.setattr("everbell.web.schedule.SHOWN", 2)
     for minute in (40, 30, 50, 20, 55, 58, 10):
         await world.job(name=f"at-{minute}", schedule=f"{minute} 23 * * *")
     period = (await world.local.get("/next-runs?n=2")).data

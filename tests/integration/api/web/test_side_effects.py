@@ -13,7 +13,7 @@ from everbell.domain.jobs.tags import LOSSES
 from everbell.domain.ledger.decision import SlotDecision
 from everbell.shapes.job import JobIn, as_body, to_draft
 from everbell.usecases.machines import machines
-from everbell.web.job_fields import FIELDS, texts_of
+from everbell.web.jobs.job_fields import FIELDS, texts_of
 from support.contracts import making
 from support.effort import deep_except
 from support.job_values import optional_settings, smallest_job

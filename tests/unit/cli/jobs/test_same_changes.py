@@ -18,7 +18,7 @@ import pytest
 from everbell.cli.jobs import job_options
 from everbell.shapes.job import as_body
 from everbell.telemetry.clock import SystemClock
-from everbell.web.job_fields import FIELDS
+from everbell.web.jobs.job_fields import FIELDS
 from support import job_values
 from support.contracts.making import decision
 from support.effort import EFFORT, deep_except

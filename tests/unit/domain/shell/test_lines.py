@@ -12,7 +12,7 @@ from everbell.domain.job import CommandAction
 from everbell.domain.jobs.script_hints import hides_failures, silence_hint, without_shell_warning
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
 from everbell.domain.shell.lines import read_line
-from everbell.web.job_fields import FIELDS
+from everbell.web.jobs.job_fields import FIELDS
 
 FRAGMENTS = [
     *("a ", "a|", "'", '"', "\\", "$(", ")", "${", "}", "`", "\n", "#", "<<a\n", "((", "$((", "("),

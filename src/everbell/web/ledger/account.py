@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from everbell.usecases.ledger import totals
 from everbell.usecases.ledger.verify import VerifyRequest
-from everbell.web.overview import PERIODS
+from everbell.web.health.overview import PERIODS
 from everbell.web.render import page
 from everbell.web.visit import Route, Visit
 

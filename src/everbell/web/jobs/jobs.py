@@ -26,7 +26,7 @@ from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import expired
 from everbell.web import strips
-from everbell.web.job_actions import started_text, subject_of
+from everbell.web.jobs.job_actions import started_text, subject_of
 from everbell.web.render import page
 from everbell.web.rows import Next, RunRow, future_starts, links, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit, invalid

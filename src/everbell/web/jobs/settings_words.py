@@ -10,7 +10,7 @@ from everbell.domain.attempts.retry_words import waits_in_words
 from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.domain.job import Action, Definition, Then, Tls, needed_names
 from everbell.domain.times import time_text
-from everbell.web.job_fields import command_text
+from everbell.web.jobs.job_fields import command_text
 from everbell.web.words import count, span
 
 KINDS = {

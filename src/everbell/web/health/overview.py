@@ -23,9 +23,10 @@ from everbell.usecases.ledger.totals import PERIODS_S, Period, Steps, Totals
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import failed_work
 from everbell.usecases.schedule import rhythms
-from everbell.web import attention, strips
-from everbell.web.alerts import failing as failing_alerts
+from everbell.web import strips
+from everbell.web.alerts.alerts import failing as failing_alerts
 from everbell.web.changes import described
+from everbell.web.health import attention
 from everbell.web.render import page
 from everbell.web.rows import Next, future_starts, links, named_plans, next_start
 from everbell.web.strips import Axis, Column

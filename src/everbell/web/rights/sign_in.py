@@ -19,8 +19,9 @@ from everbell.serving.guesses import Guesses
 from everbell.serving.refusals import Refusals
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import origins, people, sessions
-from everbell.web import cookies, proxy
+from everbell.web import cookies
 from everbell.web.render import bare
+from everbell.web.rights import proxy
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, is_page
 

@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.domain.errors import AuthenticationError, NotFoundError, UserError
 from everbell.domain.rights import passwords
 from everbell.usecases.rights import people
-from everbell.web import sign_in
+from everbell.web.rights import sign_in
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid
 

@@ -21,14 +21,11 @@ from everbell.usecases import views
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
-from everbell.web.job_choice import linked_job_name, named_jobs
 from everbell.web.lists import SHOWN, project_field, project_of
 from everbell.web.render import page
 from everbell.web.rows import RunRow, run_row
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit
-from everbell.web.words import count, sentence, size
-from everbell.web.work_questions import (
+from everbell.web.runs.job_choice import linked_job_name, named_jobs
+from everbell.web.runs.work_questions import (
     INCOMPLETE,
     Step,
     preview_slots,
@@ -36,6 +33,9 @@ from everbell.web.work_questions import (
     slot_lines,
     title,
 )
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Needs, Route, Visit
+from everbell.web.words import count, sentence, size
 
 PAGES = 10
 """How many pages of the list one request handles. The browser then continues with the next."""

@@ -24,7 +24,7 @@ from everbell.usecases.alerts.deliveries import Delivery
 from everbell.usecases.jobs import job_warnings, jobs, patches
 from everbell.usecases.recent import Pause
 from everbell.usecases.runs import runs
-from everbell.web.alert_fields import EVENTS, FIELDS, shown_body
+from everbell.web.alerts.alert_fields import EVENTS, FIELDS, shown_body
 from everbell.web.edits import save_patch
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.patch_fields import patch_of, texts_of

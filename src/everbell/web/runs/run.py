@@ -28,7 +28,7 @@ from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import output_lines, runs
 from everbell.web import log
 from everbell.web.graph import draw
-from everbell.web.jobs import row
+from everbell.web.jobs.jobs import row
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Sheet, ask

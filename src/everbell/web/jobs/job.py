@@ -36,9 +36,11 @@ from everbell.usecases.runs import expired, failed_work, future_runs, output_lin
 from everbell.usecases.runs.work_requests import WorkSelection
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
-from everbell.web import attention, settings_words, strips
+from everbell.web import strips
 from everbell.web.graph import draw
+from everbell.web.health import attention
 from everbell.web.history import changed_names
+from everbell.web.jobs import settings_words
 from everbell.web.render import page
 from everbell.web.rows import RunRow, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit

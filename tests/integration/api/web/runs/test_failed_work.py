@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import retry_key
 from everbell.usecases.runs import failed_work
-from everbell.web import failed_work as pages
+from everbell.web.runs import failed_work as pages
 from support.failing import end_queued
 
 RETRY, DISMISS = "/failed-work/retry", "/failed-work/dismiss"

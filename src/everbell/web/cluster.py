@@ -11,7 +11,7 @@ from everbell.usecases import agents
 from everbell.usecases.cluster import nodes, shares
 from everbell.usecases.health import lost_machines
 from everbell.usecases.projects import projects
-from everbell.web.job_actions import reason
+from everbell.web.jobs.job_actions import reason
 from everbell.web.lists import project_field, project_of, wanted
 from everbell.web.render import bare, page
 from everbell.web.sheets import Field, Sheet, ask

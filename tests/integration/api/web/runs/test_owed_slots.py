@@ -4,7 +4,7 @@ import pytest
 
 from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import pages
-from everbell.web import failed_work, work_questions
+from everbell.web.runs import failed_work, work_questions
 from support.contracts.making import end
 from support.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 

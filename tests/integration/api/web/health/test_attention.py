@@ -79,7 +79,7 @@ def has_planned(page, row):
 
 
 async def test_the_timeline_plans_no_run_of_a_held_job(world, admin, monkeypatch):
-    monkeypatch.setattr("everbell.web.overview.NEXT", 2)
+    monkeypatch.setattr("everbell.web.health.overview.NEXT", 2)
     for name in "zbc":
         await world.job(name=name, schedule="@hourly" if name == "z" else None)
     assert has_planned(await admin.open(), "all")
@@ -95,7 +95,7 @@ async def test_the_timeline_plans_no_run_of_a_held_job(world, admin, monkeypatch
     page = await admin.press("Hold", scope="all")
     assert not has_planned(page, "all")
     assert not has_planned(page, "rest")
-    monkeypatch.setattr("everbell.web.overview.NEXT", 4)
+    monkeypatch.setattr("everbell.web.health.overview.NEXT", 4)
     assert re.search(r" z \d+ on hold Mon", (await admin.open()).text)
 
 
@@ -236,7 +236,7 @@ async def test_the_page_of_a_hanging_job_opens(world, admin):
     hanging = Problem(
         job=job, code="hanging", since_us=at, cause="it hangs", hint="", blocker=decided.runs[0]
     )
-    with patch("everbell.web.job.job_health.problems_of", return_value=[hanging]):
+    with patch("everbell.web.jobs.job.job_health.problems_of", return_value=[hanging]):
         assert "Stalled: it hangs" in (await admin.open("jobs/1")).text
 
 

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from everbell.web import overview
+from everbell.web.health import overview
 from support.contracts.making import decision, end
 
 DAY_US = 86_400_000_000

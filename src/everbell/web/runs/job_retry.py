@@ -13,8 +13,8 @@ from everbell.domain.runs.owed import SCHEDULED
 from everbell.usecases.health import job_health
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
-from everbell.web.failed_work import some_pages
-from everbell.web.job_actions import request_run
+from everbell.web.jobs.job_actions import request_run
+from everbell.web.runs.failed_work import some_pages
 from everbell.web.visit import Needs, Route, Visit
 
 

@@ -1,0 +1,1 @@
+"""The list, form and messages of alerts. Begin with ``alerts``."""

@@ -1,0 +1,1 @@
+"""The check that every slot is accounted for (``account``), and the report of a period."""

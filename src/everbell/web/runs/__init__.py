@@ -1,0 +1,1 @@
+"""The list of runs (``runs``), the page of one (``run``), and failed work."""
