@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.alert_receivers import MAIL, A, B, Receivers, edit_alert
 from support.engine_bench import passes
-from support.small_cluster import FAILED, run_on_small_cluster
+from support.small_cluster import FAILED, on_small_cluster, run_on_small_cluster
 
 OTHER_MAIL = "ann@other.example"
 SECRET = "${secret.HOOK}"
@@ -77,119 +77,109 @@ async def break_address(small, receivers, fault):
         (SECRET, "secret is not a recipient", "notifications.recipients"),
     ],
 )
-def test_an_unusable_address_fails_alone(address, fault, error):
-    async def tell(small):
-        receivers = Receivers(small)
-        await secrets.put(small.services, LOCAL, "HOOK", f"{B}/{TOKEN}")
-        alert = await receivers.alert(address, A, MAIL)
-        await break_address(small, receivers, fault)
-        await receivers.run(await small.job("a"), FAILED, 5)
-        for _ in range(2):
-            await repeat_lasting_problems(small)
-        test = await small.start(alert)
-        await passes(5)
+@on_small_cluster()
+async def test_an_unusable_address_fails_alone(small, address, fault, error):
+    receivers = Receivers(small)
+    await secrets.put(small.services, LOCAL, "HOOK", f"{B}/{TOKEN}")
+    alert = await receivers.alert(address, A, MAIL)
+    await break_address(small, receivers, fault)
+    await receivers.run(await small.job("a"), FAILED, 5)
+    for _ in range(2):
+        await repeat_lasting_problems(small)
+    test = await small.start(alert)
+    await passes(5)
 
-        assert receivers.titles(A) == ["a failed", "test message of ops"]
-        assert receivers.titles(MAIL) == receivers.titles(A)
-        assert len(receivers.received) == 4
-        failed = [run for run in await small.rows(alert) if run.state == "failed"]
-        assert test.id in [run.id for run in failed]
-        for run in failed:
-            assert run.error.startswith("address 1 of the alert can't be used: ")
-            assert error in run.error
-            assert TOKEN not in run.error + await small.output(run)
-
-    run_on_small_cluster(tell)
+    assert receivers.titles(A) == ["a failed", "test message of ops"]
+    assert receivers.titles(MAIL) == receivers.titles(A)
+    assert len(receivers.received) == 4
+    failed = [run for run in await small.rows(alert) if run.state == "failed"]
+    assert test.id in [run.id for run in failed]
+    for run in failed:
+        assert run.error.startswith("address 1 of the alert can't be used: ")
+        assert error in run.error
+        assert TOKEN not in run.error + await small.output(run)
 
 
-def test_without_a_mail_server_a_url_gets_the_message_and_the_error_names_each_recipient():
-    async def tell(small):
-        receivers = Receivers(small)
-        alert = await receivers.alert(MAIL, OTHER_MAIL, A)
-        receivers.connect(small.cluster.lives[0], can_mail=False)
-        await receivers.run(await small.job("a"), FAILED, 5)
-        assert receivers.titles(A) == ["a failed"]
-        first = (await small.rows(alert))[0]
-        assert f"{MAIL}: no mail server" in first.error
-        assert f"{OTHER_MAIL}: no mail server" in first.error
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_without_a_mail_server_a_url_gets_the_message_and_the_error_names_each_recipient(
+    small,
+):
+    receivers = Receivers(small)
+    alert = await receivers.alert(MAIL, OTHER_MAIL, A)
+    receivers.connect(small.cluster.lives[0], can_mail=False)
+    await receivers.run(await small.job("a"), FAILED, 5)
+    assert receivers.titles(A) == ["a failed"]
+    first = (await small.rows(alert))[0]
+    assert f"{MAIL}: no mail server" in first.error
+    assert f"{OTHER_MAIL}: no mail server" in first.error
 
 
 @pytest.mark.parametrize("way", ["repeat", "retry by hand"])
 @pytest.mark.parametrize("fault", ["not a recipient", "secret is gone", "unknown user"])
-def test_a_recipient_that_works_again_gets_what_it_has_missed_and_no_other_does(fault, way):
-    async def tell(small):
-        receivers = Receivers(small)
-        await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
-        alert = await receivers.alert(MAIL, SECRET, A)
-        await break_address(small, receivers, fault)
-        if fault == "unknown user":
-            receivers.refusing.add(OTHER_MAIL)
-        await receivers.run(await small.job("a"), FAILED, 5)
-        assert receivers.titles(OTHER_MAIL) == []
+@on_small_cluster()
+async def test_a_recipient_that_works_again_gets_what_it_has_missed_and_no_other_does(
+    small, fault, way
+):
+    receivers = Receivers(small)
+    await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
+    alert = await receivers.alert(MAIL, SECRET, A)
+    await break_address(small, receivers, fault)
+    if fault == "unknown user":
+        receivers.refusing.add(OTHER_MAIL)
+    await receivers.run(await small.job("a"), FAILED, 5)
+    assert receivers.titles(OTHER_MAIL) == []
 
-        receivers.refusing.clear()
-        receivers.connect(small.cluster.lives[0])
-        await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
-        if way == "retry by hand":
-            await runs.retry(small.services, LOCAL, (await small.rows(alert))[0].id)
-            await passes(5)
-            assert receivers.titles(OTHER_MAIL) == ["a failed"]
-        for _ in range(2):
-            await repeat_lasting_problems(small)
-        for address in (MAIL, OTHER_MAIL, A):
-            assert receivers.titles(address) == ["a failed"]
-
-    run_on_small_cluster(tell)
-
-
-def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_problem():
-    async def tell(small):
-        receivers = Receivers(small)
-        await receivers.alert(MAIL, A)
-        receivers.refusing.add(A)
-        await receivers.run(await small.job("a"), FAILED, 15)
-        await edit_alert(small, to=(MAIL, OTHER_MAIL))
+    receivers.refusing.clear()
+    receivers.connect(small.cluster.lives[0])
+    await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
+    if way == "retry by hand":
+        await runs.retry(small.services, LOCAL, (await small.rows(alert))[0].id)
+        await passes(5)
+        assert receivers.titles(OTHER_MAIL) == ["a failed"]
+    for _ in range(2):
         await repeat_lasting_problems(small)
-        assert receivers.titles(MAIL) == receivers.titles(OTHER_MAIL) == ["a failed"]
-
-    run_on_small_cluster(tell)
-
-
-def test_an_address_that_is_given_twice_gets_one_message():
-    async def tell(small):
-        receivers = Receivers(small)
-        await secrets.put(small.services, LOCAL, "HOOK", A)
-        await receivers.alert(A, SECRET)
-        await receivers.run(await small.job("a"), FAILED, 5)
-        assert receivers.titles(A) == ["a failed"]
-
-    run_on_small_cluster(tell)
+    for address in (MAIL, OTHER_MAIL, A):
+        assert receivers.titles(address) == ["a failed"]
 
 
-def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report():
-    async def tell(small):
-        receivers = Receivers(small)
-        await secrets.put(small.services, LOCAL, "HOOK", TOKEN)
-        definition = Definition(name="ops", action=NotifyAction(to=(A,)), data=SECRET)
-        await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
-        await break_address(small, receivers, "secret is gone")
-        await receivers.run(await small.job("a"), FAILED, 5)
-        assert receivers.titles(A) == ["a failed"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_problem(small):
+    receivers = Receivers(small)
+    await receivers.alert(MAIL, A)
+    receivers.refusing.add(A)
+    await receivers.run(await small.job("a"), FAILED, 15)
+    await edit_alert(small, to=(MAIL, OTHER_MAIL))
+    await repeat_lasting_problems(small)
+    assert receivers.titles(MAIL) == receivers.titles(OTHER_MAIL) == ["a failed"]
 
 
-def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other():
-    async def tell(small):
-        receivers = Receivers(small)
-        receivers.hanging = {B, f"{B}/2"}
-        await receivers.alert(B, f"{B}/2", A)
-        await receivers.run(await small.job("a"), FAILED, 700)
-        assert receivers.titles(A) == ["a failed"]
+@on_small_cluster()
+async def test_an_address_that_is_given_twice_gets_one_message(small):
+    receivers = Receivers(small)
+    await secrets.put(small.services, LOCAL, "HOOK", A)
+    await receivers.alert(A, SECRET)
+    await receivers.run(await small.job("a"), FAILED, 5)
+    assert receivers.titles(A) == ["a failed"]
 
-    run_on_small_cluster(tell)
+
+@on_small_cluster()
+async def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report(small):
+    receivers = Receivers(small)
+    await secrets.put(small.services, LOCAL, "HOOK", TOKEN)
+    definition = Definition(name="ops", action=NotifyAction(to=(A,)), data=SECRET)
+    await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
+    await break_address(small, receivers, "secret is gone")
+    await receivers.run(await small.job("a"), FAILED, 5)
+    assert receivers.titles(A) == ["a failed"]
+
+
+@on_small_cluster()
+async def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other(small):
+    receivers = Receivers(small)
+    receivers.hanging = {B, f"{B}/2"}
+    await receivers.alert(B, f"{B}/2", A)
+    await receivers.run(await small.job("a"), FAILED, 700)
+    assert receivers.titles(A) == ["a failed"]
 
 
 def with_configured_addresses(small, *to):
@@ -202,19 +192,17 @@ def with_configured_addresses(small, *to):
 
 @pytest.mark.parametrize("unusable", ["b@example.com.", "nobody"])
 @pytest.mark.parametrize("before", [(), (OTHER_MAIL,)])
-def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_other(
-    unusable, before, caplog
+@on_small_cluster()
+async def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_other(
+    small, unusable, before, caplog
 ):
-    async def tell(small):
-        receivers = Receivers(small)
-        for to in (before, (unusable, MAIL)):
-            await alerts.sync_configured_alert(with_configured_addresses(small, *to))
-        await receivers.run(await small.job("a"), FAILED, 5)
-        assert receivers.titles(MAIL) == ["a failed"]
-        assert len(receivers.received) == 1
-        assert unusable in caplog.text
-
-    run_on_small_cluster(tell)
+    receivers = Receivers(small)
+    for to in (before, (unusable, MAIL)):
+        await alerts.sync_configured_alert(with_configured_addresses(small, *to))
+    await receivers.run(await small.job("a"), FAILED, 5)
+    assert receivers.titles(MAIL) == ["a failed"]
+    assert len(receivers.received) == 1
+    assert unusable in caplog.text
 
 
 def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypatch):

@@ -29,7 +29,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.projects import projects, quotas
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
+from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 PERIOD_S = 60
 
@@ -55,60 +55,54 @@ async def parents(small, alert):
     return [run.parent for run in await small.rows(alert) if run.key.trigger_id == "1-first"]
 
 
-def test_a_failing_job_is_reported_once_and_its_recovery_too():
-    async def tell(small):
-        alert = await make_alert(small)
-        small.script["a", "work"] = [(0, DONE), (0, FAILED), (0, FAILED), (0, DONE), (0, DONE)]
-        job = await small.job("a", schedule="@every 100s")
-        await passes(510)
-        runs = await small.rows(job)
-        assert [run.state for run in runs] == ["succeeded", "failed", "failed"] + 2 * ["succeeded"]
-        assert await parents(small, alert) == [runs[1].id, runs[3].id]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_failing_job_is_reported_once_and_its_recovery_too(small):
+    alert = await make_alert(small)
+    small.script["a", "work"] = [(0, DONE), (0, FAILED), (0, FAILED), (0, DONE), (0, DONE)]
+    job = await small.job("a", schedule="@every 100s")
+    await passes(510)
+    runs = await small.rows(job)
+    assert [run.state for run in runs] == ["succeeded", "failed", "failed"] + 2 * ["succeeded"]
+    assert await parents(small, alert) == [runs[1].id, runs[3].id]
 
 
-def test_many_failures_cause_one_message_and_one_summary():
-    async def tell(small):
-        alert = await make_alert(small)
-        made = []
-        for number in range(100):
-            small.script[f"a{number}", "work"] = [(number / 10, FAILED)]
-            made.append(await small.job(f"a{number}"))
-        await passes(PERIOD_S - small.clock.now_us() / 1e6 % PERIOD_S - 5)
-        for job in made:
-            await small.start(job)
-        await passes(PERIOD_S + 5)
-        first, rest = await small.rows(alert)
-        assert {first.state, rest.state} == {"succeeded"}
-        assert len(await events(small, first)) == 100
-        assert rest.due_us - first.key.slot_us == (PERIOD_S + 2) * 1_000_000
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_many_failures_cause_one_message_and_one_summary(small):
+    alert = await make_alert(small)
+    made = []
+    for number in range(100):
+        small.script[f"a{number}", "work"] = [(number / 10, FAILED)]
+        made.append(await small.job(f"a{number}"))
+    await passes(PERIOD_S - small.clock.now_us() / 1e6 % PERIOD_S - 5)
+    for job in made:
+        await small.start(job)
+    await passes(PERIOD_S + 5)
+    first, rest = await small.rows(alert)
+    assert {first.state, rest.state} == {"succeeded"}
+    assert len(await events(small, first)) == 100
+    assert rest.due_us - first.key.slot_us == (PERIOD_S + 2) * 1_000_000
 
 
 @pytest.mark.parametrize("slow", ["request", "reply"])
-def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(slow):
-    async def tell(small):
-        alert = await make_alert(small)
-        remember, scopes = small.store.remember, []
+@on_small_cluster()
+async def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(small, slow):
+    alert = await make_alert(small)
+    remember, scopes = small.store.remember, []
 
-        async def slowly(scope, *args):
-            if scope.startswith("alert "):
-                scopes.append(scope)
-            if scopes == [scope]:
-                if slow == "reply":
-                    await remember(scope, *args)
-                await passes(PERIOD_S + 5)
-                await close_period(small.store, scope, small.clock.now_us())  # the summary is sent
-            return await remember(scope, *args)
+    async def slowly(scope, *args):
+        if scope.startswith("alert "):
+            scopes.append(scope)
+        if scopes == [scope]:
+            if slow == "reply":
+                await remember(scope, *args)
+            await passes(PERIOD_S + 5)
+            await close_period(small.store, scope, small.clock.now_us())  # the summary is sent
+        return await remember(scope, *args)
 
-        small.store.remember = slowly
-        event = AlertEvent(on="failure", run="9-1", job_id=9, job="a", at_us=1, failures=1)
-        await messages(small.store, small.clock, alert, event, "")
-        assert [it for one in scopes for it in await close_period(small.store, one, 1)] == [event]
-
-    run_on_small_cluster(tell)
+    small.store.remember = slowly
+    event = AlertEvent(on="failure", run="9-1", job_id=9, job="a", at_us=1, failures=1)
+    await messages(small.store, small.clock, alert, event, "")
+    assert [it for one in scopes for it in await close_period(small.store, one, 1)] == [event]
 
 
 @pytest.mark.parametrize(
@@ -125,17 +119,15 @@ def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(slow):
         ({"project": "other"}, False),
     ],
 )
-def test_an_alert_reports_the_jobs_that_its_rules_select(rules, reported):
-    async def tell(small):
-        await projects.create(small.services, LOCAL, "other", "")
-        alert = await make_alert(small, **rules)
-        small.script["a", "work"] = [(0, FAILED)]
-        job = await small.job("a", tags=("nightly",))
-        await small.start(job)
-        await passes(5)
-        assert bool(await small.rows(alert)) == reported
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_an_alert_reports_the_jobs_that_its_rules_select(small, rules, reported):
+    await projects.create(small.services, LOCAL, "other", "")
+    alert = await make_alert(small, **rules)
+    small.script["a", "work"] = [(0, FAILED)]
+    job = await small.job("a", tags=("nightly",))
+    await small.start(job)
+    await passes(5)
+    assert bool(await small.rows(alert)) == reported
 
 
 def test_an_empty_name_is_refused():
@@ -144,154 +136,134 @@ def test_an_empty_name_is_refused():
         assert problem.message == "has an empty name"
 
 
-def test_a_parked_job_is_reported_as_parked():
-    async def tell(small):
-        alert = await make_alert(small, after=2)
-        small.script["a", "work"] = [(0, FAILED)]
-        job = await small.job("a", schedule="@every 1s", on_failure=OnFailure(park_after=3))
-        await passes(5)
-        assert (await small.store.get_job(job.id)).parked
-        [first, _] = await small.rows(alert)
-        assert await events(small, first) == [("a", "failure"), ("a", "parked")]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_parked_job_is_reported_as_parked(small):
+    alert = await make_alert(small, after=2)
+    small.script["a", "work"] = [(0, FAILED)]
+    job = await small.job("a", schedule="@every 1s", on_failure=OnFailure(park_after=3))
+    await passes(5)
+    assert (await small.store.get_job(job.id)).parked
+    [first, _] = await small.rows(alert)
+    assert await events(small, first) == [("a", "failure"), ("a", "parked")]
 
 
-def test_a_failed_message_causes_no_message():
-    async def tell(small):
-        alerts = [await make_alert(small, name) for name in ("ops", "boss")]
-        small.script["ops", "work"] = [(0, FAILED)]
-        small.script["a", "work"] = [(0, FAILED)]
-        await small.start(await small.job("a"))
-        await passes(10)
-        for alert in alerts:
-            assert len(await small.rows(alert)) == 2
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_failed_message_causes_no_message(small):
+    alerts = [await make_alert(small, name) for name in ("ops", "boss")]
+    small.script["ops", "work"] = [(0, FAILED)]
+    small.script["a", "work"] = [(0, FAILED)]
+    await small.start(await small.job("a"))
+    await passes(10)
+    for alert in alerts:
+        assert len(await small.rows(alert)) == 2
 
 
-def test_missed_runs_are_reported_with_their_number():
-    async def tell(small):
-        alert = await make_alert(small, on=("missed",))
-        job = await small.job("a", schedule="@every 10s")
-        small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
-        await passes(200)
-        life = small.boot()
-        life.engine.dependencies.executors["notify"] = life.executor
-        await passes(10)
-        missed = [run for run in await small.rows(job) if run.state == "missed"]
-        [first, _] = await small.rows(alert)
-        [value] = [value for _, _, value in await small.store.recall([scope_of(first.key)])]
-        event = decode_event(value)
-        assert (event.job, event.failures) == ("a", sum(run.count for run in missed))
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_missed_runs_are_reported_with_their_number(small):
+    alert = await make_alert(small, on=("missed",))
+    job = await small.job("a", schedule="@every 10s")
+    small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
+    await passes(200)
+    life = small.boot()
+    life.engine.dependencies.executors["notify"] = life.executor
+    await passes(10)
+    missed = [run for run in await small.rows(job) if run.state == "missed"]
+    [first, _] = await small.rows(alert)
+    [value] = [value for _, _, value in await small.store.recall([scope_of(first.key)])]
+    event = decode_event(value)
+    assert (event.job, event.failures) == ("a", sum(run.count for run in missed))
 
 
-def test_a_run_that_takes_much_longer_than_usual_is_reported_once():
-    async def tell(small):
-        alert = await make_alert(small, on=("long",))
-        small.script["a", "work"] = [(1, DONE), (1000, DONE)]
-        job = await small.job("a")
-        await small.start(job)
-        await passes(5)
-        run = await small.start(job)
-        for _ in range(4):
-            await passes(50)
-            await report_runs(small.services)
-        assert await parents(small, alert) == [run.id]
-
-    run_on_small_cluster(tell)
-
-
-def test_a_run_that_takes_long_and_then_fails_is_reported_twice():
-    async def tell(small):
-        alert = await make_alert(small, per_hour=1)
-        small.script["a", "work"] = [(1, DONE), (100, FAILED)]
-        job = await small.job("a")
-        await small.start(job)
-        await passes(5)
-        await small.start(job)
-        await passes(90)
+@on_small_cluster()
+async def test_a_run_that_takes_much_longer_than_usual_is_reported_once(small):
+    alert = await make_alert(small, on=("long",))
+    small.script["a", "work"] = [(1, DONE), (1000, DONE)]
+    job = await small.job("a")
+    await small.start(job)
+    await passes(5)
+    run = await small.start(job)
+    for _ in range(4):
+        await passes(50)
         await report_runs(small.services)
-        await passes(20)
-        found = await events(small, (await small.rows(alert))[0])
-        assert sorted(found) == [("a", "failure"), ("a", "long")]
-
-    run_on_small_cluster(tell)
+    assert await parents(small, alert) == [run.id]
 
 
-def test_a_job_that_stays_late_is_reported_once():
-    async def tell(small):
-        alert = await make_alert(small, on=("late",))
-        small.script["a", "work"] = [(450, DONE), (0, DONE)]
-        job = await small.job("a", schedule="@every 40s", overlap="queue")
-        for _ in range(12):
-            await passes(45)
-            await report_runs(small.services)
-        first, waited, *_ = await small.rows(job)
-        assert (first.state, waited.state) == ("succeeded", "succeeded")
-        assert await parents(small, alert) == [waited.id]
+@on_small_cluster()
+async def test_a_run_that_takes_long_and_then_fails_is_reported_twice(small):
+    alert = await make_alert(small, per_hour=1)
+    small.script["a", "work"] = [(1, DONE), (100, FAILED)]
+    job = await small.job("a")
+    await small.start(job)
+    await passes(5)
+    await small.start(job)
+    await passes(90)
+    await report_runs(small.services)
+    await passes(20)
+    found = await events(small, (await small.rows(alert))[0])
+    assert sorted(found) == [("a", "failure"), ("a", "long")]
 
-    run_on_small_cluster(tell)
+
+@on_small_cluster()
+async def test_a_job_that_stays_late_is_reported_once(small):
+    alert = await make_alert(small, on=("late",))
+    small.script["a", "work"] = [(450, DONE), (0, DONE)]
+    job = await small.job("a", schedule="@every 40s", overlap="queue")
+    for _ in range(12):
+        await passes(45)
+        await report_runs(small.services)
+    first, waited, *_ = await small.rows(job)
+    assert (first.state, waited.state) == ("succeeded", "succeeded")
+    assert await parents(small, alert) == [waited.id]
 
 
 @pytest.mark.parametrize("is_watched", [True, False])
-def test_a_run_after_an_outage_is_late_and_reported_once(is_watched):
-    async def tell(small):
-        alert = await make_alert(small, on=("late",))
-        job = await small.job("a", schedule="@every 400s")
-        small.cluster.crash(small.cluster.lives[0], "test")
-        await passes(710)
-        if is_watched:
-            await report_runs(small.services)
-        life = small.boot()
-        life.engine.dependencies.executors["notify"] = life.executor
-        await passes(5)
-        [run] = await small.rows(job)
-        assert run.state == "succeeded"
-        assert await parents(small, alert) == [run.id]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_run_after_an_outage_is_late_and_reported_once(small, is_watched):
+    alert = await make_alert(small, on=("late",))
+    job = await small.job("a", schedule="@every 400s")
+    small.cluster.crash(small.cluster.lives[0], "test")
+    await passes(710)
+    if is_watched:
+        await report_runs(small.services)
+    life = small.boot()
+    life.engine.dependencies.executors["notify"] = life.executor
+    await passes(5)
+    [run] = await small.rows(job)
+    assert run.state == "succeeded"
+    assert await parents(small, alert) == [run.id]
 
 
-def test_runs_that_are_skipped_because_of_others_are_reported_on_request():
-    async def tell(small):
-        alert = await make_alert(small, on=("skipped",))
-        small.script["a", "work"] = [(35, DONE), (0, DONE), (35, DONE), (0, DONE)]
-        job = await small.job("a", schedule="@every 10s")
-        for _ in range(5):
-            await passes(21)
-            await report_runs(small.services)
-        assert [run.state for run in await small.rows(job)].count("skipped") == 6
-        assert await parents(small, alert) == [(await small.rows(job))[1].id]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_runs_that_are_skipped_because_of_others_are_reported_on_request(small):
+    alert = await make_alert(small, on=("skipped",))
+    small.script["a", "work"] = [(35, DONE), (0, DONE), (35, DONE), (0, DONE)]
+    job = await small.job("a", schedule="@every 10s")
+    for _ in range(5):
+        await passes(21)
+        await report_runs(small.services)
+    assert [run.state for run in await small.rows(job)].count("skipped") == 6
+    assert await parents(small, alert) == [(await small.rows(job))[1].id]
 
 
-def test_messages_of_an_alert_that_was_just_deleted_are_left_out():
-    async def tell(small):
-        alert = await make_alert(small)
-        event = AlertEvent(on="missed", run="7-1", job_id=7, job="a", at_us=0, failures=1)
-        queued = await messages(small.store, small.clock, alert, event, "test")
-        await jobs.delete(small.services, LOCAL, alert.id)
-        await enqueue(small.store, small.clock, queued)
-        assert await small.rows(alert) == []
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_messages_of_an_alert_that_was_just_deleted_are_left_out(small):
+    alert = await make_alert(small)
+    event = AlertEvent(on="missed", run="7-1", job_id=7, job="a", at_us=0, failures=1)
+    queued = await messages(small.store, small.clock, alert, event, "test")
+    await jobs.delete(small.services, LOCAL, alert.id)
+    await enqueue(small.store, small.clock, queued)
+    assert await small.rows(alert) == []
 
 
-def test_an_overdue_slot_means_that_jobs_do_not_start_on_time():
-    async def tell(small):
-        await small.job("a", schedule="@every 10s")
-        await small.job("of a machine that is off", schedule="@every 10s", run_on="host=laptop")
-        await passes(60)
-        assert await starts_on_time(small.services)
-        small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
-        await passes(60)
-        assert not await starts_on_time(small.services)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_an_overdue_slot_means_that_jobs_do_not_start_on_time(small):
+    await small.job("a", schedule="@every 10s")
+    await small.job("of a machine that is off", schedule="@every 10s", run_on="host=laptop")
+    await passes(60)
+    assert await starts_on_time(small.services)
+    small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
+    await passes(60)
+    assert not await starts_on_time(small.services)
 
 
 @pytest.mark.parametrize(
@@ -308,157 +280,137 @@ def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(rule
     assert (output_event(alert, "succeeded"), output_event(alert, "failed")) == wanted
 
 
-def test_the_mailto_of_a_crontab_gets_the_output_of_every_failed_run():
-    async def tell(small):
-        tags = ("cron-mailto-root-1",)
-        alert = await make_alert(small, on=("output", "failure"), tags=tags, per_hour=600)
+@on_small_cluster()
+async def test_the_mailto_of_a_crontab_gets_the_output_of_every_failed_run(small):
+    tags = ("cron-mailto-root-1",)
+    alert = await make_alert(small, on=("output", "failure"), tags=tags, per_hour=600)
 
-        async def complain(_work, _cancel, sink):
-            sink.write("out", b"disk full")
-            return FAILED
+    async def complain(_work, _cancel, sink):
+        sink.write("out", b"disk full")
+        return FAILED
 
-        small.cluster.lives[0].executor.run = complain
-        job = await small.job("check", schedule="@every 1m", tags=tags)
-        await passes(190)
-        assert await parents(small, alert) == [run.id for run in await small.rows(job)]
-
-    run_on_small_cluster(tell)
+    small.cluster.lives[0].executor.run = complain
+    job = await small.job("check", schedule="@every 1m", tags=tags)
+    await passes(190)
+    assert await parents(small, alert) == [run.id for run in await small.rows(job)]
 
 
 @pytest.mark.parametrize(
     ("at", "sent"),
     [("20:30", ["20:30", "20:36"]), ("21:58", ["21:58", "07:00"]), ("23:00", ["07:00"])],
 )
-def test_nothing_is_sent_in_quiet_hours(at, sent):
-    async def tell(small):
-        rules = NotifyAction(to=("ops@example.com",), quiet="22:00-07:00")
-        definition = Definition(name="ops", action=rules, timezone="Asia/Tokyo")
-        small.services.checks["notify"] = lambda _: None
-        [alert] = await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
-        now = datetime.fromisoformat(f"2026-03-01T{at}+09:00")
-        now_us = int(now.timestamp()) * 1_000_000
-        event = AlertEvent(on="failure", run="7-1", job_id=7, job="a", at_us=now_us, failures=1)
-        clock = SimpleNamespace(now_us=lambda: now_us)
-        queued = await messages(small.store, clock, alert, event, "test")
-        due = [datetime.fromtimestamp(run.due_us / 1e6, now.tzinfo) for run in queued]
-        assert [f"{one:%H:%M}" for one in due] == sent
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_nothing_is_sent_in_quiet_hours(small, at, sent):
+    rules = NotifyAction(to=("ops@example.com",), quiet="22:00-07:00")
+    definition = Definition(name="ops", action=rules, timezone="Asia/Tokyo")
+    small.services.checks["notify"] = lambda _: None
+    [alert] = await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
+    now = datetime.fromisoformat(f"2026-03-01T{at}+09:00")
+    now_us = int(now.timestamp()) * 1_000_000
+    event = AlertEvent(on="failure", run="7-1", job_id=7, job="a", at_us=now_us, failures=1)
+    clock = SimpleNamespace(now_us=lambda: now_us)
+    queued = await messages(small.store, clock, alert, event, "test")
+    due = [datetime.fromtimestamp(run.due_us / 1e6, now.tzinfo) for run in queued]
+    assert [f"{one:%H:%M}" for one in due] == sent
 
 
-def test_the_alert_of_the_settings_follows_them():
-    async def tell(small):
-        small.services.checks["notify"] = lambda _: None
-        for to in ((), ("a@example.com",), ("b@example.com",), ()):
-            rules = replace(small.services.settings.notifications, to=to)
-            settings = replace(small.services.settings, notifications=rules)
-            await sync_configured_alert(dataclasses.replace(small.services, settings=settings))
-            found, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
-            assert [job.definition.action.to for job in found if job.enabled] == [to] * bool(to)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_alert_of_the_settings_follows_them(small):
+    small.services.checks["notify"] = lambda _: None
+    for to in ((), ("a@example.com",), ("b@example.com",), ()):
+        rules = replace(small.services.settings.notifications, to=to)
+        settings = replace(small.services.settings, notifications=rules)
+        await sync_configured_alert(dataclasses.replace(small.services, settings=settings))
+        found, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
+        assert [job.definition.action.to for job in found if job.enabled] == [to] * bool(to)
 
 
 @pytest.mark.parametrize(
     ("others", "tried"), [(["https://example.com"], 2), (["b@example.com"], 2), ([], 1)]
 )
-def test_messages_wait_for_earlier_ones_only_if_there_is_one_address(others, tried):
-    async def tell(small):
-        await make_alert(small, to=("a@example.com", *others))
-        small.script["ops", "work"] = small.script["a", "work"] = [(0, FAILED)]
-        await small.start(await small.job("a"))
-        await passes(PERIOD_S + 10)
-        assert len({work.run.id for work in small.given if work.job_name == "ops"}) == tried
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_messages_wait_for_earlier_ones_only_if_there_is_one_address(small, others, tried):
+    await make_alert(small, to=("a@example.com", *others))
+    small.script["ops", "work"] = small.script["a", "work"] = [(0, FAILED)]
+    await small.start(await small.job("a"))
+    await passes(PERIOD_S + 10)
+    assert len({work.run.id for work in small.given if work.job_name == "ops"}) == tried
 
 
-def test_a_new_alert_reports_a_job_that_was_already_failing_once():
-    async def tell(small):
-        small.script["a", "work"] = [(0, FAILED)]
-        job = await small.job("a", schedule="@every 10s")
-        await passes(25)
-        alert = await make_alert(small, per_hour=3600)
-        await passes(30)
-        assert await parents(small, alert) == [(await small.rows(job))[2].id]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_new_alert_reports_a_job_that_was_already_failing_once(small):
+    small.script["a", "work"] = [(0, FAILED)]
+    job = await small.job("a", schedule="@every 10s")
+    await passes(25)
+    alert = await make_alert(small, per_hour=3600)
+    await passes(30)
+    assert await parents(small, alert) == [(await small.rows(job))[2].id]
 
 
-def test_runs_that_fail_together_do_not_hide_a_failing_job():
-    async def tell(small):
-        alert = await make_alert(small, after=2, per_hour=3600)
-        small.script["a", "work"] = [(1, FAILED)]
-        job = await small.job("a", overlap="allow")
-        for together in (9, 1, 1):
-            for _ in range(together):
-                await small.start(job)
-            await passes(10)
-        assert len(await parents(small, alert)) == 1
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_runs_that_fail_together_do_not_hide_a_failing_job(small):
+    alert = await make_alert(small, after=2, per_hour=3600)
+    small.script["a", "work"] = [(1, FAILED)]
+    job = await small.job("a", overlap="allow")
+    for together in (9, 1, 1):
+        for _ in range(together):
+            await small.start(job)
+        await passes(10)
+    assert len(await parents(small, alert)) == 1
 
 
-def test_the_name_of_a_job_on_each_machine_selects_its_copies():
-    async def tell(small):
-        alert = await make_alert(small, jobs=("a",))
-        job = await small.job("a@web1")
-        assert reports(alert, replace(job, copy_of=7))
-        assert not reports(alert, job)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_name_of_a_job_on_each_machine_selects_its_copies(small):
+    alert = await make_alert(small, jobs=("a",))
+    job = await small.job("a@web1")
+    assert reports(alert, replace(job, copy_of=7))
+    assert not reports(alert, job)
 
 
-def test_many_alerts_of_one_project_do_not_hide_those_of_another():
-    async def tell(small):
-        action = NotifyAction(to=("a@example.com",))
-        drafts = [Draft(definition=Definition(name=f"a{n}", action=action)) for n in range(999)]
-        await make_alert(small)
-        await jobs.create(small.services, LOCAL, drafts)
-        await projects.create(small.services, LOCAL, "other", "")
-        alert = await make_alert(small, project="other")
-        assert alert.id in {it.id for it in await read_alerts(small.store, None)}
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_many_alerts_of_one_project_do_not_hide_those_of_another(small):
+    action = NotifyAction(to=("a@example.com",))
+    drafts = [Draft(definition=Definition(name=f"a{n}", action=action)) for n in range(999)]
+    await make_alert(small)
+    await jobs.create(small.services, LOCAL, drafts)
+    await projects.create(small.services, LOCAL, "other", "")
+    alert = await make_alert(small, project="other")
+    assert alert.id in {it.id for it in await read_alerts(small.store, None)}
 
 
-def test_a_run_that_waits_for_its_retry_shows_the_last_error():
-    async def tell(small):
-        alert = await make_alert(small)
-        small.script["ops", "work"] = [(0, replace(FAILED, error="wrong password"))]
-        await small.start(alert)
-        await passes(45)
-        [run] = await small.rows(alert)
-        assert "wrong password" in await why_run(small.services, run, alert)
-        assert await unsent(small.store) == [("ops", "wrong password")]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_run_that_waits_for_its_retry_shows_the_last_error(small):
+    alert = await make_alert(small)
+    small.script["ops", "work"] = [(0, replace(FAILED, error="wrong password"))]
+    await small.start(alert)
+    await passes(45)
+    [run] = await small.rows(alert)
+    assert "wrong password" in await why_run(small.services, run, alert)
+    assert await unsent(small.store) == [("ops", "wrong password")]
 
 
 @pytest.mark.parametrize("outages", [0, 1])
-def test_all_runs_that_end_while_the_alerts_are_read_are_reported(outages):
-    async def tell(small):
-        made = []
-        for number in range(3):
-            small.script[f"a{number}", "work"] = [(20, FAILED), (20, DONE)]
-            made.append(await small.job(f"a{number}", schedule="@every 100s", anchor_us=BASE_US))
-        await passes(205)
-        alert = await make_alert(small)
-        errors = [StoreUnavailable("away")] * outages
+@on_small_cluster()
+async def test_all_runs_that_end_while_the_alerts_are_read_are_reported(small, outages):
+    made = []
+    for number in range(3):
+        small.script[f"a{number}", "work"] = [(20, FAILED), (20, DONE)]
+        made.append(await small.job(f"a{number}", schedule="@every 100s", anchor_us=BASE_US))
+    await passes(205)
+    alert = await make_alert(small)
+    errors = [StoreUnavailable("away")] * outages
 
-        async def slowly(where, *args):
-            if where.notifies:
-                await passes(1)
-                if errors:
-                    raise errors.pop()
-            return await small.store.list_jobs(where, *args)
+    async def slowly(where, *args):
+        if where.notifies:
+            await passes(1)
+            if errors:
+                raise errors.pop()
+        return await small.store.list_jobs(where, *args)
 
-        small.cluster.lives[0].engine.dependencies.store.list_jobs = slowly
-        await passes(30)
-        found = [it for run in await small.rows(alert) for it in await events(small, run)]
-        assert set(found) == {(job.name, "recovered") for job in made}
-
-    run_on_small_cluster(tell)
+    small.cluster.lives[0].engine.dependencies.store.list_jobs = slowly
+    await passes(30)
+    found = [it for run in await small.rows(alert) for it in await events(small, run)]
+    assert set(found) == {(job.name, "recovered") for job in made}
 
 
 def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monkeypatch):
@@ -498,58 +450,54 @@ def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
 
 
 @pytest.mark.parametrize("outcome", [DONE, FAILED])
-def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_slot(outcome):
-    async def tell(small):
-        small.script["a", "work"] = [(8, outcome)]
-        job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
-        await passes(17)
+@on_small_cluster()
+async def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_slot(
+    small, outcome
+):
+    small.script["a", "work"] = [(8, outcome)]
+    job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
+    await passes(17)
 
-        async def away(where, *args):
-            if where.notifies and small.clock.monotonic() < 21:
-                raise StoreUnavailable("away")
-            return await small.store.list_jobs(where, *args)
+    async def away(where, *args):
+        if where.notifies and small.clock.monotonic() < 21:
+            raise StoreUnavailable("away")
+        return await small.store.list_jobs(where, *args)
 
-        small.cluster.lives[0].engine.dependencies.store.list_jobs = away
-        await passes(12)
-        first, second, *_ = await small.rows(job)
-        assert first.state == outcome.state
-        assert second.started_us is not None
-
-    run_on_small_cluster(tell)
+    small.cluster.lives[0].engine.dependencies.store.list_jobs = away
+    await passes(12)
+    first, second, *_ = await small.rows(job)
+    assert first.state == outcome.state
+    assert second.started_us is not None
 
 
-def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs():
+@on_small_cluster()
+async def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs(small):
     """A node stores the alert of its configuration at that moment."""
 
-    async def tell(small):
-        async def prints(work, cancel, sink):
-            sink.write("out", b"hello")
-            return DONE
+    async def prints(work, cancel, sink):
+        sink.write("out", b"hello")
+        return DONE
 
-        alert = await make_alert(small, on=("output",))
-        small.cluster.lives[0].executor.run = prints
-        run = await small.start(await small.job("a"))
-        await passes(3)
-        assert [message.parent for message in await small.rows(alert)][:1] == [run.id]
-
-    run_on_small_cluster(tell)
+    alert = await make_alert(small, on=("output",))
+    small.cluster.lives[0].executor.run = prints
+    run = await small.start(await small.job("a"))
+    await passes(3)
+    assert [message.parent for message in await small.rows(alert)][:1] == [run.id]
 
 
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
-def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(delivery):
-    async def tell(small):
-        alert = await make_alert(small)
-        small.script["backup", "work"] = [(600, DONE), (0, DONE)]
-        job = await small.job("backup", delivery=delivery)
-        await small.start(job)
-        await passes(2)
-        await small.cluster.stop(small.cluster.lives[0], 1)
-        small.boot()
-        [run] = await small.ended(job)
-        if delivery == "at_least_once":
-            assert (run.state, run.attempt, await small.rows(alert)) == ("succeeded", 2, [])
-        else:
-            assert (run.state, run.error) == ("failed", "its node shut down before the run ended")
-            assert await parents(small, alert) == [run.id]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(small, delivery):
+    alert = await make_alert(small)
+    small.script["backup", "work"] = [(600, DONE), (0, DONE)]
+    job = await small.job("backup", delivery=delivery)
+    await small.start(job)
+    await passes(2)
+    await small.cluster.stop(small.cluster.lives[0], 1)
+    small.boot()
+    [run] = await small.ended(job)
+    if delivery == "at_least_once":
+        assert (run.state, run.attempt, await small.rows(alert)) == ("succeeded", 2, [])
+    else:
+        assert (run.state, run.error) == ("failed", "its node shut down before the run ended")
+        assert await parents(small, alert) == [run.id]

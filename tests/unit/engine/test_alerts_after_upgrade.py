@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.health.stalls import stall_of
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster
 
 HOUR_S = 3600
 
@@ -33,40 +33,36 @@ async def reported_events(small, alert):
     return [decode_event(value).on for _, _, value in await small.store.recall(scopes)]
 
 
-def test_a_reported_failure_is_not_reported_again_but_its_recovery_is():
-    async def tell(small):
-        job = await small.job("a")
-        small.script["a", "work"] = [(1, FAILED)]
-        first_failure = await small.start(job)
-        await passes(20)
-        alert = await create_alert(small, "failure", "recovered")
-        await remember_as_reported(small, alert, "failure", first_failure)
-        await passes(20)
+@on_small_cluster()
+async def test_a_reported_failure_is_not_reported_again_but_its_recovery_is(small):
+    job = await small.job("a")
+    small.script["a", "work"] = [(1, FAILED)]
+    first_failure = await small.start(job)
+    await passes(20)
+    alert = await create_alert(small, "failure", "recovered")
+    await remember_as_reported(small, alert, "failure", first_failure)
+    await passes(20)
 
-        await small.start(job)
-        await passes(20)
-        assert (await small.store.get_job(job.id)).failures == 2
-        assert await reported_events(small, alert) == []
+    await small.start(job)
+    await passes(20)
+    assert (await small.store.get_job(job.id)).failures == 2
+    assert await reported_events(small, alert) == []
 
-        small.script["a", "work"] = [(1, DONE)]
-        await small.start(job)
-        await passes(20)
-        assert await reported_events(small, alert) == ["recovered"]
-
-    run_on_small_cluster(tell)
+    small.script["a", "work"] = [(1, DONE)]
+    await small.start(job)
+    await passes(20)
+    assert await reported_events(small, alert) == ["recovered"]
 
 
-def test_a_reported_stall_is_not_reported_again():
-    async def tell(small):
-        small.script["a", "work"] = [(HOUR_S, DONE)]
-        job = await small.job("a", schedule="@every 30s")
-        await passes(700)
-        job = await small.store.get_job(job.id)
-        stall = await stall_of(small.store, job, small.clock.now_us())
-        alert = await create_alert(small, "missed")
-        await remember_as_reported(small, alert, "missed", stall.first)
+@on_small_cluster()
+async def test_a_reported_stall_is_not_reported_again(small):
+    small.script["a", "work"] = [(HOUR_S, DONE)]
+    job = await small.job("a", schedule="@every 30s")
+    await passes(700)
+    job = await small.store.get_job(job.id)
+    stall = await stall_of(small.store, job, small.clock.now_us())
+    alert = await create_alert(small, "missed")
+    await remember_as_reported(small, alert, "missed", stall.first)
 
-        await report_stalls(small.services)
-        assert await reported_events(small, alert) == []
-
-    run_on_small_cluster(tell)
+    await report_stalls(small.services)
+    assert await reported_events(small, alert) == []

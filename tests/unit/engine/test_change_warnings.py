@@ -13,7 +13,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.engine_bench import passes
-from support.small_cluster import WORK, run_on_small_cluster
+from support.small_cluster import WORK, on_small_cluster
 
 EARLY_S, EDIT_S, LATE_S, END_S = 10, 20, 30, 40
 
@@ -61,49 +61,43 @@ class Day:
         ((LATE_S, LATE_S), 1),
     ],
 )
-def test_the_last_warning_says_what_then_happens(times_s, run_count):
-    async def tell(small):
-        day = Day(small)
-        await day.create(times_s[0])
-        await passes(EDIT_S)
+@on_small_cluster()
+async def test_the_last_warning_says_what_then_happens(small, times_s, run_count):
+    day = Day(small)
+    await day.create(times_s[0])
+    await passes(EDIT_S)
 
-        for after_s in times_s[1:]:
-            warning = await day.move_to(after_s)
+    for after_s in times_s[1:]:
+        warning = await day.move_to(after_s)
 
-        assert await day.run_count() == run_count
-        assert ("everbell backfill bill" in warning) == (run_count == 0)
-        assert (warning == "") == (run_count == 1)
-        assert ("everbell job skip-next bill" in warning) == (run_count == 2)
-
-    run_on_small_cluster(tell)
+    assert await day.run_count() == run_count
+    assert ("everbell backfill bill" in warning) == (run_count == 0)
+    assert (warning == "") == (run_count == 1)
+    assert ("everbell job skip-next bill" in warning) == (run_count == 2)
 
 
-def test_the_advised_command_prevents_the_second_run():
-    async def tell(small):
-        day = Day(small)
-        await day.create(EARLY_S)
-        await passes(EDIT_S)
-        await day.move_to(LATE_S)
+@on_small_cluster()
+async def test_the_advised_command_prevents_the_second_run(small):
+    day = Day(small)
+    await day.create(EARLY_S)
+    await passes(EDIT_S)
+    await day.move_to(LATE_S)
 
-        await day.skip_next()
+    await day.skip_next()
 
-        assert await day.run_count() == 1
-
-    run_on_small_cluster(tell)
+    assert await day.run_count() == 1
 
 
-def test_a_slot_that_did_not_run_is_not_called_doubled():
-    async def tell(small):
-        day = Day(small)
-        await day.create(EARLY_S)
-        await day.skip_next()
-        await passes(EDIT_S)
+@on_small_cluster()
+async def test_a_slot_that_did_not_run_is_not_called_doubled(small):
+    day = Day(small)
+    await day.create(EARLY_S)
+    await day.skip_next()
+    await passes(EDIT_S)
 
-        assert await day.move_to(LATE_S) == ""
+    assert await day.move_to(LATE_S) == ""
 
-        assert await day.run_count() == 1
-
-    run_on_small_cluster(tell)
+    assert await day.run_count() == 1
 
 
 @pytest.mark.parametrize(

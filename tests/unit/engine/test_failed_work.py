@@ -22,7 +22,7 @@ from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
+from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 ALL = WorkSelection()
 
@@ -73,39 +73,35 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
     run_on_small_cluster(tell)
 
 
-def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_included():
-    async def tell(small):
-        job = await small.job("remind", on_failure=OnFailure(park_after=1))
-        small.script["remind", "work"] = [(0, FAILED), (0, DONE)]
-        await runs.trigger(small.services, job, given=RunInput(data=1))
-        await small.ended(job)
-        [job] = await small.store.get_jobs([job.id])
-        assert job.enabled
-        assert job.parked
+@on_small_cluster()
+async def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_included(small):
+    job = await small.job("remind", on_failure=OnFailure(park_after=1))
+    small.script["remind", "work"] = [(0, FAILED), (0, DONE)]
+    await runs.trigger(small.services, job, given=RunInput(data=1))
+    await small.ended(job)
+    [job] = await small.store.get_jobs([job.id])
+    assert job.enabled
+    assert job.parked
 
-        handled = await failed_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
-        assert (handled.amount, handled.left_out) == (0, {"stopped": 1})
-        assert await retry_all(small, include=["stopped"]) == 1
-        assert [run.state for run in await small.ended(job, 2)] == ["failed", "succeeded"]
-
-    run_on_small_cluster(tell)
+    handled = await failed_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
+    assert (handled.amount, handled.left_out) == (0, {"stopped": 1})
+    assert await retry_all(small, include=["stopped"]) == 1
+    assert [run.state for run in await small.ended(job, 2)] == ["failed", "succeeded"]
 
 
-def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass():
-    async def tell(small):
-        job = await small.job("remind")
-        small.script["remind", "work"] = [(1, FAILED)]
-        await runs.trigger(small.services, job, given=RunInput(data=1))
-        await small.ended(job)
-        cursor = Cursor(small.clock.now_us())
-        assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 1
-        await small.ended(job, 2)
+@on_small_cluster()
+async def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass(small):
+    job = await small.job("remind")
+    small.script["remind", "work"] = [(1, FAILED)]
+    await runs.trigger(small.services, job, given=RunInput(data=1))
+    await small.ended(job)
+    cursor = Cursor(small.clock.now_us())
+    assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 1
+    await small.ended(job, 2)
 
-        # A client repeats its request with the same cursor, for example after a lost response.
-        assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 0
-        assert await retry_all(small) == 1
-
-    run_on_small_cluster(tell)
+    # A client repeats its request with the same cursor, for example after a lost response.
+    assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 0
+    assert await retry_all(small) == 1
 
 
 def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
@@ -138,95 +134,85 @@ def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
     run_on_small_cluster(tell)
 
 
-def test_only_work_that_no_other_run_makes_good_is_listed():
-    async def tell(small):
-        follower = await small.job("follower")
-        recurring = await small.job(
-            "recurring", schedule="2 0 8 * * *", then=(Then("follower", "always"),)
-        )
-        once = await small.job("once", schedule="2 0 8 * * *", repeat=False)
-        at = await small.job("at", schedule=f"@at {iso(BASE_US + 2 * US)}")
-        plain, fed = await small.job("plain"), await small.job("fed")
-        for job in (follower, recurring, once, at, plain, fed):
-            small.script[job.name, "work"] = [(0, FAILED), (0, DONE)]
-        lost = await small.job("lost", delivery="at_most_once")
-        small.script["lost", "work"] = [(60, DONE), (0, DONE)]
-        await small.start(plain)
-        for job in (fed, lost):
-            await runs.trigger(small.services, job, given=RunInput(args=("x",)))
-        await small.ended(follower)
-        small.cluster.crash(small.cluster.lives[0], "test")
-        small.boot()
-        await small.ended(lost)
+@on_small_cluster()
+async def test_only_work_that_no_other_run_makes_good_is_listed(small):
+    follower = await small.job("follower")
+    recurring = await small.job(
+        "recurring", schedule="2 0 8 * * *", then=(Then("follower", "always"),)
+    )
+    once = await small.job("once", schedule="2 0 8 * * *", repeat=False)
+    at = await small.job("at", schedule=f"@at {iso(BASE_US + 2 * US)}")
+    plain, fed = await small.job("plain"), await small.job("fed")
+    for job in (follower, recurring, once, at, plain, fed):
+        small.script[job.name, "work"] = [(0, FAILED), (0, DONE)]
+    lost = await small.job("lost", delivery="at_most_once")
+    small.script["lost", "work"] = [(60, DONE), (0, DONE)]
+    await small.start(plain)
+    for job in (fed, lost):
+        await runs.trigger(small.services, job, given=RunInput(args=("x",)))
+    await small.ended(follower)
+    small.cluster.crash(small.cluster.lives[0], "test")
+    small.boot()
+    await small.ended(lost)
 
-        small.given.clear()
-        await backfill(small.services, LOCAL, at, BackfillRequest(BASE_US, BASE_US + 3 * US))
-        assert await retry_all(small) == 2
-        assert await retry_all(small, include=["at_most_once"]) == 1
-        await passes(2)
-        assert sorted(call.job_name for call in small.given) == ["at", "fed", "lost", "once"]
-        assert await undone(small) == FailedCount()
-
-    run_on_small_cluster(tell)
+    small.given.clear()
+    await backfill(small.services, LOCAL, at, BackfillRequest(BASE_US, BASE_US + 3 * US))
+    assert await retry_all(small) == 2
+    assert await retry_all(small, include=["at_most_once"]) == 1
+    await passes(2)
+    assert sorted(call.job_name for call in small.given) == ["at", "fed", "lost", "once"]
+    assert await undone(small) == FailedCount()
 
 
 @pytest.mark.parametrize("at_s", [None, 12])
 @pytest.mark.parametrize("outcome", [DONE, FAILED])
 @pytest.mark.parametrize("has_links", [True, False], ids=["linked", "as release 1.2 stores it"])
-def test_the_result_of_a_moved_run_is_that_of_its_slot(at_s, outcome, has_links):
-    async def tell(small):
-        calc = await small.job("calc", schedule="5 0 8 * * *")
-        pay = await small.job("pay", schedule="8 0 8 * * *", needs=Needs(jobs=("calc",)))
-        small.script["calc", "work"] = [(0, outcome), (0, DONE)]
-        request = SkipRequest(instead=True, at_us=at_s and BASE_US + at_s * US)
-        moved = await skip(small.services, LOCAL, calc, request)
+@on_small_cluster()
+async def test_the_result_of_a_moved_run_is_that_of_its_slot(small, at_s, outcome, has_links):
+    calc = await small.job("calc", schedule="5 0 8 * * *")
+    pay = await small.job("pay", schedule="8 0 8 * * *", needs=Needs(jobs=("calc",)))
+    small.script["calc", "work"] = [(0, outcome), (0, DONE)]
+    request = SkipRequest(instead=True, at_us=at_s and BASE_US + at_s * US)
+    moved = await skip(small.services, LOCAL, calc, request)
+    if not has_links:
+        small.store._data.links.clear()
+    await passes(15)
+    deciding = moved.run
+    if outcome is FAILED:
+        assert [run.state for run in await small.rows(pay)] == ["queued"]
+        command = "failed retry" if at_s else f"run retry {moved.run.id}"
+        assert command in (await why(small.services, pay)).hint
+        deciding = (await runs.retry_downstream(small.services, LOCAL, moved.run.id)).run
         if not has_links:
             small.store._data.links.clear()
-        await passes(15)
-        deciding = moved.run
-        if outcome is FAILED:
-            assert [run.state for run in await small.rows(pay)] == ["queued"]
-            command = "failed retry" if at_s else f"run retry {moved.run.id}"
-            assert command in (await why(small.services, pay)).hint
-            deciding = (await runs.retry_downstream(small.services, LOCAL, moved.run.id)).run
-            if not has_links:
-                small.store._data.links.clear()
-        assert [run.state for run in await small.ended(pay)] == ["succeeded"]
-        assert {call.work_id for call in small.given[:-1]} == {moved.row.id}
-        filled = await backfill(
-            small.services, LOCAL, calc, BackfillRequest(BASE_US, BASE_US + 9 * US)
-        )
-        assert (filled.done, filled.slots) == (1, ())
-        explained = await why(small.services, calc, moved.row.key.slot_us)
-        assert f"run {deciding.id} (succeeded)" in str(explained.facts)
-        assert "job run" not in explained.hint
-
-    run_on_small_cluster(tell)
+    assert [run.state for run in await small.ended(pay)] == ["succeeded"]
+    assert {call.work_id for call in small.given[:-1]} == {moved.row.id}
+    filled = await backfill(small.services, LOCAL, calc, BackfillRequest(BASE_US, BASE_US + 9 * US))
+    assert (filled.done, filled.slots) == (1, ())
+    explained = await why(small.services, calc, moved.row.key.slot_us)
+    assert f"run {deciding.id} (succeeded)" in str(explained.facts)
+    assert "job run" not in explained.hint
 
 
-def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs_attention():
-    async def tell(small):
-        job, warnings = await small.job("monthly", schedule="3 0 8 * * *"), []
-        small.script["monthly", "work"] = [(60, DONE), (0, DONE)]
-        manual = await small.start(job)
-        await passes(5)
-        await runs.cancel(
-            dataclasses.replace(small.services, warn=warnings.append), LOCAL, manual.id
-        )
-        await small.ended(job, 2)
-        assert "--include scheduled --include never_ran --job monthly`" in warnings[0]
+@on_small_cluster()
+async def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs_attention(small):
+    job, warnings = await small.job("monthly", schedule="3 0 8 * * *"), []
+    small.script["monthly", "work"] = [(60, DONE), (0, DONE)]
+    manual = await small.start(job)
+    await passes(5)
+    await runs.cancel(dataclasses.replace(small.services, warn=warnings.append), LOCAL, manual.id)
+    await small.ended(job, 2)
+    assert "--include scheduled --include never_ran --job monthly`" in warnings[0]
 
-        async def problems():
-            examiner = Examiner(small.store, small.clock.now_us())
-            return [problem.code for problem in (await examiner.search(None)).values()]
+    async def problems():
+        examiner = Examiner(small.store, small.clock.now_us())
+        return [problem.code for problem in (await examiner.search(None)).values()]
 
-        await passes(610)
-        assert await problems() == ["missed"]
-        await report_health(small.services)
-        await small.store.purge(small.clock.now_us(), 10)
-        assert await problems() == ["missed"]
-        await small.start(job)
-        await small.ended(job)
-        assert await problems() == []
-
-    run_on_small_cluster(tell)
+    await passes(610)
+    assert await problems() == ["missed"]
+    await report_health(small.services)
+    await small.store.purge(small.clock.now_us(), 10)
+    assert await problems() == ["missed"]
+    await small.start(job)
+    await small.ended(job)
+    assert await problems() == []

@@ -7,52 +7,48 @@ from msgspec.structs import replace
 from everbell.domain.job import US, Retry
 from everbell.usecases.health.doctor import check_nodes, check_work
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster
 
 
-def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day():
-    async def tell(small):
-        small.script["backup", "work"] = [(60, DONE)]
-        job = await small.job("backup")
-        run = await small.start(job)
-        await passes(2)
-        engine = small.cluster.lives[0].engine
-        engine.step_aside(4711)
-        finishing = asyncio.create_task(engine.finish_runs())
-        await passes(5)
-        now_us = small.clock.now_us()
-        [nodes] = check_nodes(await small.store.list_nodes(), now_us)
-        assert nodes.found.startswith("no node is up")
-        assert await check_work(small.store, now_us) == []
+@on_small_cluster()
+async def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day(small):
+    small.script["backup", "work"] = [(60, DONE)]
+    job = await small.job("backup")
+    run = await small.start(job)
+    await passes(2)
+    engine = small.cluster.lives[0].engine
+    engine.step_aside(4711)
+    finishing = asyncio.create_task(engine.finish_runs())
+    await passes(5)
+    now_us = small.clock.now_us()
+    [nodes] = check_nodes(await small.store.list_nodes(), now_us)
+    assert nodes.found.startswith("no node is up")
+    assert await check_work(small.store, now_us) == []
 
-        [stored] = await small.store.list_nodes()
-        later_us = now_us + 86_400 * US
-        await small.store.heartbeat(replace(stored, lease_until_us=later_us))
-        [found] = [it for it in await check_work(small.store, later_us) if it.what == "nodes"]
-        assert "pid 4711" in found.found
-        assert f"run cancel {run.id}" in found.hint
-        await finishing
-        assert [it.state for it in await small.ended(job)] == ["succeeded"]
-
-    run_on_small_cluster(tell)
+    [stored] = await small.store.list_nodes()
+    later_us = now_us + 86_400 * US
+    await small.store.heartbeat(replace(stored, lease_until_us=later_us))
+    [found] = [it for it in await check_work(small.store, later_us) if it.what == "nodes"]
+    assert "pid 4711" in found.found
+    assert f"run cancel {run.id}" in found.hint
+    await finishing
+    assert [it.state for it in await small.ended(job)] == ["succeeded"]
 
 
-def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node():
-    async def tell(small):
-        small.script["backup", "work"] = [(10, FAILED), (0, DONE)]
-        small.script["long", "work"] = [(100, DONE)]
-        job = await small.job("backup", retry=Retry(max=1, delay_s=20))
-        await small.start(job)
-        await small.start(await small.job("long"))
-        await passes(2)
-        engine = small.cluster.lives[0].engine
-        engine.step_aside(4711)
-        finishing = asyncio.create_task(engine.finish_runs())
-        await passes(20)
-        assert [(it.state, it.attempt) for it in await small.rows(job)] == [("queued", 2)]
-        small.boot(1)
-        [run] = await small.ended(job)
-        assert (run.state, run.node != engine.heartbeat.node_id) == ("succeeded", True)
-        await finishing
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node(small):
+    small.script["backup", "work"] = [(10, FAILED), (0, DONE)]
+    small.script["long", "work"] = [(100, DONE)]
+    job = await small.job("backup", retry=Retry(max=1, delay_s=20))
+    await small.start(job)
+    await small.start(await small.job("long"))
+    await passes(2)
+    engine = small.cluster.lives[0].engine
+    engine.step_aside(4711)
+    finishing = asyncio.create_task(engine.finish_runs())
+    await passes(20)
+    assert [(it.state, it.attempt) for it in await small.rows(job)] == [("queued", 2)]
+    small.boot(1)
+    [run] = await small.ended(job)
+    assert (run.state, run.node != engine.heartbeat.node_id) == ("succeeded", True)
+    await finishing

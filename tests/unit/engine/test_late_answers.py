@@ -19,7 +19,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 FIRST_ATTEMPT_S = 1.5
 """Long enough to be marked as running."""
@@ -68,32 +68,30 @@ def test_no_delayed_call_disturbs_a_retry():
         retry_with_delay(point)
 
 
-def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_that_it_stops():
-    async def tell(small):
-        life = small.cluster.lives[0]
-        points = []
+@on_small_cluster(workers=4)
+async def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_that_it_stops(small):
+    life = small.cluster.lives[0]
+    points = []
 
-        async def at_point(point):
-            points.append(point)
-            if point == "after:list_holds" and points.count(point) == 1:
-                await passes(DELAY_S)
+    async def at_point(point):
+        points.append(point)
+        if point == "after:list_holds" and points.count(point) == 1:
+            await passes(DELAY_S)
 
-        small.script["blocker", "work"] = [(0.6, DONE)]
-        small.script["a", "work"] = [(0, FAILED), (0, DONE)]
-        job = await small.job("a", retry=Retry(max=1, delay_s=5))
-        blocker = await small.job("blocker", overlap="allow")
-        for waiting_job in (*[blocker] * 4, job):
-            await small.start(waiting_job)
-            await passes(0.01)
-        await passes(0.2)
-        assert life.engine.parts.inflight.count("ready") == 1
-        life.store._point = at_point
-        await holds.add(small.services, LOCAL, "job", "a")
-        [run] = await small.ended(job)
-        assert (run.state, run.attempt) == ("succeeded", 2)
-        assert "before:hand_back" not in points
-
-    run_on_small_cluster(tell, workers=4)
+    small.script["blocker", "work"] = [(0.6, DONE)]
+    small.script["a", "work"] = [(0, FAILED), (0, DONE)]
+    job = await small.job("a", retry=Retry(max=1, delay_s=5))
+    blocker = await small.job("blocker", overlap="allow")
+    for waiting_job in (*[blocker] * 4, job):
+        await small.start(waiting_job)
+        await passes(0.01)
+    await passes(0.2)
+    assert life.engine.parts.inflight.count("ready") == 1
+    life.store._point = at_point
+    await holds.add(small.services, LOCAL, "job", "a")
+    [run] = await small.ended(job)
+    assert (run.state, run.attempt) == ("succeeded", 2)
+    assert "before:hand_back" not in points
 
 
 def test_an_earlier_claim_neither_replaces_nor_moves_a_later_one():
@@ -109,51 +107,47 @@ def test_an_earlier_claim_neither_replaces_nor_moves_a_later_one():
     virtually(tell())
 
 
-def test_a_repeated_result_does_not_start_the_retry_that_another_node_has_claimed():
-    async def tell(small):
-        small.script["a", "work"] = [(0, FAILED), (0.9, DONE)]
-        job = await small.job("a", retry=Retry(max=1, delay_s=12))
-        store = small.cluster.lives[0].store
-        finish = store.finish
+@on_small_cluster()
+async def test_a_repeated_result_does_not_start_the_retry_that_another_node_has_claimed(small):
+    small.script["a", "work"] = [(0, FAILED), (0.9, DONE)]
+    job = await small.job("a", retry=Retry(max=1, delay_s=12))
+    store = small.cluster.lives[0].store
+    finish = store.finish
 
-        async def lose_reply(*args):
-            store.finish = finish
-            await finish(*args)
-            await small.store.declare_dead(small.clock.now_us() + 60 * US)
-            await small.store.drain("n0", "so that the other node gets the retry", 1)
-            while len(small.calls) < 2:
-                await passes(0.05)
-            raise StoreUnknownOutcome("lost")
+    async def lose_reply(*args):
+        store.finish = finish
+        await finish(*args)
+        await small.store.declare_dead(small.clock.now_us() + 60 * US)
+        await small.store.drain("n0", "so that the other node gets the retry", 1)
+        while len(small.calls) < 2:
+            await passes(0.05)
+        raise StoreUnknownOutcome("lost")
 
-        store.finish = lose_reply
-        await small.start(job)
-        await passes(2)
-        small.boot(1)
-        await small.ended(job)
-        assert small.calls == [("a", "work", 1), ("a", "work", 2)]
-
-    run_on_small_cluster(tell)
+    store.finish = lose_reply
+    await small.start(job)
+    await passes(2)
+    small.boot(1)
+    await small.ended(job)
+    assert small.calls == [("a", "work", 1), ("a", "work", 2)]
 
 
-def test_a_late_list_of_due_jobs_reports_no_slot_that_another_node_has_run():
-    async def tell(small):
-        job = await small.job("a", schedule="3 0 * * * *", misfire=Misfire(policy="skip"))
-        definition = Definition(name="alert", action=NotifyAction(to=("ops@example.com",)))
-        new = NewJob(uuid="u", project_id=1, definition=definition, next_slot_us=None)
-        [alert] = await small.store.add_jobs([new], small.clock.now_us())
-        store = small.cluster.lives[0].store
-        read_due = store.due
+@on_small_cluster()
+async def test_a_late_list_of_due_jobs_reports_no_slot_that_another_node_has_run(small):
+    job = await small.job("a", schedule="3 0 * * * *", misfire=Misfire(policy="skip"))
+    definition = Definition(name="alert", action=NotifyAction(to=("ops@example.com",)))
+    new = NewJob(uuid="u", project_id=1, definition=definition, next_slot_us=None)
+    [alert] = await small.store.add_jobs([new], small.clock.now_us())
+    store = small.cluster.lives[0].store
+    read_due = store.due
 
-        async def reply_late(*args, **kwargs):
-            due = await read_due(*args, **kwargs)
-            await passes(65 if due else 0)
-            return due
+    async def reply_late(*args, **kwargs):
+        due = await read_due(*args, **kwargs)
+        await passes(65 if due else 0)
+        return due
 
-        store.due = reply_late
-        await passes(2.2)
-        small.boot(1)
-        await passes(70)
-        assert [row.state for row in await small.rows(job)] == ["succeeded"]
-        assert await small.rows(alert) == []
-
-    run_on_small_cluster(tell)
+    store.due = reply_late
+    await passes(2.2)
+    small.boot(1)
+    await passes(70)
+    assert [row.state for row in await small.rows(job)] == ["succeeded"]
+    assert await small.rows(alert) == []

@@ -21,71 +21,65 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, WORK, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, WORK, on_small_cluster
 
 GIVEN = RunInput(data={"month": 1}, args=("-v",), env={"LEVEL": "9"})
 
 
-def test_a_run_keeps_its_parameters_when_it_is_retried_or_taken_over():
-    async def tell(small):
-        small.script["a", "work"] = [(0, FAILED), (50, DONE), (0, DONE)]
-        job = await small.job("a", data="of the job", retry=Retry(max=1))
-        run = await runs.trigger(small.services, job, given=GIVEN)
-        await passes(3)
-        small.cluster.crash(small.cluster.lives[0], "kill -9")
-        small.boot()
-        await small.ended(job)
-        again = await runs.retry(small.services, LOCAL, run.id)
-        await small.ended(job, 2)
-        await small.start(job)
-        await small.ended(job, 3)
-        assert [work.run.attempt for work in small.given] == [1, 2, 3, 1, 1]
-        for work in small.given[:4]:
-            assert (work.action.argv, work.action.env) == (("work", "-v"), {"LEVEL": "9"})
-            assert work.data == {"month": 1}
-        assert small.given[3].run.key == again.key
-        assert (small.given[4].action, small.given[4].data) == (WORK, "of the job")
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_run_keeps_its_parameters_when_it_is_retried_or_taken_over(small):
+    small.script["a", "work"] = [(0, FAILED), (50, DONE), (0, DONE)]
+    job = await small.job("a", data="of the job", retry=Retry(max=1))
+    run = await runs.trigger(small.services, job, given=GIVEN)
+    await passes(3)
+    small.cluster.crash(small.cluster.lives[0], "kill -9")
+    small.boot()
+    await small.ended(job)
+    again = await runs.retry(small.services, LOCAL, run.id)
+    await small.ended(job, 2)
+    await small.start(job)
+    await small.ended(job, 3)
+    assert [work.run.attempt for work in small.given] == [1, 2, 3, 1, 1]
+    for work in small.given[:4]:
+        assert (work.action.argv, work.action.env) == (("work", "-v"), {"LEVEL": "9"})
+        assert work.data == {"month": 1}
+    assert small.given[3].run.key == again.key
+    assert (small.given[4].action, small.given[4].data) == (WORK, "of the job")
 
 
-def test_a_follower_receives_the_run_that_it_follows():
-    async def tell(small):
-        await small.job("alarm")
-        small.script["a", "work"] = [(0, FAILED)]
-        job = await small.job("a", then=(Then(job="alarm", on="failure"),))
-        run = await small.start(job)
-        await passes(2)
-        first, second = small.given
-        assert first.parent is None
-        assert second.parent == Parent(id=run.id, job="a", state="failed", code=1)
-        [row] = await small.rows(await small.services.store.get_job(1))
-        retried = await runs.retry(small.services, LOCAL, row.id)
-        assert retried.parent == run.id
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_follower_receives_the_run_that_it_follows(small):
+    await small.job("alarm")
+    small.script["a", "work"] = [(0, FAILED)]
+    job = await small.job("a", then=(Then(job="alarm", on="failure"),))
+    run = await small.start(job)
+    await passes(2)
+    first, second = small.given
+    assert first.parent is None
+    assert second.parent == Parent(id=run.id, job="a", state="failed", code=1)
+    [row] = await small.rows(await small.services.store.get_job(1))
+    retried = await runs.retry(small.services, LOCAL, row.id)
+    assert retried.parent == run.id
 
 
-def test_a_chained_run_gets_the_end_of_the_output_and_the_whole_result_of_its_parent():
-    async def tell(small):
-        job = await small.job("a")
-        run = await small.start(job)
-        await small.ended(job)
-        pieces = [("out", b"x" * 300_000), ("err", b"\xc3\xa4 oops\n"), ("result", b'{"sum":3}')]
-        offset = 0
-        for stream, data in pieces:
-            chunk = OutputChunk(
-                key=run.key, attempt=1, offset=offset, stream=stream, at_us=0, data=data
-            )
-            await small.store.append_output([chunk])
-            offset += len(data)
-        parent = await read_parent(small.store, run.id)
-        assert parent.output.endswith("xxä oops\n")
-        assert len(parent.output.encode()) == TEXT_BYTES
-        assert parent.result == {"sum": 3}
-        assert await read_parent(small.store, "99-1") == Parent(id="99-1")
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_chained_run_gets_the_end_of_the_output_and_the_whole_result_of_its_parent(small):
+    job = await small.job("a")
+    run = await small.start(job)
+    await small.ended(job)
+    pieces = [("out", b"x" * 300_000), ("err", b"\xc3\xa4 oops\n"), ("result", b'{"sum":3}')]
+    offset = 0
+    for stream, data in pieces:
+        chunk = OutputChunk(
+            key=run.key, attempt=1, offset=offset, stream=stream, at_us=0, data=data
+        )
+        await small.store.append_output([chunk])
+        offset += len(data)
+    parent = await read_parent(small.store, run.id)
+    assert parent.output.endswith("xxä oops\n")
+    assert len(parent.output.encode()) == TEXT_BYTES
+    assert parent.result == {"sum": 3}
+    assert await read_parent(small.store, "99-1") == Parent(id="99-1")
 
 
 def test_an_unavailable_database_delays_a_run_with_parameters_and_fails_nothing():
@@ -145,13 +139,11 @@ def test_parameters_are_merged_into_those_of_the_job():
     assert (called.action.args, called.action.kwargs) == ((1, 2), {"a": 1, "b": 2})
 
 
-def test_parameters_are_bounded():
-    async def tell(small):
-        job = await small.job("a")
-        with pytest.raises(LimitError, match="at most"):
-            await runs.trigger(small.services, job, given=RunInput(data="x" * MAX_BYTES))
-        with pytest.raises(ValidationError):
-            await runs.trigger(small.services, job, given=RunInput(data=object()))
-        assert await small.rows(job) == []
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_parameters_are_bounded(small):
+    job = await small.job("a")
+    with pytest.raises(LimitError, match="at most"):
+        await runs.trigger(small.services, job, given=RunInput(data="x" * MAX_BYTES))
+    with pytest.raises(ValidationError):
+        await runs.trigger(small.services, job, given=RunInput(data=object()))
+    assert await small.rows(job) == []

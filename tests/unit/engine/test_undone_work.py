@@ -25,7 +25,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.verify import VerifyRequest, verify
 from everbell.usecases.runs import runs, skipping
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
+from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
 DAILY = "2 0 8 * * *"
 """The first slot is 2 seconds after the start."""
@@ -53,157 +53,135 @@ async def pipeline(small):
 
 
 @pytest.mark.parametrize(("to_s", "start_s"), [(1, 10), (5, 10), (15, 15)])
-def test_a_moved_run_waits_for_its_time_and_for_the_needs_of_its_slot(to_s, start_s):
-    async def tell(small):
-        small.script["load", "work"] = [(8, DONE)]
-        _, report = await pipeline(small)
-        await move(small, report, to_s)
-        await passes(start_s - 1)
-        assert worked(small) == ["load"]
-        await passes(4)
-        assert worked(small) == ["load", "report", "send"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_moved_run_waits_for_its_time_and_for_the_needs_of_its_slot(small, to_s, start_s):
+    small.script["load", "work"] = [(8, DONE)]
+    _, report = await pipeline(small)
+    await move(small, report, to_s)
+    await passes(start_s - 1)
+    assert worked(small) == ["load"]
+    await passes(4)
+    assert worked(small) == ["load", "report", "send"]
 
 
 @pytest.mark.parametrize("is_retried_first", [False, True])
-def test_a_moved_run_that_gave_up_continues_only_after_a_repair(is_retried_first):
-    async def tell(small):
-        small.script["load", "work"] = [(0, FAILED), (1, DONE)]
-        load, report = await pipeline(small)
-        moved = await move(small, report, 5)
-        await passes(30)
-        if is_retried_first:
-            await runs.retry(small.services, LOCAL, moved.id)
-            await passes(3)
-        assert worked(small) == ["load"]
-        [failed] = await small.rows(load)
-        await runs.retry_downstream(small.services, LOCAL, failed.id)
-        await passes(8)
-        assert worked(small) == ["load", "load", "report", "send"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_moved_run_that_gave_up_continues_only_after_a_repair(small, is_retried_first):
+    small.script["load", "work"] = [(0, FAILED), (1, DONE)]
+    load, report = await pipeline(small)
+    moved = await move(small, report, 5)
+    await passes(30)
+    if is_retried_first:
+        await runs.retry(small.services, LOCAL, moved.id)
+        await passes(3)
+    assert worked(small) == ["load"]
+    [failed] = await small.rows(load)
+    await runs.retry_downstream(small.services, LOCAL, failed.id)
+    await passes(8)
+    assert worked(small) == ["load", "load", "report", "send"]
 
 
-def test_a_moved_run_waits_while_its_job_is_disabled():
-    async def tell(small):
-        job = await small.job("a", schedule=DAILY)
-        await move(small, job, 5)
-        await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
-        await passes(10)
-        assert worked(small) == []
-        assert await problems(small, after_s=700) == []
-        await jobs.set_enabled(small.services, LOCAL, job.id, enabled=True)
-        await passes(5)
-        assert worked(small) == ["a"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_moved_run_waits_while_its_job_is_disabled(small):
+    job = await small.job("a", schedule=DAILY)
+    await move(small, job, 5)
+    await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
+    await passes(10)
+    assert worked(small) == []
+    assert await problems(small, after_s=700) == []
+    await jobs.set_enabled(small.services, LOCAL, job.id, enabled=True)
+    await passes(5)
+    assert worked(small) == ["a"]
 
 
 @pytest.mark.parametrize("count", [1, 25])
-def test_a_slot_behind_runs_with_input_is_overdue_until_a_run_without_input(count):
-    async def tell(small):
-        small.script["bill", "work"] = [(5, DONE), (0, DONE)]
-        job = await small.job("bill", schedule=DAILY)
-        for customer in range(count):
-            await runs.trigger(small.services, job, given=RunInput(data=customer))
-            await passes(1)
-        await passes(10)
-        await report_stalls(small.services)
-        assert await problems(small) == []
-        assert await problems(small, after_s=700) == ["missed"]
-        await small.store.purge(small.clock.now_us(), 1000)
-        assert await problems(small, after_s=700) == ["missed"]
-        await small.start(job)
-        await passes(2)
-        assert await problems(small, after_s=700) == []
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_slot_behind_runs_with_input_is_overdue_until_a_run_without_input(small, count):
+    small.script["bill", "work"] = [(5, DONE), (0, DONE)]
+    job = await small.job("bill", schedule=DAILY)
+    for customer in range(count):
+        await runs.trigger(small.services, job, given=RunInput(data=customer))
+        await passes(1)
+    await passes(10)
+    await report_stalls(small.services)
+    assert await problems(small) == []
+    assert await problems(small, after_s=700) == ["missed"]
+    await small.store.purge(small.clock.now_us(), 1000)
+    assert await problems(small, after_s=700) == ["missed"]
+    await small.start(job)
+    await passes(2)
+    assert await problems(small, after_s=700) == []
 
 
-def test_a_manual_run_without_input_does_the_work_of_the_slot_behind_it():
-    async def tell(small):
-        small.script["bill", "work"] = [(5, DONE)]
-        await small.start(await small.job("bill", schedule=DAILY))
-        await passes(10)
-        assert await problems(small, after_s=700) == []
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_manual_run_without_input_does_the_work_of_the_slot_behind_it(small):
+    small.script["bill", "work"] = [(5, DONE)]
+    await small.start(await small.job("bill", schedule=DAILY))
+    await passes(10)
+    assert await problems(small, after_s=700) == []
 
 
-def test_the_wait_of_held_slots_counts_from_their_release():
-    async def tell(small):
-        small.script["a", "work"] = [(3000, DONE)]
-        job = await small.job("a", schedule="@every 60s")
-        hold = await holds.add(small.services, LOCAL, "job", job.id)
-        await passes(800)
-        await holds.release(small.services, LOCAL, hold.id, "each")
-        assert await problems(small) == []
-        await passes(70)
-        assert await problems(small) == []
-        await passes(600)
-        assert await problems(small) == ["hanging"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_wait_of_held_slots_counts_from_their_release(small):
+    small.script["a", "work"] = [(3000, DONE)]
+    job = await small.job("a", schedule="@every 60s")
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await passes(800)
+    await holds.release(small.services, LOCAL, hold.id, "each")
+    assert await problems(small) == []
+    await passes(70)
+    assert await problems(small) == []
+    await passes(600)
+    assert await problems(small) == ["hanging"]
 
 
 @pytest.mark.parametrize("options", [{"limits": ("db",)}, {"overlap": "replace"}])
-def test_a_delayed_follower_costs_no_slot_and_is_not_replaced(options):
-    async def tell(small):
-        small.script["b", "work"] = [(5 if "overlap" in options else 0, DONE), (0, DONE)]
-        follower = await small.job("b", schedule="@every 4s", **options)
-        await small.start(await small.job("a", then=(Then(job="b", delay_s=18),)))
-        await passes(22)
-        rows = await small.rows(follower)
-        assert [row.state for row in rows if row.parent] == ["succeeded"]
-        assert "skipped" not in {row.state for row in rows}
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_delayed_follower_costs_no_slot_and_is_not_replaced(small, options):
+    small.script["b", "work"] = [(5 if "overlap" in options else 0, DONE), (0, DONE)]
+    follower = await small.job("b", schedule="@every 4s", **options)
+    await small.start(await small.job("a", then=(Then(job="b", delay_s=18),)))
+    await passes(22)
+    rows = await small.rows(follower)
+    assert [row.state for row in rows if row.parent] == ["succeeded"]
+    assert "skipped" not in {row.state for row in rows}
 
 
-def test_replace_cancels_only_the_oldest_of_several_allowed_runs():
-    async def tell(small):
-        small.script["a", "work"] = [(100, DONE)]
-        job = await small.job("a", schedule="@every 10s", overlap="replace", max_running=3)
-        await passes(45)
-        assert [row.state for row in await small.rows(job)] == ["cancelled", *["running"] * 3]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_replace_cancels_only_the_oldest_of_several_allowed_runs(small):
+    small.script["a", "work"] = [(100, DONE)]
+    job = await small.job("a", schedule="@every 10s", overlap="replace", max_running=3)
+    await passes(45)
+    assert [row.state for row in await small.rows(job)] == ["cancelled", *["running"] * 3]
 
 
-def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs():
-    async def tell(small):
-        text = "`reload` doesn't run after `renew`"
-        reload = await small.job("reload", run_on="each")
-        renew = await small.job("renew", then=(Then(job="reload"),))
-        for saved in ([reload], [renew], [reload, renew]):
-            assert str(await job_warnings.of_jobs(small.services, LOCAL, saved)).count(text) == 1
-        for job in (reload, renew):
-            assert text in str((await why(small.services, job, None)).facts)
-        assert text in str(await check_work(small.store, small.clock.now_us()))
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs(small):
+    text = "`reload` doesn't run after `renew`"
+    reload = await small.job("reload", run_on="each")
+    renew = await small.job("renew", then=(Then(job="reload"),))
+    for saved in ([reload], [renew], [reload, renew]):
+        assert str(await job_warnings.of_jobs(small.services, LOCAL, saved)).count(text) == 1
+    for job in (reload, renew):
+        assert text in str((await why(small.services, job, None)).facts)
+    assert text in str(await check_work(small.store, small.clock.now_us()))
 
 
-def test_backfill_does_not_repeat_a_run_that_had_nothing_to_do():
-    async def tell(small):
-        small.script["a", "work"] = [(0, Outcome(state="skipped", reason="nothing_to_do"))]
-        job = await small.job("a", schedule=DAILY)
-        await passes(5)
-        request = BackfillRequest(from_us=BASE_US, to_us=small.clock.now_us())
-        assert (await backfill(small.services, LOCAL, job, request)).slots == ()
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_backfill_does_not_repeat_a_run_that_had_nothing_to_do(small):
+    small.script["a", "work"] = [(0, Outcome(state="skipped", reason="nothing_to_do"))]
+    job = await small.job("a", schedule=DAILY)
+    await passes(5)
+    request = BackfillRequest(from_us=BASE_US, to_us=small.clock.now_us())
+    assert (await backfill(small.services, LOCAL, job, request)).slots == ()
 
 
-def test_backfill_of_a_job_on_each_machine_points_to_its_copies():
-    async def tell(small):
-        job = await small.job("a", schedule=DAILY, run_on="each")
-        request = BackfillRequest(from_us=BASE_US, to_us=BASE_US)
-        with pytest.raises(ConflictError, match="runs on each machine"):
-            await backfill(small.services, LOCAL, job, request)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_backfill_of_a_job_on_each_machine_points_to_its_copies(small):
+    job = await small.job("a", schedule=DAILY, run_on="each")
+    request = BackfillRequest(from_us=BASE_US, to_us=BASE_US)
+    with pytest.raises(ConflictError, match="runs on each machine"):
+        await backfill(small.services, LOCAL, job, request)
 
 
 async def job_after_forty_days(small):
@@ -219,26 +197,22 @@ async def job_after_forty_days(small):
     return await small.store.get_job(job.id)
 
 
-def test_deleted_history_stays_unknown_after_the_setting_is_raised():
-    async def tell(small):
-        job = await job_after_forty_days(small)
-        settings = small.services.settings
-        settings = replace(settings, engine=replace(settings.engine, history_days=90))
-        services = dataclasses.replace(small.services, settings=settings)
-        assert (await verify(services, LOCAL, VerifyRequest())).findings == ()
-        request = BackfillRequest(from_us=BASE_US, to_us=BASE_US + DAY_US)
-        with pytest.raises(ValidationError, match="deleted"):
-            await backfill(services, LOCAL, job, request)
-        newer = await small.job("newer", schedule=DAILY)
-        assert len((await backfill(services, LOCAL, newer, request)).slots) == 1
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_deleted_history_stays_unknown_after_the_setting_is_raised(small):
+    job = await job_after_forty_days(small)
+    settings = small.services.settings
+    settings = replace(settings, engine=replace(settings.engine, history_days=90))
+    services = dataclasses.replace(small.services, settings=settings)
+    assert (await verify(services, LOCAL, VerifyRequest())).findings == ()
+    request = BackfillRequest(from_us=BASE_US, to_us=BASE_US + DAY_US)
+    with pytest.raises(ValidationError, match="deleted"):
+        await backfill(services, LOCAL, job, request)
+    newer = await small.job("newer", schedule=DAILY)
+    assert len((await backfill(services, LOCAL, newer, request)).slots) == 1
 
 
-def test_verify_reports_an_empty_ledger():
-    async def tell(small):
-        await job_after_forty_days(small)
-        await small.store.purge(small.clock.now_us(), 1000)
-        assert (await verify(small.services, LOCAL, VerifyRequest())).unexplained == 1
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_verify_reports_an_empty_ledger(small):
+    await job_after_forty_days(small)
+    await small.store.purge(small.clock.now_us(), 1000)
+    assert (await verify(small.services, LOCAL, VerifyRequest())).unexplained == 1

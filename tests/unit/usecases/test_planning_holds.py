@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
 from everbell.usecases.ledger import hold_warnings
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import run_on_small_cluster
+from support.small_cluster import on_small_cluster, run_on_small_cluster
 
 
 async def plan(small, start_s=10, end_s=20):
@@ -26,35 +26,30 @@ def test_an_impossible_window_is_refused(start_s, end_s):
         run_on_small_cluster(lambda small: plan(small, start_s, end_s), nodes=0)
 
 
-def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore():
-    async def tell(small):
-        await holds.add(small.services, LOCAL, "all")
-        added = await plan(small)
-        await passes(12)
-        await restoring._hold_everything(small.services)
-        [held] = await small.store.list_holds()
-        assert held.until_us is None
-        await holds.release(small.services, LOCAL, held.id, "each")
-        assert await small.store.list_holds() == [added]
-
-    run_on_small_cluster(tell, nodes=0)
+@on_small_cluster(nodes=0)
+async def test_a_waiting_plan_takes_over_from_a_person_but_not_from_a_restore(small):
+    await holds.add(small.services, LOCAL, "all")
+    added = await plan(small)
+    await passes(12)
+    await restoring._hold_everything(small.services)
+    [held] = await small.store.list_holds()
+    assert held.until_us is None
+    await holds.release(small.services, LOCAL, held.id, "each")
+    assert await small.store.list_holds() == [added]
 
 
 @pytest.mark.parametrize("scope", ["all", "job"])
 @pytest.mark.parametrize("other_end_s", [8, 10, 15, 20, 25])
-def test_the_warnings_of_a_plan_say_what_really_happens(scope, other_end_s):
-    async def tell(small):
-        job = await small.job("bill", schedule=f"@at {time_text(BASE_US + 6 * US)}")
-        end = holds.End(BASE_US + other_end_s * US, "each")
-        await holds.add(small.services, LOCAL, scope, job.id if scope == "job" else None, end=end)
+@on_small_cluster(nodes=2)
+async def test_the_warnings_of_a_plan_say_what_really_happens(small, scope, other_end_s):
+    job = await small.job("bill", schedule=f"@at {time_text(BASE_US + 6 * US)}")
+    end = holds.End(BASE_US + other_end_s * US, "each")
+    await holds.add(small.services, LOCAL, scope, job.id if scope == "job" else None, end=end)
 
-        text = str(await hold_warnings.of_new_holds(small.services, LOCAL, [await plan(small)]))
-        await passes(30)
+    text = str(await hold_warnings.of_new_holds(small.services, LOCAL, [await plan(small)]))
+    await passes(30)
 
-        [run] = await small.rows(job)
-        assert ("`bill` (" in text) == (run.state == "skipped")
-        assert ("`skip` wins" in text) == (run.state == "skipped")
-        assert ("overlaps hold 1" in text) == (other_end_s > 10)
-
-    # The simulated change counter counts only the writes of other nodes, so one would see no plan.
-    run_on_small_cluster(tell, nodes=2)
+    [run] = await small.rows(job)
+    assert ("`bill` (" in text) == (run.state == "skipped")
+    assert ("`skip` wins" in text) == (run.state == "skipped")
+    assert ("overlaps hold 1" in text) == (other_end_s > 10)

@@ -12,7 +12,7 @@ from support.contracts.making import add_job, new_run
 from support.engine_bench import BASE_US, passes
 from support.sim.agent_site import with_agent
 from support.sim.cluster import SPLIT
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 START_S = 10
 END_S = 20
@@ -69,82 +69,70 @@ def test_only_the_slots_of_the_window_are_skipped(cluster, planned_s):
 @pytest.mark.parametrize(
     ("then", "caught_up"), [("skip", []), ("once", [END_S - 1]), ("each", range(START_S, END_S))]
 )
-def test_the_choice_decides_after_a_restart(back_s, then, caught_up):
-    async def tell(small):
-        await add_frequent_job(small)
-        await plan(small, then)
-        await advance_to(6.7)
-        await small.cluster.stop(small.cluster.lives[0], 1)
-        await advance_to(back_s)
-        small.boot()
-        assert await started_slots(small) == sorted([*AROUND_WINDOW, *caught_up])
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_choice_decides_after_a_restart(small, back_s, then, caught_up):
+    await add_frequent_job(small)
+    await plan(small, then)
+    await advance_to(6.7)
+    await small.cluster.stop(small.cluster.lives[0], 1)
+    await advance_to(back_s)
+    small.boot()
+    assert await started_slots(small) == sorted([*AROUND_WINDOW, *caught_up])
 
 
 @pytest.mark.parametrize("back_s", [10.5, 15, 22])
 @pytest.mark.parametrize("is_known", [True, False])
-def test_a_database_outage_across_the_start(back_s, is_known):
-    async def tell(small):
-        await add_frequent_job(small)
-        if is_known:
-            await plan(small)
-        await advance_to(7.7)
-        small.cluster.faults.outage = True
-        if not is_known:
-            await plan(small)
-        await advance_to(back_s)
-        small.cluster.faults.outage = False
-        assert await started_slots(small) == AROUND_WINDOW
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_database_outage_across_the_start(small, back_s, is_known):
+    await add_frequent_job(small)
+    if is_known:
+        await plan(small)
+    await advance_to(7.7)
+    small.cluster.faults.outage = True
+    if not is_known:
+        await plan(small)
+    await advance_to(back_s)
+    small.cluster.faults.outage = False
+    assert await started_slots(small) == AROUND_WINDOW
 
 
-def test_a_cancelled_plan_holds_nothing():
-    async def tell(small):
-        await add_frequent_job(small)
-        added = await plan(small)
-        await advance_to(START_S - 0.1)
-        await planned_holds.cancel(small.services, LOCAL, added.id)
-        await advance_to(END_S + 0.5)
-        assert len(small.given) == END_S
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_cancelled_plan_holds_nothing(small):
+    await add_frequent_job(small)
+    added = await plan(small)
+    await advance_to(START_S - 0.1)
+    await planned_holds.cancel(small.services, LOCAL, added.id)
+    await advance_to(END_S + 0.5)
+    assert len(small.given) == END_S
 
 
-def test_one_plan_follows_another_without_a_gap():
-    async def tell(small):
-        await add_frequent_job(small)
-        await plan(small, end_s=15)
-        await plan(small, start_s=15)
-        assert await started_slots(small) == AROUND_WINDOW
-
-    run_on_small_cluster(tell, nodes=2)
+@on_small_cluster(nodes=2)
+async def test_one_plan_follows_another_without_a_gap(small):
+    await add_frequent_job(small)
+    await plan(small, end_s=15)
+    await plan(small, start_s=15)
+    assert await started_slots(small) == AROUND_WINDOW
 
 
-def test_a_plan_never_ends_another_hold():
-    async def tell(small):
-        held = await holds.add(small.services, LOCAL, "all")
-        await add_frequent_job(small)
-        await plan(small, "each")
-        assert await started_slots(small) == []
-        assert await small.store.list_holds() == [held]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_plan_never_ends_another_hold(small):
+    held = await holds.add(small.services, LOCAL, "all")
+    await add_frequent_job(small)
+    await plan(small, "each")
+    assert await started_slots(small) == []
+    assert await small.store.list_holds() == [held]
 
 
 @pytest.mark.parametrize("pause_retries", [True, False])
-def test_a_retry_waits_only_if_the_plan_pauses_retries(pause_retries):
-    async def tell(small):
-        job = await small.job("a", retry=Retry(max=1, delay_s=12, jitter=0))
-        small.script["a", "work"] = [(0, FAILED), (0, DONE)]
-        await plan(small, pause_retries=pause_retries)
-        await small.start(job)
-        await small.ended(job)
-        _, retried_s = small.begun[1]
-        assert (retried_s >= END_S) == pause_retries
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_retry_waits_only_if_the_plan_pauses_retries(small, pause_retries):
+    job = await small.job("a", retry=Retry(max=1, delay_s=12, jitter=0))
+    small.script["a", "work"] = [(0, FAILED), (0, DONE)]
+    await plan(small, pause_retries=pause_retries)
+    await small.start(job)
+    await small.ended(job)
+    _, retried_s = small.begun[1]
+    assert (retried_s >= END_S) == pause_retries
 
 
 class NoWrites:
@@ -157,20 +145,18 @@ class NoWrites:
         await asyncio.Event().wait()
 
 
-def test_a_resting_node_starts_and_ends_a_plan_on_time():
-    async def tell(small):
-        small.cluster.lines = lambda: Transports(writes=NoWrites())
-        rest = small.boot().engine.rest
-        await advance_to(3)
-        added = await plan(small)
-        await advance_to(START_S - 3)
-        assert rest.is_resting
-        await advance_to(START_S + 0.1)
-        assert await small.store.list_holds() == [added]
-        await advance_to(END_S + 0.5)
-        assert await small.store.list_holds() == []
-
-    run_on_small_cluster(tell, nodes=0)
+@on_small_cluster(nodes=0)
+async def test_a_resting_node_starts_and_ends_a_plan_on_time(small):
+    small.cluster.lines = lambda: Transports(writes=NoWrites())
+    rest = small.boot().engine.rest
+    await advance_to(3)
+    added = await plan(small)
+    await advance_to(START_S - 3)
+    assert rest.is_resting
+    await advance_to(START_S + 0.1)
+    assert await small.store.list_holds() == [added]
+    await advance_to(END_S + 0.5)
+    assert await small.store.list_holds() == []
 
 
 @pytest.mark.parametrize("roles", [("scheduler", "worker"), ("api",)])

@@ -6,7 +6,7 @@ from everbell.engine.job_cache import catalog as catalog_module
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
-from support.small_cluster import run_on_small_cluster
+from support.small_cluster import on_small_cluster, run_on_small_cluster
 
 COUNT = 5
 
@@ -23,15 +23,13 @@ async def burst_in_two_seconds(small):
     return burst, catalog
 
 
-def test_jobs_are_cached_before_their_claim_and_a_later_change_still_counts():
-    async def tell(small):
-        burst, catalog = await burst_in_two_seconds(small)
-        assert sorted(catalog.job_ids()) == [job.id for job in burst]
-        await jobs.delete(small.services, LOCAL, burst[0].id)
-        await passes(5)
-        assert len(small.calls) == COUNT - 1
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_jobs_are_cached_before_their_claim_and_a_later_change_still_counts(small):
+    burst, catalog = await burst_in_two_seconds(small)
+    assert sorted(catalog.job_ids()) == [job.id for job in burst]
+    await jobs.delete(small.services, LOCAL, burst[0].id)
+    await passes(5)
+    assert len(small.calls) == COUNT - 1
 
 
 def test_nothing_is_loaded_ahead_into_a_full_cache(monkeypatch: pytest.MonkeyPatch):

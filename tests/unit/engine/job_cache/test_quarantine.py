@@ -18,7 +18,7 @@ from everbell.usecases.ledger.verify import VerifyRequest, verify
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
-from support.small_cluster import DONE, run_on_small_cluster
+from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 ZONE = "America/Coyhaique"
 
@@ -58,84 +58,76 @@ def lacking(request, monkeypatch):
     return slots
 
 
-def test_the_other_node_runs_every_slot_and_every_queued_run(lacking):
-    async def tell(small):
-        lacking.add(1)
-        ticks = [await small.job(f"t{n}", schedule="@every 2s", timezone=ZONE) for n in range(6)]
-        follower = await small.job("follower", timezone=ZONE, overlap="allow")
-        parents = [
-            await small.job(f"p{n}", schedule="@every 5s", then=(Then(job="follower"),))
-            for n in range(6)
-        ]
-        await passes(42)
-        for job in ticks:
-            rows = (await small.rows(job))[:20]
-            assert [row.state for row in rows] == ["succeeded"] * 20
-            assert max(row.started_us - row.key.slot_us for row in rows) < US
-            assert (await small.store.get_job(job.id)).version == 1
-        assert [row.state for row in await small.rows(follower)] == ["succeeded"] * 48
-        assert len({row.node for job in parents for row in await small.rows(job)}) == 2
-        assert {work.action.argv for work in small.given} == {("work",)}
-
-    run_on_small_cluster(tell, nodes=2)
+@on_small_cluster(nodes=2)
+async def test_the_other_node_runs_every_slot_and_every_queued_run(small, lacking):
+    lacking.add(1)
+    ticks = [await small.job(f"t{n}", schedule="@every 2s", timezone=ZONE) for n in range(6)]
+    follower = await small.job("follower", timezone=ZONE, overlap="allow")
+    parents = [
+        await small.job(f"p{n}", schedule="@every 5s", then=(Then(job="follower"),))
+        for n in range(6)
+    ]
+    await passes(42)
+    for job in ticks:
+        rows = (await small.rows(job))[:20]
+        assert [row.state for row in rows] == ["succeeded"] * 20
+        assert max(row.started_us - row.key.slot_us for row in rows) < US
+        assert (await small.store.get_job(job.id)).version == 1
+    assert [row.state for row in await small.rows(follower)] == ["succeeded"] * 48
+    assert len({row.node for job in parents for row in await small.rows(job)}) == 2
+    assert {work.action.argv for work in small.given} == {("work",)}
 
 
-def test_without_a_node_that_reads_it_the_job_is_reported_and_continues_later(lacking):
-    async def tell(small):
-        lacking.update({1, 2})
-        job = await small.job("backup", schedule="@every 5s", timezone=ZONE)
-        definition = Definition(name="alert", action=NotifyAction(to=("ops@example.com",)))
-        new = NewJob(uuid="u", project_id=1, definition=definition, next_slot_us=None)
-        [alert] = await small.store.add_jobs([new], small.clock.now_us())
-        await passes(11)
-        small.cluster.crash(small.cluster.lives[0], "kill -9")
-        await passes(60)
-        assert (await small.store.get_job(job.id)).quarantined
-        [first] = [row for row in await small.rows(alert) if row.key.trigger_id == "1-first"]
-        [(_, _, stored)] = await small.store.recall([scope_of(first.key)])
-        message = one_event(Report(decode_event(stored)), "default", ZoneInfo("UTC"))
-        assert message.title == "backup was parked: no node can read it"
-        assert "resolve" not in message.text()
-        before = len(await small.rows(job))
-        small.boot(0)
-        await passes(20)
-        assert not (await small.store.get_job(job.id)).quarantined
-        rows = await small.rows(job)
-        assert sum(row.count for row in rows) == 18, "every slot has a row"
-        assert [row.state for row in rows[before:]].count("succeeded") >= 4
-
-    run_on_small_cluster(tell, nodes=3)
+@on_small_cluster(nodes=3)
+async def test_without_a_node_that_reads_it_the_job_is_reported_and_continues_later(small, lacking):
+    lacking.update({1, 2})
+    job = await small.job("backup", schedule="@every 5s", timezone=ZONE)
+    definition = Definition(name="alert", action=NotifyAction(to=("ops@example.com",)))
+    new = NewJob(uuid="u", project_id=1, definition=definition, next_slot_us=None)
+    [alert] = await small.store.add_jobs([new], small.clock.now_us())
+    await passes(11)
+    small.cluster.crash(small.cluster.lives[0], "kill -9")
+    await passes(60)
+    assert (await small.store.get_job(job.id)).quarantined
+    [first] = [row for row in await small.rows(alert) if row.key.trigger_id == "1-first"]
+    [(_, _, stored)] = await small.store.recall([scope_of(first.key)])
+    message = one_event(Report(decode_event(stored)), "default", ZoneInfo("UTC"))
+    assert message.title == "backup was parked: no node can read it"
+    assert "resolve" not in message.text()
+    before = len(await small.rows(job))
+    small.boot(0)
+    await passes(20)
+    assert not (await small.store.get_job(job.id)).quarantined
+    rows = await small.rows(job)
+    assert sum(row.count for row in rows) == 18, "every slot has a row"
+    assert [row.state for row in rows[before:]].count("succeeded") >= 4
 
 
-def test_a_single_node_continues_when_it_can_read_the_job(lacking):
-    async def tell(small):
-        lacking.add(0)
-        job = await small.job("a", schedule="@every 5s", timezone=ZONE)
-        await passes(100)
-        assert (await small.store.get_job(job.id)).quarantined
-        lacking.clear()
-        await passes(20)
-        assert await small.store.list_runs(RunFilter(states=("succeeded",)), 1)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_single_node_continues_when_it_can_read_the_job(small, lacking):
+    lacking.add(0)
+    job = await small.job("a", schedule="@every 5s", timezone=ZONE)
+    await passes(100)
+    assert (await small.store.get_job(job.id)).quarantined
+    lacking.clear()
+    await passes(20)
+    assert await small.store.list_runs(RunFilter(states=("succeeded",)), 1)
 
 
-def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job(lacking):
-    async def tell(small):
-        job = await small.job("a", timezone=ZONE)
-        small.script = {("a", "work"): [(1000.0, DONE), (0, DONE)]}
-        await small.start(job)
-        await passes(2)
-        lacking.update({1, 2})
-        small.boot(1), small.boot(2)
-        await passes(3)
-        small.cluster.crash(small.cluster.lives[0], "kill -9")
-        await passes(15)
-        small.boot(0)
-        [run] = await small.ended(job)
-        assert (run.state, run.attempt) == ("succeeded", 2)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job(small, lacking):
+    job = await small.job("a", timezone=ZONE)
+    small.script = {("a", "work"): [(1000.0, DONE), (0, DONE)]}
+    await small.start(job)
+    await passes(2)
+    lacking.update({1, 2})
+    small.boot(1), small.boot(2)
+    await passes(3)
+    small.cluster.crash(small.cluster.lives[0], "kill -9")
+    await passes(15)
+    small.boot(0)
+    [run] = await small.ended(job)
+    assert (run.state, run.attempt) == ("succeeded", 2)
 
 
 def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
@@ -153,23 +145,21 @@ def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
     run_on_small_cluster(tell)
 
 
-def test_a_quarantine_of_an_earlier_release_ends_at_the_start():
-    async def tell(small):
-        job = await small.job("a", schedule="@every 5s")
-        stopped = Decision(
-            job_id=job.id,
-            project_id=1,
-            version=1,
-            cursor_us=job.next_slot_us,
-            next_slot_us=job.next_slot_us,
-            quarantine="unknown field `run_on`",
-        )
-        await small.store.decide("old", [stopped], small.clock.now_us())
-        small.boot()
-        [run] = await small.ended(job, seconds=8)
-        assert run.state == "succeeded"
-
-    run_on_small_cluster(tell, nodes=0)
+@on_small_cluster(nodes=0)
+async def test_a_quarantine_of_an_earlier_release_ends_at_the_start(small):
+    job = await small.job("a", schedule="@every 5s")
+    stopped = Decision(
+        job_id=job.id,
+        project_id=1,
+        version=1,
+        cursor_us=job.next_slot_us,
+        next_slot_us=job.next_slot_us,
+        quarantine="unknown field `run_on`",
+    )
+    await small.store.decide("old", [stopped], small.clock.now_us())
+    small.boot()
+    [run] = await small.ended(job, seconds=8)
+    assert run.state == "succeeded"
 
 
 def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, monkeypatch):

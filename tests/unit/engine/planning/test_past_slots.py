@@ -16,7 +16,7 @@ from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from support.engine_bench import passes
-from support.small_cluster import DONE, run_on_small_cluster
+from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 INTERVAL_S = 60
 
@@ -47,53 +47,47 @@ async def fill(small, job, from_us=None, to_us=None, **options):
     ("policy", "release"),
     [("latest", None), ("all", None), ("skip", None), ("skip", "each"), ("all", "skip")],
 )
-def test_a_slot_is_either_backfilled_or_caught_up(policy, release):
-    async def tell(small):
-        hold = await holds.add(small.services, LOCAL, "all") if release else None
-        job = await outage(small, 3, policy)
-        if hold:
-            await holds.release(small.services, LOCAL, hold.id, release)
-        filled, warnings = await fill(small, job)
-        small.boot()
-        await passes(20)
-        ran = sorted(work.run.key.slot_us for work in small.given)
-        assert ran == [slot_us(job, number) for number in (1, 2, 3)]
-        assert len(filled.slots) + filled.waiting == 3
-        assert bool(warnings) == bool(filled.waiting)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_slot_is_either_backfilled_or_caught_up(small, policy, release):
+    hold = await holds.add(small.services, LOCAL, "all") if release else None
+    job = await outage(small, 3, policy)
+    if hold:
+        await holds.release(small.services, LOCAL, hold.id, release)
+    filled, warnings = await fill(small, job)
+    small.boot()
+    await passes(20)
+    ran = sorted(work.run.key.slot_us for work in small.given)
+    assert ran == [slot_us(job, number) for number in (1, 2, 3)]
+    assert len(filled.slots) + filled.waiting == 3
+    assert bool(warnings) == bool(filled.waiting)
 
 
-def test_a_backfill_of_held_slots_warns_about_the_release():
-    async def tell(small):
-        hold = await holds.add(small.services, LOCAL, "all")
-        job = await outage(small, 3, "all")
-        _, warnings = await fill(small, job)
-        assert f"everbell hold release {hold.id}` releases all jobs" in warnings
-        await holds.release(small.services, LOCAL, hold.id, "skip")
-        small.boot()
-        await passes(20)
-        assert len(small.given) == 3
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_backfill_of_held_slots_warns_about_the_release(small):
+    hold = await holds.add(small.services, LOCAL, "all")
+    job = await outage(small, 3, "all")
+    _, warnings = await fill(small, job)
+    assert f"everbell hold release {hold.id}` releases all jobs" in warnings
+    await holds.release(small.services, LOCAL, hold.id, "skip")
+    small.boot()
+    await passes(20)
+    assert len(small.given) == 3
 
 
-def test_a_backfill_does_not_repeat_the_work_of_an_earlier_schedule():
-    async def tell(small):
-        job = await small.job("a", schedule="@every 10s")
-        await passes(35)
-        draft = Draft(definition=replace(job.definition, jitter_s=1))
-        await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
-        with pytest.raises(ConflictError, match="schedule"):
-            await fill(small, job)
-        planned, warnings = await fill(small, job, dry_run=True)
-        assert "schedule" in warnings
-        first_us = planned.slots[0].slot_us
-        await fill(small, job, first_us, first_us)
-        await passes(2)
-        assert len(small.given) == 4
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_backfill_does_not_repeat_the_work_of_an_earlier_schedule(small):
+    job = await small.job("a", schedule="@every 10s")
+    await passes(35)
+    draft = Draft(definition=replace(job.definition, jitter_s=1))
+    await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
+    with pytest.raises(ConflictError, match="schedule"):
+        await fill(small, job)
+    planned, warnings = await fill(small, job, dry_run=True)
+    assert "schedule" in warnings
+    first_us = planned.slots[0].slot_us
+    await fill(small, job, first_us, first_us)
+    await passes(2)
+    assert len(small.given) == 4
 
 
 async def missed_range(small):
@@ -105,47 +99,39 @@ async def missed_range(small):
 
 
 @pytest.mark.parametrize("first", [1, 5])
-def test_a_backfill_knows_each_slot_of_a_missed_range(first):
-    async def tell(small):
-        job = await missed_range(small)
-        filled, _ = await fill(small, job, slot_us(job, first), dry_run=True)
-        assert {slot.before for slot in filled.slots} == {"missed (misfire)"}
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_backfill_knows_each_slot_of_a_missed_range(small, first):
+    job = await missed_range(small)
+    filled, _ = await fill(small, job, slot_us(job, first), dry_run=True)
+    assert {slot.before for slot in filled.slots} == {"missed (misfire)"}
 
 
 @pytest.mark.parametrize("backfilled", [1, 5])
-def test_why_names_a_backfill_only_for_its_own_slot_of_a_range(backfilled):
-    async def tell(small):
-        job = await missed_range(small)
-        await fill(small, job, slot_us(job, backfilled), slot_us(job, backfilled))
-        await passes(5)
-        for number in (1, 5):
-            answer = await why(small.services, job, slot_us(job, number))
-            assert ("backfill1" in answer.hint) == (number == backfilled)
-        assert (await why(small.services, job)).verdict.state == "missed"
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_why_names_a_backfill_only_for_its_own_slot_of_a_range(small, backfilled):
+    job = await missed_range(small)
+    await fill(small, job, slot_us(job, backfilled), slot_us(job, backfilled))
+    await passes(5)
+    for number in (1, 5):
+        answer = await why(small.services, job, slot_us(job, number))
+        assert ("backfill1" in answer.hint) == (number == backfilled)
+    assert (await why(small.services, job)).verdict.state == "missed"
 
 
-def test_why_names_the_run_that_blocks_many_slots():
-    async def tell(small):
-        small.script["a", "work"] = [(100, DONE)]
-        job = await small.job("a", schedule="@every 1s", timeout_s=200)
-        await passes(60.5)
-        answer = await why(small.services, job)
-        assert [run.key for run in answer.beside] == [small.given[0].run.key]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_why_names_the_run_that_blocks_many_slots(small):
+    small.script["a", "work"] = [(100, DONE)]
+    job = await small.job("a", schedule="@every 1s", timeout_s=200)
+    await passes(60.5)
+    answer = await why(small.services, job)
+    assert [run.key for run in answer.beside] == [small.given[0].run.key]
 
 
-def test_why_names_the_zone_of_a_prefix():
-    async def tell(small):
-        job = await small.job("a", schedule="CRON_TZ=Asia/Tokyo 0 9 * * *")
-        await passes(1)
-        assert "in UTC" not in " ".join((await why(small.services, job)).facts)
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_why_names_the_zone_of_a_prefix(small):
+    job = await small.job("a", schedule="CRON_TZ=Asia/Tokyo 0 9 * * *")
+    await passes(1)
+    assert "in UTC" not in " ".join((await why(small.services, job)).facts)
 
 
 def test_explained_findings_hide_no_gap(monkeypatch):
@@ -173,9 +159,7 @@ def test_a_long_check_keeps_its_filter(monkeypatch):
     run_on_small_cluster(tell)
 
 
-def test_an_estimate_of_slots_ends_with_the_last_one():
-    async def tell(small):
-        schedule = schedule_of(await small.job("a", schedule="*/5 9 * * *"))
-        assert count_slots(schedule, 0, 86_400 * US, 3) == 12
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_an_estimate_of_slots_ends_with_the_last_one(small):
+    schedule = schedule_of(await small.job("a", schedule="*/5 9 * * *"))
+    assert count_slots(schedule, 0, 86_400 * US, 3) == 12

@@ -16,7 +16,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.machines import machines
 from everbell.usecases.runs import runs
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
+from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US
@@ -44,22 +44,22 @@ async def copy_on(small, each, host):
 
 
 @pytest.mark.parametrize("on_each", [False, True])
-def test_a_backfill_from_before_the_jobs_existed_waits_for_the_slot_of_its_own_day(on_each):
-    async def tell(small):
-        early = {"schedule": "2 0 7 * * *"}
-        extract = await small.job("extract", **early, run_on="each" if on_each else "")
-        sources = [await copy_on(small, extract, it) for it in "ab"] if on_each else [extract]
-        report = await small.job("report", **early, needs=needs("extract"))
-        for source in sources:
-            await fill(small, source, 5, 4)
-        await fill(small, report, 5, 1)
-        assert await states(small, report) == ["succeeded", "queued", "queued", "queued"]
-        for source in sources:
-            assert (await states(small, report))[2] == "queued"
-            await fill(small, source, 3, 2)
-        assert await states(small, report) == ["succeeded", "queued", "succeeded", "queued"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_backfill_from_before_the_jobs_existed_waits_for_the_slot_of_its_own_day(
+    small, on_each
+):
+    early = {"schedule": "2 0 7 * * *"}
+    extract = await small.job("extract", **early, run_on="each" if on_each else "")
+    sources = [await copy_on(small, extract, it) for it in "ab"] if on_each else [extract]
+    report = await small.job("report", **early, needs=needs("extract"))
+    for source in sources:
+        await fill(small, source, 5, 4)
+    await fill(small, report, 5, 1)
+    assert await states(small, report) == ["succeeded", "queued", "queued", "queued"]
+    for source in sources:
+        assert (await states(small, report))[2] == "queued"
+        await fill(small, source, 3, 2)
+    assert await states(small, report) == ["succeeded", "queued", "succeeded", "queued"]
 
 
 async def outage(small, policy, seconds=600):
@@ -74,133 +74,116 @@ async def outage(small, policy, seconds=600):
 
 
 @pytest.mark.parametrize("seconds", [300, 1200], ids=["single rows", "a range"])
-def test_the_run_that_replaced_a_missed_slot_counts_for_it(seconds):
-    async def tell(small):
-        small.script["sync", "work"] = [(5, DONE)]
-        sync, report = await outage(small, "latest", seconds)
-        [run], caught_up = await small.rows(report), (await small.rows(sync))[-1]
-        assert run.state == caught_up.state == "succeeded"
-        assert run.started_us >= caught_up.finished_us
-        await passes(120)
-        assert [it.run for it in await needs_of(small.store, report, run.key)] == [caught_up]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_run_that_replaced_a_missed_slot_counts_for_it(small, seconds):
+    small.script["sync", "work"] = [(5, DONE)]
+    sync, report = await outage(small, "latest", seconds)
+    [run], caught_up = await small.rows(report), (await small.rows(sync))[-1]
+    assert run.state == caught_up.state == "succeeded"
+    assert run.started_us >= caught_up.finished_us
+    await passes(120)
+    assert [it.run for it in await needs_of(small.store, report, run.key)] == [caught_up]
 
 
 @pytest.mark.parametrize("seconds", [320, 1220])  # single rows, and a range
 @pytest.mark.parametrize("policy", ["skip", "latest", "all"])
 @pytest.mark.parametrize("choice", ["skip", "once"])
-def test_only_the_slot_that_a_release_catches_up_counts_for_held_ones(choice, policy, seconds):
-    async def tell(small):
-        small.script["sync", "work"] = [(5, DONE)]
-        sync = await small.job("sync", schedule="0 * * * * *", misfire=Misfire(policy=policy))
-        report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
-        hold = await holds.add(small.services, LOCAL, "job", sync.id)
-        await passes(seconds)
-        await holds.release(small.services, LOCAL, hold.id, choice)
-        await passes(120)
-        [run] = await small.rows(report)
-        [need] = await needs_of(small.store, report, run.key)
-        if choice == "skip":
-            assert (need.state, run.started_us) == ("not_run", None)
-        else:
-            assert (run.state, need.run.trigger) == ("succeeded", "catch_up")
-            assert run.started_us >= need.run.finished_us
+@on_small_cluster()
+async def test_only_the_slot_that_a_release_catches_up_counts_for_held_ones(
+    small, choice, policy, seconds
+):
+    small.script["sync", "work"] = [(5, DONE)]
+    sync = await small.job("sync", schedule="0 * * * * *", misfire=Misfire(policy=policy))
+    report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
+    hold = await holds.add(small.services, LOCAL, "job", sync.id)
+    await passes(seconds)
+    await holds.release(small.services, LOCAL, hold.id, choice)
+    await passes(120)
+    [run] = await small.rows(report)
+    [need] = await needs_of(small.store, report, run.key)
+    if choice == "skip":
+        assert (need.state, run.started_us) == ("not_run", None)
+    else:
+        assert (run.state, need.run.trigger) == ("succeeded", "catch_up")
+        assert run.started_us >= need.run.finished_us
 
-    run_on_small_cluster(tell)
 
-
-def test_a_missed_slot_that_nothing_replaced_must_be_repaired():
-    async def tell(small):
-        _, report = await outage(small, "skip")
-        [run] = await small.rows(report)
-        assert "`sync` of 2027-01-15T08:03:00Z, which was missed" in run.error
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_missed_slot_that_nothing_replaced_must_be_repaired(small):
+    _, report = await outage(small, "skip")
+    [run] = await small.rows(report)
+    assert "`sync` of 2027-01-15T08:03:00Z, which was missed" in run.error
 
 
 @pytest.mark.parametrize("policy", ["skip", "latest"])
-def test_an_alert_about_missed_slots_repairs_only_the_one_that_is_needed(policy):
-    async def tell(small):
-        sync, _ = await outage(small, policy, 1200)
-        missed = (await small.rows(sync))[0]
-        command = "everbell failed retry --include scheduled --include never_ran --job sync"
-        repair = await repair_after(small.store, sync, missed)
-        assert repair.line() == (command if policy == "skip" else "")
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_an_alert_about_missed_slots_repairs_only_the_one_that_is_needed(small, policy):
+    sync, _ = await outage(small, policy, 1200)
+    missed = (await small.rows(sync))[0]
+    command = "everbell failed retry --include scheduled --include never_ran --job sync"
+    repair = await repair_after(small.store, sync, missed)
+    assert repair.line() == (command if policy == "skip" else "")
 
 
-def test_a_failed_replacement_is_repaired_with_the_runs_of_the_slots_that_it_replaced():
-    async def tell(small):
-        small.script["sync", "work"] = [(0, FAILED), (0, DONE)]
-        sync, report = await outage(small, "latest")
-        failed = (await small.rows(sync))[-1]
-        assert (
-            "failed retry --include scheduled --job sync"
-            in (await why(small.services, report)).hint
-        )
-        await runs.retry_downstream(small.services, LOCAL, failed.id)
-        await passes(3)
-        assert await states(small, report) == ["failed", "succeeded"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_failed_replacement_is_repaired_with_the_runs_of_the_slots_that_it_replaced(small):
+    small.script["sync", "work"] = [(0, FAILED), (0, DONE)]
+    sync, report = await outage(small, "latest")
+    failed = (await small.rows(sync))[-1]
+    assert "failed retry --include scheduled --job sync" in (await why(small.services, report)).hint
+    await runs.retry_downstream(small.services, LOCAL, failed.id)
+    await passes(3)
+    assert await states(small, report) == ["failed", "succeeded"]
 
 
-def test_a_needed_run_that_is_giving_up_at_the_same_moment_is_not_called_running():
-    async def tell(small):
-        small.script["a", "work"] = [(0, FAILED)]
-        await small.job("a", schedule=DAILY)
-        await small.job("b", schedule=DAILY, needs=needs("a", wait_s=10))
-        last = await small.job("c", schedule=DAILY, needs=needs("b", wait_s=10))
-        [run] = await small.ended(last)
-        assert run.error.endswith(("which is queued", "which failed: it gave up waiting"))
-        began = [it for it in (await why(small.services, last)).facts if "began" in it]
-        assert [it.partition(" of ")[0] for it in began] == ["it began with `a`"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_needed_run_that_is_giving_up_at_the_same_moment_is_not_called_running(small):
+    small.script["a", "work"] = [(0, FAILED)]
+    await small.job("a", schedule=DAILY)
+    await small.job("b", schedule=DAILY, needs=needs("a", wait_s=10))
+    last = await small.job("c", schedule=DAILY, needs=needs("b", wait_s=10))
+    [run] = await small.ended(last)
+    assert run.error.endswith(("which is queued", "which failed: it gave up waiting"))
+    began = [it for it in (await why(small.services, last)).facts if "began" in it]
+    assert [it.partition(" of ")[0] for it in began] == ["it began with `a`"]
 
 
 @pytest.mark.parametrize("schedule", [DAILY, "10 0 8 * * *"])
-def test_removing_a_machine_does_not_release_runs_that_wait_for_its_failed_copy(schedule):
-    async def tell(small):
-        small.script["backup@two", "work"] = [(0, FAILED), (0, DONE)]
-        each = await small.job("backup", schedule=DAILY, run_on="each")
-        _, two = [await copy_on(small, each, host) for host in ("one", "two")]
-        report = await small.job("report", schedule=schedule, needs=needs("backup"))
-        [failed] = await small.ended(two)
-        for enabled in (False, True):
-            await jobs.set_enabled(small.services, MACHINES, two.id, enabled)
-            await passes(15)
-            assert await states(small, report) == ["queued"]
-        await runs.retry(small.services, LOCAL, failed.id)
-        assert [run.state for run in await small.ended(report)] == ["succeeded"]
-
-    run_on_small_cluster(tell)
-
-
-def test_a_removed_machine_does_not_count_for_later_slots():
-    async def tell(small):
-        small.script["backup@two", "work"] = [(0, FAILED)]
-        each = await small.job("backup", schedule="2 * * * * *", run_on="each")
-        _, two = [await copy_on(small, each, host) for host in ("one", "two")]
-        report = await small.job("report", schedule="10 * * * * *", needs=needs("backup"))
-        await small.ended(two)
-        await jobs.set_enabled(small.services, MACHINES, two.id, False)
-        await passes(75)
-        assert await states(small, report) == ["failed", "succeeded"]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_removing_a_machine_does_not_release_runs_that_wait_for_its_failed_copy(
+    small, schedule
+):
+    small.script["backup@two", "work"] = [(0, FAILED), (0, DONE)]
+    each = await small.job("backup", schedule=DAILY, run_on="each")
+    _, two = [await copy_on(small, each, host) for host in ("one", "two")]
+    report = await small.job("report", schedule=schedule, needs=needs("backup"))
+    [failed] = await small.ended(two)
+    for enabled in (False, True):
+        await jobs.set_enabled(small.services, MACHINES, two.id, enabled)
+        await passes(15)
+        assert await states(small, report) == ["queued"]
+    await runs.retry(small.services, LOCAL, failed.id)
+    assert [run.state for run in await small.ended(report)] == ["succeeded"]
 
 
-def test_a_later_slot_of_a_needed_job_counts_for_one_that_an_outage_missed():
-    async def tell(small):
-        await small.job("sync", schedule="0 * * * * *")
-        report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
-        small.cluster.crash(small.cluster.lives[0], "test")
-        await passes(320)
-        small.boot()
-        await passes(30)
-        assert await states(small, report) == ["succeeded"]
+@on_small_cluster()
+async def test_a_removed_machine_does_not_count_for_later_slots(small):
+    small.script["backup@two", "work"] = [(0, FAILED)]
+    each = await small.job("backup", schedule="2 * * * * *", run_on="each")
+    _, two = [await copy_on(small, each, host) for host in ("one", "two")]
+    report = await small.job("report", schedule="10 * * * * *", needs=needs("backup"))
+    await small.ended(two)
+    await jobs.set_enabled(small.services, MACHINES, two.id, False)
+    await passes(75)
+    assert await states(small, report) == ["failed", "succeeded"]
 
-    run_on_small_cluster(tell)
+
+@on_small_cluster()
+async def test_a_later_slot_of_a_needed_job_counts_for_one_that_an_outage_missed(small):
+    await small.job("sync", schedule="0 * * * * *")
+    report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
+    small.cluster.crash(small.cluster.lives[0], "test")
+    await passes(320)
+    small.boot()
+    await passes(30)
+    assert await states(small, report) == ["succeeded"]

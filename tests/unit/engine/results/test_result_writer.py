@@ -12,7 +12,7 @@ from support.contracts.results import claimed_runs
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.agent_site import with_agent
-from support.small_cluster import run_on_small_cluster
+from support.small_cluster import on_small_cluster, run_on_small_cluster
 
 
 def refuse_results(monkeypatch, is_refused, error):
@@ -27,16 +27,14 @@ def refuse_results(monkeypatch, is_refused, error):
     monkeypatch.setattr(MemoryStore, "finish", finish)
 
 
-def test_a_file_name_in_a_reason_skips_the_run_once():
-    async def tell(small):
-        job = await small.job("import")
-        small.script["import", "work"] = [(0, Outcome(state="skipped", reason="caf\udce9\0"))]
-        await small.start(job)
-        [run] = await small.ended(job)
-        assert (run.state, run.reason, len(small.calls)) == ("skipped", "caf?\ufffd", 1)
-        assert small.cluster.history.stopped == []
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_file_name_in_a_reason_skips_the_run_once(small):
+    job = await small.job("import")
+    small.script["import", "work"] = [(0, Outcome(state="skipped", reason="caf\udce9\0"))]
+    await small.start(job)
+    [run] = await small.ended(job)
+    assert (run.state, run.reason, len(small.calls)) == ("skipped", "caf?\ufffd", 1)
+    assert small.cluster.history.stopped == []
 
 
 @pytest.mark.parametrize("error", [UnstorableValue("no euro"), RequestTooLarge("too large")])

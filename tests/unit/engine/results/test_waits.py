@@ -13,7 +13,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, run_on_small_cluster
+from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US
@@ -70,43 +70,37 @@ def test_a_pipeline_continues_after_an_outage_that_is_longer_than_its_wait(how, 
 
 
 @pytest.mark.parametrize("how", ["crash", "stop", "no database"])
-def test_only_the_rest_of_the_wait_follows_an_outage(how):
-    async def tell(small):
-        bill = await pipeline(small, 100, (0, FAILED))
-        await passes(60)
-        await outage(small, how, 200)
-        assert 300 <= await waited_s(small, bill) < 320
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_only_the_rest_of_the_wait_follows_an_outage(small, how):
+    bill = await pipeline(small, 100, (0, FAILED))
+    await passes(60)
+    await outage(small, how, 200)
+    assert 300 <= await waited_s(small, bill) < 320
 
 
-def test_the_time_in_which_a_node_only_finishes_its_runs_is_an_outage():
-    async def tell(small):
-        small.script["backup", "work"] = [(200, DONE)]
-        await small.start(await small.job("backup"))
-        bill = await pipeline(small, 45, (0, FAILED))
-        await passes(10)
-        engine = small.cluster.lives[0].engine
-        engine.step_aside(4711)
-        finishing = asyncio.create_task(engine.finish_runs())
-        await passes(75)
-        small.boot(1)
-        assert 120 <= await waited_s(small, bill) < 125
-        await finishing
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_the_time_in_which_a_node_only_finishes_its_runs_is_an_outage(small):
+    small.script["backup", "work"] = [(200, DONE)]
+    await small.start(await small.job("backup"))
+    bill = await pipeline(small, 45, (0, FAILED))
+    await passes(10)
+    engine = small.cluster.lives[0].engine
+    engine.step_aside(4711)
+    finishing = asyncio.create_task(engine.finish_runs())
+    await passes(75)
+    small.boot(1)
+    assert 120 <= await waited_s(small, bill) < 125
+    await finishing
 
 
-def test_restarting_one_of_two_nodes_does_not_extend_the_wait():
-    async def tell(small):
-        bill = await pipeline(small, 100, (0, FAILED))
-        await passes(10)
-        small.cluster.crash(small.cluster.lives[0], "test")
-        await passes(50)
-        small.boot(0)
-        assert 100 <= await waited_s(small, bill) < 102
-
-    run_on_small_cluster(tell, nodes=2)
+@on_small_cluster(nodes=2)
+async def test_restarting_one_of_two_nodes_does_not_extend_the_wait(small):
+    bill = await pipeline(small, 100, (0, FAILED))
+    await passes(10)
+    small.cluster.crash(small.cluster.lives[0], "test")
+    await passes(50)
+    small.boot(0)
+    assert 100 <= await waited_s(small, bill) < 102
 
 
 @pytest.mark.parametrize(
@@ -120,37 +114,31 @@ def test_restarting_one_of_two_nodes_does_not_extend_the_wait():
     ],
 )
 @pytest.mark.system
-def test_changing_the_wait_moves_its_end_for_runs_that_wait(schedule, waits, end_s):
-    async def tell(small):
-        bill = await pipeline(small, 60, (0, FAILED), schedule=schedule)
-        for wait_s in waits:
-            await passes(9.5)
-            await set_wait(small, bill, wait_s)
-        assert end_s <= await waited_s(small, bill) < end_s + 2
-
-    run_on_small_cluster(tell, nodes=2)
+@on_small_cluster(nodes=2)
+async def test_changing_the_wait_moves_its_end_for_runs_that_wait(small, schedule, waits, end_s):
+    bill = await pipeline(small, 60, (0, FAILED), schedule=schedule)
+    for wait_s in waits:
+        await passes(9.5)
+        await set_wait(small, bill, wait_s)
+    assert end_s <= await waited_s(small, bill) < end_s + 2
 
 
-def test_a_retry_waits_from_its_own_start_when_the_wait_changes():
-    async def tell(small):
-        bill = await pipeline(small, 10, (0, FAILED))
-        [gave_up] = await small.ended(bill)
-        await runs.retry(small.services, LOCAL, gave_up.id)
-        await set_wait(small, bill, 50)
-        _, retry = await small.ended(bill, 2)
-        assert 50 * US <= retry.finished_us - gave_up.finished_us < 52 * US
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_retry_waits_from_its_own_start_when_the_wait_changes(small):
+    bill = await pipeline(small, 10, (0, FAILED))
+    [gave_up] = await small.ended(bill)
+    await runs.retry(small.services, LOCAL, gave_up.id)
+    await set_wait(small, bill, 50)
+    _, retry = await small.ended(bill, 2)
+    assert 50 * US <= retry.finished_us - gave_up.finished_us < 52 * US
 
 
-def test_a_wait_that_was_lengthened_during_an_outage_counts():
-    async def tell(small):
-        bill = await pipeline(small, 10, (0, FAILED))
-        await passes(5)
-        await small.cluster.stop(small.cluster.lives[0], 0)
-        await set_wait(small, bill, 100)
-        await passes(50)
-        small.boot()
-        assert 150 <= await waited_s(small, bill) < 155
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_wait_that_was_lengthened_during_an_outage_counts(small):
+    bill = await pipeline(small, 10, (0, FAILED))
+    await passes(5)
+    await small.cluster.stop(small.cluster.lives[0], 0)
+    await set_wait(small, bill, 100)
+    await passes(50)
+    small.boot()
+    assert 150 <= await waited_s(small, bill) < 155

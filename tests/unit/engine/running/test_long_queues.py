@@ -6,7 +6,7 @@ import pytest
 
 from everbell.engine.running.queued_runs import TRAVERSAL_PAUSE_FACTOR
 from support.engine_bench import passes
-from support.small_cluster import run_on_small_cluster
+from support.small_cluster import on_small_cluster, run_on_small_cluster
 
 CALLS_IN_TRAVERSAL = 50
 CALL_S = 0.005
@@ -29,15 +29,13 @@ def lengthen_queue(small) -> list[int]:
     return calls
 
 
-def test_a_search_continues_at_once_until_it_reaches_the_end():
-    async def tell(small):
-        job = await small.job("a")
-        lengthen_queue(small)
-        await small.start(job)
-        await passes(2 * TRAVERSAL_S)
-        assert small.calls == [("a", "work", 1)]
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_search_continues_at_once_until_it_reaches_the_end(small):
+    job = await small.job("a")
+    lengthen_queue(small)
+    await small.start(job)
+    await passes(2 * TRAVERSAL_S)
+    assert small.calls == [("a", "work", 1)]
 
 
 def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():

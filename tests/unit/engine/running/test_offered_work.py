@@ -21,7 +21,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 BOTH = (("scheduler", "worker"),) * 2
 SPLIT = (("scheduler",), ("worker",))
@@ -58,64 +58,56 @@ def test_a_follower_with_a_delay_starts_when_it_is_over(roles):
 
 
 @pytest.mark.parametrize("behind_us", [20_000, 90_000])
-def test_offers_count_for_a_worker_whose_clock_is_a_little_behind(behind_us):
-    async def tell(small):
-        small.cluster.crash(small.cluster.lives[1], "to start with another clock")
-        small.cluster.skews[1] = -behind_us
-        small.boot(1)
-        job = await small.job("j", schedule="@every 5s")
-        await passes(13)
-        assert max(late_s(small, await small.ended(job, 2))) < 0.3
-
-    run_on_small_cluster(tell, roles=SPLIT)
+@on_small_cluster(roles=SPLIT)
+async def test_offers_count_for_a_worker_whose_clock_is_a_little_behind(small, behind_us):
+    small.cluster.crash(small.cluster.lives[1], "to start with another clock")
+    small.cluster.skews[1] = -behind_us
+    small.boot(1)
+    job = await small.job("j", schedule="@every 5s")
+    await passes(13)
+    assert max(late_s(small, await small.ended(job, 2))) < 0.3
 
 
-def test_a_manual_run_is_not_lost_when_the_store_fails():
-    async def tell(small):
-        job = await small.job("j")
-        store = small.cluster.lives[1].store
-        real, fails = store.take_queued, [StoreUnavailable("away")] * 2
+@on_small_cluster(roles=SPLIT)
+async def test_a_manual_run_is_not_lost_when_the_store_fails(small):
+    job = await small.job("j")
+    store = small.cluster.lives[1].store
+    real, fails = store.take_queued, [StoreUnavailable("away")] * 2
 
-        async def take_queued(*args, **kwargs):
-            if fails:
-                raise fails.pop()
-            return await real(*args, **kwargs)
+    async def take_queued(*args, **kwargs):
+        if fails:
+            raise fails.pop()
+        return await real(*args, **kwargs)
 
-        small.cluster.lives[1].store.__dict__["take_queued"] = take_queued
+    small.cluster.lives[1].store.__dict__["take_queued"] = take_queued
+    await small.start(job)
+    rows = await small.ended(job)
+    assert not fails
+    assert max(late_s(small, rows)) < 0.5
+
+
+@on_small_cluster(roles=SPLIT)
+async def test_more_than_a_batch_of_asked_runs_starts_at_once(small):
+    small.cluster.lives[1].engine.run_loop._batch_size = 3
+    small.script["j", "work"] = [(5, DONE)]
+    job = await small.job("j", overlap="allow")
+    for _ in range(10):
         await small.start(job)
-        rows = await small.ended(job)
-        assert not fails
-        assert max(late_s(small, rows)) < 0.5
-
-    run_on_small_cluster(tell, roles=SPLIT)
+    assert max(late_s(small, await small.ended(job, 10))) < 0.5
 
 
-def test_more_than_a_batch_of_asked_runs_starts_at_once():
-    async def tell(small):
-        small.cluster.lives[1].engine.run_loop._batch_size = 3
-        small.script["j", "work"] = [(5, DONE)]
-        job = await small.job("j", overlap="allow")
-        for _ in range(10):
-            await small.start(job)
-        assert max(late_s(small, await small.ended(job, 10))) < 0.5
-
-    run_on_small_cluster(tell, roles=SPLIT)
-
-
-def test_a_retry_that_is_handed_back_is_made_elsewhere_in_time():
-    async def tell(small):
-        small.script["j", "work"] = [(0, FAILED), (0, DONE)]
-        job = await small.job("j", retry=Retry(max=3, delay_s=3.2))
-        await small.start(job)
-        await passes(1)
-        [row] = await small.rows(job)
-        await nodes.drain(small.services, LOCAL, row.node and _name(small, row.node))
-        await passes(4)
-        [row] = await small.ended(job)
-        assert row.attempt == 2
-        assert small.begun[1][1] - (row.due_us - BASE_US) / US < 0.5
-
-    run_on_small_cluster(tell, roles=BOTH)
+@on_small_cluster(roles=BOTH)
+async def test_a_retry_that_is_handed_back_is_made_elsewhere_in_time(small):
+    small.script["j", "work"] = [(0, FAILED), (0, DONE)]
+    job = await small.job("j", retry=Retry(max=3, delay_s=3.2))
+    await small.start(job)
+    await passes(1)
+    [row] = await small.rows(job)
+    await nodes.drain(small.services, LOCAL, row.node and _name(small, row.node))
+    await passes(4)
+    [row] = await small.ended(job)
+    assert row.attempt == 2
+    assert small.begun[1][1] - (row.due_us - BASE_US) / US < 0.5
 
 
 def _name(small, node_id):
@@ -149,27 +141,25 @@ def test_a_claim_in_progress_is_not_treated_as_lost():
     assert virtually(tell()) == 1
 
 
-def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost():
-    async def tell(small):
-        job = await small.job("j", delivery="at_most_once")
-        life = small.cluster.lives[1]
-        real = life.store.take_queued
+@on_small_cluster(roles=SPLIT)
+async def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost(small):
+    job = await small.job("j", delivery="at_most_once")
+    life = small.cluster.lives[1]
+    real = life.store.take_queued
 
-        async def take_queued(*args, **kwargs):
-            taken = await real(*args, **kwargs)
-            if taken:
-                await passes(5)
-            return taken
+    async def take_queued(*args, **kwargs):
+        taken = await real(*args, **kwargs)
+        if taken:
+            await passes(5)
+        return taken
 
-        life.store.__dict__["take_queued"] = take_queued
-        await small.start(job)
-        await passes(0.5)
-        await small.cluster.stop(life, 1.0)
-        small.boot(1)
-        [row] = await small.ended(job)
-        assert (row.state, row.attempt) == ("succeeded", 1)
-
-    run_on_small_cluster(tell, roles=SPLIT)
+    life.store.__dict__["take_queued"] = take_queued
+    await small.start(job)
+    await passes(0.5)
+    await small.cluster.stop(life, 1.0)
+    small.boot(1)
+    [row] = await small.ended(job)
+    assert (row.state, row.attempt) == ("succeeded", 1)
 
 
 @pytest.mark.parametrize("broken", [False, True])
@@ -198,17 +188,15 @@ def test_work_that_waits_is_shared_by_the_workers_there_are(broken, by_hand):
     run_on_small_cluster(tell, roles=roles, workers=2)
 
 
-def test_what_follows_a_run_of_a_drained_node_starts_elsewhere_at_once():
-    async def tell(small):
-        small.script["first", "work"] = [(4, DONE)]
-        second = await small.job("second")
-        first = await small.job("first", then=(Then(job="second"),))
-        await small.start(first)
-        await passes(1)
-        [row] = await small.rows(first)
-        await nodes.drain(small.services, LOCAL, _name(small, row.node))
-        rows = await small.ended(second)
-        small.begun = small.begun[1:]
-        assert max(late_s(small, rows)) < 0.3
-
-    run_on_small_cluster(tell, roles=BOTH)
+@on_small_cluster(roles=BOTH)
+async def test_what_follows_a_run_of_a_drained_node_starts_elsewhere_at_once(small):
+    small.script["first", "work"] = [(4, DONE)]
+    second = await small.job("second")
+    first = await small.job("first", then=(Then(job="second"),))
+    await small.start(first)
+    await passes(1)
+    [row] = await small.rows(first)
+    await nodes.drain(small.services, LOCAL, _name(small, row.node))
+    rows = await small.ended(second)
+    small.begun = small.begun[1:]
+    assert max(late_s(small, rows)) < 0.3

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import Retry
 from everbell.engine.running import lost_claims
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 
 def go_back(small, run):
@@ -18,35 +18,31 @@ def go_back(small, run):
 
 @pytest.mark.parametrize("state", ["claimed", "running"])
 @pytest.mark.parametrize("is_drained", [False, True])
-def test_a_run_whose_end_the_database_lost_is_recovered(state, is_drained):
-    async def tell(small):
-        job = await small.job("a", schedule="@every 20s")
-        await passes(25)
-        [done] = await small.rows(job)
-        name = next(it.name for it in await small.store.list_nodes() if it.id == done.node)
-        if is_drained:
-            await small.store.drain(name, "maintenance", small.clock.now_us())
-        go_back(small, replace(done, state=state, finished_us=None))
-        await passes(30)
-        again = await small.store.get_run(done.key)
-        assert (again.state, again.attempt) == ("succeeded", 2)
-        assert again.token > done.token
-
-    run_on_small_cluster(tell, nodes=2)
+@on_small_cluster(nodes=2)
+async def test_a_run_whose_end_the_database_lost_is_recovered(small, state, is_drained):
+    job = await small.job("a", schedule="@every 20s")
+    await passes(25)
+    [done] = await small.rows(job)
+    name = next(it.name for it in await small.store.list_nodes() if it.id == done.node)
+    if is_drained:
+        await small.store.drain(name, "maintenance", small.clock.now_us())
+    go_back(small, replace(done, state=state, finished_us=None))
+    await passes(30)
+    again = await small.store.get_run(done.key)
+    assert (again.state, again.attempt) == ("succeeded", 2)
+    assert again.token > done.token
 
 
-def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_database_lost():
-    async def tell(small):
-        small.script["a", "work"] = [(5, FAILED), (0, DONE)]
-        run = await small.start(await small.job("a", retry=Retry(max=1, delay_s=3600)))
-        await passes(3)
-        running = await small.store.get_run(run.key)
-        await passes(10)
-        go_back(small, running)
-        await passes(30)
-        assert (await small.store.get_run(run.key)).state == "succeeded"
-
-    run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_database_lost(small):
+    small.script["a", "work"] = [(5, FAILED), (0, DONE)]
+    run = await small.start(await small.job("a", retry=Retry(max=1, delay_s=3600)))
+    await passes(3)
+    running = await small.store.get_run(run.key)
+    await passes(10)
+    go_back(small, running)
+    await passes(30)
+    assert (await small.store.get_run(run.key)).state == "succeeded"
 
 
 def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(monkeypatch):
