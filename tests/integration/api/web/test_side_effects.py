@@ -233,5 +233,5 @@ async def test_a_late_holiday_that_reverses_a_pipeline_names_the_remedy(world):
     world.clock.us += 10 * HOUR_US
     for name in ("calc", "pay"):
         said = (await world.local.patch(f"/jobs/{name}", {"exclude": ["2026-02-03"]})).text
-    assert "run-instead calc --slot 2026-02-03T09:00:00Z" in said
+    assert "run-instead 1 --slot 2026-02-03T09:00:00Z" in said
     assert "at or after that time" not in said
