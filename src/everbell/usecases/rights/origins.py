@@ -1,4 +1,7 @@
-"""Who is behind a session or an API key."""
+"""Records how the user of a session signed in, and who created an API key.
+
+A session is valid only as long as the API key, password or access rule that it was started with.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +17,34 @@ PASSWORD = "password"  # noqa: S105 - the name of a way to sign in
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a session depends on: the API key with the id ``key``, and the hash of its secret.
-
-    Or an access ``rule``, and the ``person`` that an ``issuer`` has identified: the URL of a
-    provider, or ``PROXY``. With the issuer ``PASSWORD``, ``key`` is one of ``people``, and
-    ``secret_hash`` their stamp.
-    """
+    """How a session was authenticated. It is stored with the session, as JSON."""
 
     key: int = 0
+    """The credential id of the API key or, with the issuer ``PASSWORD``, of the person."""
     secret_hash: str = ""
+    """The hash of the key's secret or, with the issuer ``PASSWORD``, the person's session stamp.
+
+    That stamp is a value that is replaced to sign the person out everywhere.
+    """
     issuer: str = ""
+    """The URL of an OpenID Connect provider, ``PROXY`` or ``PASSWORD``; "" for an API key."""
     person: Person | None = None
+    """The identity that the provider or proxy reported."""
     rule: str = ""
+    """The access rule that gives ``person`` their rights."""
 
 
 async def of_actor(services: Services, actor: Actor) -> Origin:
-    """Return the origin of what an actor starts, so that it ends with the actor's own rights."""
+    """Return how an actor was authenticated. Raises NotFoundError for an unknown credential.
+
+    A session or sign-in link that the actor creates stores this, and so expires with their access.
+    """
     if not actor.credential_id:
         return Origin()
     credential = await services.store.get_credential(actor.credential_id)
     if credential.kind == "key":
-        # During a grace time, the secret that the actor presented may not be the key's newest.
-        # An actor that a program has built presented none.
+        # In the grace period after a key rotation, the actor may have used the previous secret.
+        # An ``Actor`` that was constructed in Python has no secret.
         secret_hash = actor.secret_hash or credential.secret_hash
         return Origin(key=credential.id, secret_hash=secret_hash)
     if credential.kind == "person":
@@ -44,7 +53,7 @@ async def of_actor(services: Services, actor: Actor) -> Origin:
 
 
 def as_creator(origin: Origin, name: str) -> Creator:
-    """Return what an API key records about a creator with this origin."""
+    """Convert an origin to the ``Creator`` record that is stored with an API key."""
     if origin.person is not None:
         subject = origin.person.subject
         return Creator(kind="person", name=name, issuer=origin.issuer, subject=subject)
@@ -56,8 +65,8 @@ def as_creator(origin: Origin, name: str) -> Creator:
 
 
 async def creator_of(services: Services, actor: Actor) -> Creator:
-    """Return the creator of the API keys that an actor creates."""
+    """Return the ``Creator`` record to store with an API key that this actor creates."""
     try:
         return as_creator(await of_actor(services, actor), actor.name)
-    except NotFoundError:  # a program can build an actor with any credential id
+    except NotFoundError:  # Python code can construct an actor with any credential id
         return Creator()
