@@ -1,7 +1,7 @@
 """One node: builds its services, starts them in order, and stops without losing a run.
 
-A *service* is a loop that runs in a task of its own (``service.py``). ``bootstrap`` creates one
-``NodeEngine`` for each node. Services that can't refer to each other directly call the engine,
+A *service* is a loop that runs in a task of its own (``base/service.py``). ``bootstrap`` creates
+one ``NodeEngine`` for each node. Services that can't refer to each other directly call the engine,
 which passes the event on; that is what its many ``on_...`` methods do.
 
 A *claim* is a run that the database has assigned to this node. The node's *lease* is the time for

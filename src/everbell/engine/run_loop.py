@@ -1,7 +1,7 @@
 """The life of a run on a node, from its slot to its stored result. Read it from top to bottom.
 
-1. Due: read the jobs whose next slot comes soon. ``due_jobs.py`` does that, also in a burst.
-2. Plan: the domain's rules decide what happens to each slot. ``slot_planner.py`` applies them.
+1. Due: read the jobs whose next slot comes soon. ``planning/due_jobs.py`` does that.
+2. Plan: the domain's rules decide what happens to each slot (``planning/slot_planner.py``).
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.

@@ -6,8 +6,8 @@ two *uses*, CPU seconds and MiB times seconds. The *tally* is this node's table 
 jobs. A node that gets a shard *inherits* the stored estimates of the previous owner, and uses them
 until it has measured the shard itself.
 
-The run loop passes in its decisions, and the finisher the results. ``placement.py`` reads the loads
-and reports them to the database.
+The run loop passes in its decisions, and the finisher the results. ``engine/cluster/placement.py``
+reads the loads and reports them to the database.
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@ A *shard* is a fixed group of jobs. The *assignment* names the node that owns ea
 (``assigner.py``). A node's *share* has the shards whose due slots it decides first. That only
 spreads the load: if the owner of a job doesn't decide it in time, other nodes do a moment later.
 
-Each node measures the load of its shards (``loads.py``), and reports it to the database. Until it
-has measured a shard that it has just received, it uses the *estimate* of the previous owner.
+Each node measures the load of its shards (``engine/base/loads.py``), and reports it to the
+database. Until it has measured a shard that it has just received, it uses the *estimate* of the
+previous owner.
 
 Every node runs this service. Each step also passes the list of nodes to the node's other services.
 """

@@ -3,7 +3,7 @@
 Usually that is one read. In a *burst*, more jobs are due than fit into one batch. The node then
 keeps to its own share of the jobs, and lets those jobs go first that the burst would delay.
 
-A *share* is the set of jobs that a node decides first; ``placement.py`` assigns it.
+A *share* is the set of jobs that a node decides first; ``engine/cluster/placement.py`` assigns it.
 """
 
 from __future__ import annotations
