@@ -42,7 +42,7 @@ from support.nodes import until
 
 JOBS = 200
 HOUR_US = 3600 * US
-SETTLE_S = (alerts.STOPPED_EVERY - 0.5) * alerts.PERIOD_S
+SETTLE_S = (alerts.CHECKS_PER_PARKED_SCAN - 0.5) * alerts.PERIOD_S
 """A node cleans up at its start, and reads some things only in its first minutes. The minute after
 this time includes a search for parked jobs."""
 STEPS = 10

@@ -17,7 +17,7 @@ from everbell.config.schema import Settings
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, QueueAction
 from everbell.domain.run import Outcome
-from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater
+from everbell.executors.deadline import NOT_SENT, Deadline, SharedTimer
 from everbell.executors.http.callback import iso
 from everbell.ports.clock import Clock
 from everbell.ports.executor import (
@@ -59,7 +59,7 @@ class QueueExecutor:
         self._max_mb = settings.callbacks.payload_max_mb
         self._queues = queues
         self._waiting: dict[_Pending, None] = {}
-        self._later = WatchLater()
+        self._shared_timer = SharedTimer()
         self._sender: asyncio.Task[None] | None = None
 
     def check(self, action: Action) -> None:
@@ -87,7 +87,7 @@ class QueueExecutor:
         self._waiting[pending] = None
         if self._sender is None:
             self._sender = asyncio.get_running_loop().create_task(self._send())
-        deadline = Deadline(cancel, work.timeout_s, self._later)
+        deadline = Deadline(cancel, work.timeout_s, self._shared_timer)
         try:
             error = await deadline.run(pending.error)
         finally:

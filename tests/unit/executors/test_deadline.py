@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from everbell.executors.deadline import WATCH_AFTER_S, Deadline, WatchLater
+from everbell.executors.deadline import ARM_DELAY_S, Deadline, SharedTimer
 from support.engine_bench import passes, virtually
 
 
-async def attempt(later, *, after_s=0.0, timeout_s=60.0, cancel_s=600.0, takes_s=600.0):
+async def attempt(shared_timer, *, after_s=0.0, timeout_s=60.0, cancel_s=600.0, takes_s=600.0):
     """Return the result of some work, whether it timed out, and how long it took."""
     await passes(after_s)
     loop, cancel = asyncio.get_running_loop(), asyncio.Event()
@@ -20,20 +20,20 @@ async def attempt(later, *, after_s=0.0, timeout_s=60.0, cancel_s=600.0, takes_s
         await passes(takes_s)
         return "done"
 
-    deadline, begun_s = Deadline(cancel, timeout_s, later), loop.time()
+    deadline, begun_s = Deadline(cancel, timeout_s, shared_timer), loop.time()
     result = await deadline.run(work())
     return result, deadline.timed_out, loop.time() - begun_s
 
 
 def together(*attempts):
     async def story():
-        later = WatchLater()
-        return await asyncio.gather(*(attempt(later, **given) for given in attempts))
+        shared_timer = SharedTimer()
+        return await asyncio.gather(*(attempt(shared_timer, **given) for given in attempts))
 
     return virtually(story())
 
 
-@pytest.mark.parametrize("timeout_s", [0.01, WATCH_AFTER_S, WATCH_AFTER_S + 0.01, 5.0])
+@pytest.mark.parametrize("timeout_s", [0.01, ARM_DELAY_S, ARM_DELAY_S + 0.01, 5.0])
 def test_a_timeout_counts_from_the_start_of_the_work(timeout_s):
     starts = (0, 0.03, 0.099, 0.15, 30)
     found = together(*({"after_s": after_s, "timeout_s": timeout_s} for after_s in starts))
@@ -46,7 +46,7 @@ def test_an_early_cancellation_is_noticed_soon_and_a_later_one_at_once():
         {"cancel_s": 3},
     )
     assert {(result, timed_out) for result, timed_out, _ in early} == {(None, False)}
-    assert max(took_s for _, _, took_s in early) <= WATCH_AFTER_S + 0.002
+    assert max(took_s for _, _, took_s in early) <= ARM_DELAY_S + 0.002
     assert late == (None, False, pytest.approx(3, abs=0.002))
 
 
@@ -54,7 +54,9 @@ def test_an_early_cancellation_is_noticed_soon_and_a_later_one_at_once():
 def test_work_that_has_ended_leaves_no_task_and_is_not_interrupted_later(takes_s):
     async def story():
         before = asyncio.all_tasks()
-        result, timed_out, _ = await attempt(WatchLater(), timeout_s=1, cancel_s=1, takes_s=takes_s)
+        result, timed_out, _ = await attempt(
+            SharedTimer(), timeout_s=1, cancel_s=1, takes_s=takes_s
+        )
         await passes(0.3)
         assert (result, timed_out, asyncio.all_tasks()) == ("done", False, before)
         await passes(5)

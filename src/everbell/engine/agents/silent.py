@@ -1,9 +1,10 @@
-"""Decides what happens to the runs of agents whose leases have expired. Recovery calls it.
+"""Decides what happens to the active runs of a silent agent, one whose lease has expired.
 
-Such an agent is *silent*, and its active runs are *orphans*. Silence proves nothing: the command
-may still be running. So an orphan usually stays with the agent's *session*, the row that represents
-one start of the agent. A *takeover* queues it again, but only if a *substitute*, another machine
-with a free worker, can run it at once. The rules are in ``domain/agents/takeover.py``.
+The agent may only have lost its connection, and still be running the commands. So a run usually
+stays assigned to it. The run fails over, which queues it again, only if another machine has a free
+worker for it now.
+
+``engine/upkeep/recovery.py`` calls this module. The rules are in ``domain/agents/takeover.py``.
 """
 
 from __future__ import annotations
@@ -42,10 +43,7 @@ log = logging.getLogger(__name__)
 
 
 class SilentAgents:
-    """Leaves runs with their silent agents, ends cancelled ones, and reports takeovers.
-
-    ``waiting``: how many of the latest orphans stayed with their agents.
-    """
+    """Keeps, cancels or fails over the runs of silent agents, and sends alerts about failovers."""
 
     def __init__(
         self, store: Store, heartbeat: Heartbeat, settings: Settings, results: AgentResults
@@ -56,64 +54,66 @@ class SilentAgents:
         self._results = results
         self._defaults = job_defaults(settings)
         self._lease_us = int(settings.agents.lease * US)
-        self._unreported: dict[RunKey, Job] = {}
-        """Takeovers of runs that had started, for which no alert was sent yet."""
-        self._extended_for_s: float | None = None
+        self._unreported_failovers: dict[RunKey, Job] = {}
+        """Runs that failed over after they had started, and still need an alert."""
+        self._last_reliable_from_s: float | None = None
         """The heartbeat's ``reliable_from_s`` at the last extension. Each outage changes that."""
         self.waiting = 0
+        """How many runs the last call of ``decide`` left with their silent agents."""
 
     async def extend_after_outage(self) -> bool:
-        """Give every agent a whole lease if this node has started, or lost track of the time.
+        """Give every agent a full lease if this node has started, or lost track of the time.
 
         The agents may have had no node to reach. Call it before checking leases. Returns whether
         it used the database.
         """
         reliable_from_s = self._heartbeat.reliable_from_s
-        if reliable_from_s == self._extended_for_s:
+        if reliable_from_s == self._last_reliable_from_s:
             return False
         nodes = await self._store.current_nodes()
         _, lease_start_us = self._heartbeat.lease_times_us()
         until_us = lease_start_us + self._lease_us
-        sessions = [node for node in nodes if node.is_agent and node.state in LIVING]
+        agents = [node for node in nodes if node.is_agent and node.state in LIVING]
         renewals = [
-            self._store.heartbeat(replace(session, lease_until_us=until_us))
-            for session in sessions
-            if session.lease_until_us < until_us
+            self._store.heartbeat(replace(agent, lease_until_us=until_us))
+            for agent in agents
+            if agent.lease_until_us < until_us
         ]
         # Wait for all of them, even if one fails.
         results = await asyncio.gather(*renewals, return_exceptions=True)
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        self._extended_for_s = reliable_from_s
+        self._last_reliable_from_s = reliable_from_s
         return True
 
     async def decide(
-        self, orphans: Sequence[Run], jobs: Mapping[int, Job]
+        self, runs: Sequence[Run], jobs: Mapping[int, Job]
     ) -> tuple[list[Run], list[Verdict]]:
-        """Return the orphans that no agent is awaited for, and the verdicts of takeovers.
+        """Return the runs to recover like those of a dead node, and the verdicts that fail over.
 
-        The caller recovers the former like the runs of a dead node. All other orphans stay with
-        their agents, or were cancelled and have ended. Raises StoreError.
+        ``runs`` are the active runs of dead nodes and silent agents. A run in neither list stays
+        with its agent, or was cancelled and ends here. Raises StoreError.
         """
         self.waiting = 0
-        if not any(is_session_id(run.node) for run in orphans):
-            return list(orphans), []
+        if not any(is_session_id(run.node) for run in runs):
+            return list(runs), []
         holds = await self._store.list_holds()
         nodes = await self._store.list_nodes()
         now_us = self._clock.now_us()
-        awaited = awaited_sessions(nodes)
-        substitutes = Substitutes(nodes, now_us, self._lease_us)
-        abandoned = []
-        takeovers = []
-        for run in orphans:
+        # Each start of an agent has its own session. Only the latest one can reconnect.
+        expected_agents = awaited_sessions(nodes)
+        other_machines = Substitutes(nodes, now_us, self._lease_us)
+        to_recover = []
+        failovers = []
+        for run in runs:
             job = jobs.get(run.key.job_id)
-            session = awaited.get(run.node)
-            if job is None or session is None:
-                abandoned.append(run)
+            agent = expected_agents.get(run.node)
+            if job is None or agent is None:
+                to_recover.append(run)
                 continue
-            if is_online(session, now_us):
-                continue  # it has just returned
+            if is_online(agent, now_us):
+                continue  # the agent has just reconnected
             has_started = run.state == "running"
             if run.cancel_requested:
                 error = END_UNKNOWN if has_started else ""
@@ -122,35 +122,35 @@ class SilentAgents:
                 continue
             definition = job.definition if is_readable(job) else None
             state, reason = recover(run, definition, self._defaults, now_us)
-            may_move = state == "queued" and not any(hold.covers(job) for hold in holds)
-            # A run that must not be repeated is only given up if it would cost its job a slot.
-            must_give_way = state == "lost" and holds_up_next_slot(job, session, now_us)
-            if may_move and substitutes.reserve(job, session):
+            may_fail_over = state == "queued" and not any(hold.covers(job) for hold in holds)
+            # A run that must not be repeated is recorded as lost only if it blocks the next slot.
+            blocks_next_slot = state == "lost" and holds_up_next_slot(job, agent, now_us)
+            if may_fail_over and other_machines.reserve(job, agent):
                 if has_started:
                     reason = NO_CONTACT
-                    self._unreported[run.key] = job
+                    self._unreported_failovers[run.key] = job
                 verdict = Verdict(run=run, state=state, reason=reason)
                 if is_retry_ahead(run, now_us):
                     verdict = Verdict.of_waiting_retry(run)
-                takeovers.append(verdict)
-            elif must_give_way and substitutes.reserve(job, session):
-                abandoned.append(run)
+                failovers.append(verdict)
+            elif blocks_next_slot and other_machines.reserve(job, agent):
+                to_recover.append(run)
             else:
                 self.waiting += 1
-        return abandoned, takeovers
+        return to_recover, failovers
 
-    async def report_takeovers(self) -> None:
-        """Send alerts about the takeovers from ``decide`` that were stored. Raises StoreError."""
-        for key, job in list(self._unreported.items()):
+    async def report_failovers(self) -> None:
+        """Send alerts about the failovers from ``decide`` that were stored. Raises StoreError."""
+        for key, job in list(self._unreported_failovers.items()):
             with contextlib.suppress(NotFoundError):
                 run = await self._store.get_run(key)
                 if run.reason == NO_CONTACT:
                     log.warning("run %s of job %r is repeated: %s", key.id, job.name, MAY_STILL_RUN)
-                    await self._report(key, job)
-            del self._unreported[key]
+                    await self._send_alerts(key, job)
+            del self._unreported_failovers[key]
 
-    async def _report(self, key: RunKey, job: Job) -> None:
-        # A repeat has no kind of event of its own, so alerts on `late` report it.
+    async def _send_alerts(self, key: RunKey, job: Job) -> None:
+        # There is no event type for a failover, so alerts on `late` report it.
         at_us = self._clock.now_us()
         event = AlertEvent(
             on="late", run=key.id, job_id=job.id, job=job.name, at_us=at_us, failures=0

@@ -5,7 +5,7 @@ that the database shows as active on a dead node, or on an agent that is out of 
 *forgotten* run is active on this node according to the database, but this node doesn't have it.
 A *verdict* says whether such a run is queued again or given up as lost.
 
-Every scheduler and worker runs this service. ``agents/silent.py`` decides about the orphans of
+Every scheduler and worker runs this service. ``engine/agents/silent.py`` decides about the runs of
 agents first, because these may return with their runs.
 """
 
@@ -194,7 +194,7 @@ class Recovery(Service):
             # Runs that were claimed while the clock was ahead must not wait for that time again.
             self._on_stored_time(max(_reached_us(verdict.run) for verdict in verdicts))
         await self._end_cancelled(now_us)
-        await self._agents.report_takeovers()
+        await self._agents.report_failovers()
 
         # Each run that waits for its agent raises the limit, so the next read gets further.
         more_wait_for_agents = self._orphans_max() > limit

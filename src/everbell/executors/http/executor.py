@@ -20,7 +20,7 @@ from everbell.domain.jobs.action_rules import (
 )
 from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
-from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater
+from everbell.executors.deadline import NOT_SENT, Deadline, SharedTimer
 from everbell.executors.http import callback
 from everbell.executors.http.addresses import AddressPolicy, check_literal
 from everbell.executors.http.batch import Batcher, Shared
@@ -60,7 +60,7 @@ class HttpExecutor:
         # Cached, because jobs send the same request again and again.
         self._validate_cached = lru_cache(maxsize=4096)(self._validate)
         self._exchange = Exchange(callbacks, clock, self._policy, resolver, user_agent)
-        self._later = WatchLater()
+        self._shared_timer = SharedTimer()
         self._batcher = Batcher(callbacks, clock, self._exchange)
 
     def check(self, action: Action) -> None:
@@ -75,7 +75,7 @@ class HttpExecutor:
             raise RefusedError(error.message, hint=error.hint) from None
         if cancel.is_set():
             return Outcome(state="cancelled", error=NOT_SENT)
-        deadline = Deadline(cancel, work.timeout_s, self._later)
+        deadline = Deadline(cancel, work.timeout_s, self._shared_timer)
         if action.batch:
             shared = Shared(
                 action, target, is_success, work.webhook_secret, work.old_webhook_secret

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Record
 from everbell.domain.run import Outcome
-from everbell.executors.deadline import NOT_STARTED, Deadline, WatchLater
+from everbell.executors.deadline import NOT_STARTED, Deadline, SharedTimer
 from everbell.executors.launcher import lookup
 from everbell.executors.launcher.connection import Launch, Launcher, marks_of
 from everbell.executors.launcher.leftovers import kill_leftovers
@@ -62,7 +62,7 @@ class ProcessRunner:
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
         self._launcher = Launcher()
-        self._later = WatchLater()
+        self._shared_timer = SharedTimer()
 
     async def run(
         self, spawn: Spawn, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink
@@ -87,7 +87,7 @@ class ProcessRunner:
                 return _not_requested(spawn, error)
             except ValueError:  # text that the system's encoding lacks
                 return _not_started(spawn, "start", errno.EILSEQ)
-            deadline = Deadline(cancel, timeout_s, self._later)
+            deadline = Deadline(cancel, timeout_s, self._shared_timer)
             try:
                 await deadline.run(launch.ended.wait())
             finally:  # also after a cancellation of the task: no process may be left

@@ -1,4 +1,7 @@
-"""Reports runs that are late, long or skipped, and stalled jobs; calls an outside monitor."""
+"""The periodic check for alerts: finds late, long and skipped runs, and stalled jobs.
+
+It also pings an external monitor, and keeps the alert for ``notifications.to`` up to date.
+"""
 
 from __future__ import annotations
 
@@ -42,21 +45,21 @@ from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)
 
-OF_SETTINGS = "mail-from-settings"
+CONFIGURED_ALERT_NAME = "mail-from-settings"
 """The name of the alert for ``notifications.to``."""
 PERIOD_S = 60.0
-ON_TIME_US = late_work.ON_TIME_US
-SKIPPED_US = 180 * US
+"""The time between two checks."""
+SKIP_LOOKBACK_US = 180 * US
 """Skipped runs are reported if they were planned at most this long ago."""
-ON_TIME = 10
+SKIP_RESET_RUNS = 10
 """After this many runs without a skip, the next skipped run is reported again."""
-CHECKED = 1000
-"""Maximum runs that are checked at once."""
-CONFIRM_S = health_alerts.CONFIRM_S
-STOPPED_EVERY = 5
-"""Parked and quarantined jobs are searched in one of this many checks."""
+RUNS_PER_QUERY = 1000
+"""Maximum runs that one query reads."""
+CHECKS_PER_PARKED_SCAN = 5
+"""Only one in this many checks scans for parked and quarantined jobs."""
 
 Search = Callable[[Store, int, Sequence[Job]], Awaitable[list[Run]]]
+"""Finds the runs for one type of event, given the store, ``now_us`` and the alerts."""
 
 
 async def watch(
@@ -68,8 +71,8 @@ async def watch(
 ) -> None:
     """Check every minute until cancelled. ``ping`` is called while jobs are started on time.
 
-    Each step runs inside ``boundary``, which receives the step's purpose. An unexpected error ends
-    the checks, unless the boundary handles it.
+    Each step runs inside the context manager ``boundary(purpose)``. An unexpected error ends the
+    loop, unless that context manager suppresses it.
     """
 
     @contextlib.contextmanager
@@ -81,13 +84,14 @@ async def watch(
                 log.debug("can't %s, retrying: %s", purpose, error)
 
     is_alert_synced = False
-    after_stalled = 0
-    after_failing = 0
-    for number in itertools.count():
+    # Each check reads one page of jobs. The next check continues after these job ids.
+    stalled_cursor = 0
+    failing_cursor = 0
+    for check_number in itertools.count():
         if not is_alert_synced:
             with boundary("create the alert for notifications.to"):
                 is_alert_synced = await _try_to_sync(services)
-        if number % STOPPED_EVERY == 0:
+        if check_number % CHECKS_PER_PARKED_SCAN == 0:
             with step("check the parked jobs for alerts"):
                 await health_alerts.keep_stopped_in_view(services.store, services.clock.now_us())
         with step("call the monitor"):
@@ -98,14 +102,14 @@ async def watch(
         with step("repeat the messages that didn't arrive"):
             await report_again(services)
         with step("check for stalled jobs"):
-            after_stalled = await report_stalls(services, after_stalled)
+            stalled_cursor = await report_stalls(services, stalled_cursor)
         with step("check the failing jobs for alerts"):
-            after_failing = await health_alerts.check_failing(services, after_failing)
+            failing_cursor = await health_alerts.check_failing(services, failing_cursor)
         await services.clock.sleep(PERIOD_S)
 
 
 async def _try_to_sync(services: Services) -> bool:
-    """Keep the alert for ``notifications.to``, or log why not; return False to be called again."""
+    """Sync the alert for ``notifications.to``, and log errors. Return False if a retry is due."""
     try:
         await sync_configured_alert(services)
     except StoreError as error:
@@ -117,10 +121,12 @@ async def _try_to_sync(services: Services) -> bool:
 
 
 async def sync_configured_alert(services: Services) -> None:
-    """Keep the alert for ``notifications.to``. Raises StoreError and UserError."""
+    """Create or update the alert for ``notifications.to``. Raises StoreError and UserError."""
     action = NotifyAction(to=services.settings.notifications.to)
     about = "Created from the setting notifications.to."
-    await keep_alert(services, Definition(name=OF_SETTINGS, action=action, description=about))
+    await keep_alert(
+        services, Definition(name=CONFIGURED_ALERT_NAME, action=action, description=about)
+    )
 
 
 async def keep_alert(
@@ -160,23 +166,23 @@ async def keep_alert(
             changed = replace(job.definition, action=replace(action, to=to or action.to))
             draft = Draft(definition=changed, enabled=bool(to))
             with contextlib.suppress(ConflictError):
-                await jobs.change(services, MACHINES, job.id, partial(_always, draft))
+                await jobs.change(services, MACHINES, job.id, partial(_replace_with, draft))
 
 
 def _usable_addresses(services: Services, alert_name: str, to: Sequence[str]) -> tuple[str, ...]:
     """Return the addresses that this node accepts, and log each other one."""
     usable = []
     for number, address in enumerate(to, 1):
-        if refusal := _refusal(services, address):
-            # A URL may be a secret, so its number names it. The refusal names a mail address.
-            log.warning("can't use address %d of the alert %s: %s", number, alert_name, refusal)
+        if error := _address_error(services, address):
+            # A URL may be a secret, so log only its position. The error names a mail address.
+            log.warning("can't use address %d of the alert %s: %s", number, alert_name, error)
         else:
             usable.append(address)
     return tuple(usable)
 
 
-def _refusal(services: Services, address: str) -> str:
-    """Return why this node wouldn't save an alert with an address; "" = it would."""
+def _address_error(services: Services, address: str) -> str:
+    """Return why this node rejects an address of an alert, or "" if it accepts it."""
     action = NotifyAction(to=(address,))
     if problem := next(alert_problems(action), None):
         return f"it {problem.message}; {problem.hint}"
@@ -188,12 +194,12 @@ def _refusal(services: Services, address: str) -> str:
     return ""
 
 
-def _always(draft: Draft, _: Job) -> Draft:
+def _replace_with(draft: Draft, _: Job) -> Draft:
     return draft
 
 
 async def starts_on_time(services: Services) -> bool:
-    """Return whether no work is late for want of a node. Raises StoreError."""
+    """Return whether the nodes start due work on time. Raises StoreError."""
     return await late_work.is_on_time(services.store, services.clock.now_us())
 
 
@@ -202,7 +208,7 @@ async def unsent(store: Store) -> list[tuple[str, str]]:
     errors = []
     for alert in await read_alerts(store, None):
         where = RunFilter(job_id=alert.id, states=UNFINISHED, future=None)
-        retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
+        retried = [run for run in await store.list_runs(where, RUNS_PER_QUERY) if run.attempt > 1]
         if retried and (error := await last_error(store, retried[-1])):
             errors.append((alert.name, error))
     return errors
@@ -211,15 +217,15 @@ async def unsent(store: Store) -> list[tuple[str, str]]:
 async def report_runs(services: Services) -> None:
     """Queue messages about late, unusually long and skipped runs, once for each alert.
 
-    An alert that has reported a job as failing or stalled doesn't add that it is late or slow.
+    If an alert has reported a job as failing or stalled, it omits the job's late and long runs.
     """
     store = services.store
     now_us = services.clock.now_us()
     examiner = Examiner(store, now_us)
     searches: tuple[tuple[AlertOn, Search], ...] = (
-        ("long", _long),
-        ("late", _late),
-        ("skipped", _skipped),
+        ("long", _find_long_runs),
+        ("late", _find_late_runs),
+        ("skipped", _find_skipped_runs),
     )
     for on, search in searches:
         alerts = await read_alerts(store, None, on)
@@ -228,32 +234,33 @@ async def report_runs(services: Services) -> None:
         if not runs:
             continue
         for alert in alerts:
-            scopes = {reported_scope(alert, on, run): run for run in runs}
-            reported_scopes = {scope for scope, _, _ in await store.recall(scopes)}
-            for scope, run in scopes.items():
+            # The store remembers a key for each run that this alert has already handled.
+            runs_by_key = {reported_scope(alert, on, run): run for run in runs}
+            handled_keys = {key for key, _, _ in await store.recall(runs_by_key)}
+            for key, run in runs_by_key.items():
                 job = jobs_by_id.get(run.key.job_id)
-                if job is None or scope in reported_scopes or not reports(alert, job):
+                if job is None or key in handled_keys or not reports(alert, job):
                     continue
                 if on == "late":
                     if planned_us(run) >= now_us - LATE_US:
-                        continue  # it may still become late, after its wait for other jobs
+                        continue  # not late yet: waiting for needed jobs doesn't count
                     since_us = await examiner.late_since_us(job, run)
                     if since_us > now_us - LATE_US:
-                        continue  # it may still become late, counted from the release
-                if await _is_news(store, alert, job, run, on=on, now_us=now_us):
-                    await _report(services, alert, job, run.key, on)
-                await store.remember(scope, "", b"", now_us)
+                        continue  # not late yet: the time of a hold or drain doesn't count
+                if await _should_report(store, alert, job, run, on=on, now_us=now_us):
+                    await _queue_messages(services, alert, job, run.key, on)
+                await store.remember(key, "", b"", now_us)
 
 
-async def _is_news(
+async def _should_report(
     store: Store, alert: Job, job: Job, run: Run, *, on: AlertOn, now_us: int
 ) -> bool:
     """Return whether a long, late or skipped run adds to what an alert has reported."""
     if on == "skipped":
         return True
-    spells = await Spells.read(store, job, now_us)
-    if spells.is_open(alert):
-        return False
+    reported_problems = await Spells.read(store, job, now_us)
+    if reported_problems.is_open(alert):
+        return False  # the alert has reported a problem, and the job hasn't recovered since
     if on == "late":
         return await is_first_late(store, alert, job, run, now_us)
     return True
@@ -262,12 +269,15 @@ async def _is_news(
 async def report_stalls(services: Services, after: int = 0) -> int:
     """Queue messages about stalled jobs and their recovery. Raises StoreError.
 
-    One call checks a limited number of jobs with an id above ``after``, and returns the next one.
+    One call checks a limited number of jobs with an id above ``after``. It returns the value of
+    ``after`` for the next call.
     """
     return await health_alerts.report_health(services, after)
 
 
-async def _report(services: Services, alert: Job, job: Job, key: RunKey, on: AlertOn) -> None:
+async def _queue_messages(
+    services: Services, alert: Job, job: Job, key: RunKey, on: AlertOn
+) -> None:
     clock = services.clock
     event = AlertEvent(
         on=on, run=key.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=job.failures
@@ -276,14 +286,14 @@ async def _report(services: Services, alert: Job, job: Job, key: RunKey, on: Ale
     await enqueue(services.store, clock, queued)
 
 
-async def _long(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+async def _find_long_runs(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
     """Return the runs that take much longer than usual."""
     project_ids = tuple({alert.project_id for alert in alerts})
     return [long_run.run for long_run in await long_runs(store, now_us, project_ids=project_ids)]
 
 
-async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
-    """Return active runs that may be late, and slots that no node has decided yet."""
+async def _find_late_runs(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+    """Return active runs that may be late, and overdue slots that have no run yet."""
     project_ids = {alert.project_id for alert in alerts}
     before_us = now_us - LATE_US
     where = RunFilter(
@@ -292,47 +302,48 @@ async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
         triggers=tuple(PLANNED),
         to_us=before_us,
     )
-    undecided = [
+    unclaimed = [
         Run(
             key=RunKey(due.next_slot_us, due.id),
             project_id=due.project_id,
             version=due.version,
             state="queued",
         )
-        for due in await store.due(before_us, CHECKED)
+        for due in await store.due(before_us, RUNS_PER_QUERY)
         if due.project_id in project_ids
     ]
-    manual = await store.list_runs(replace(where, triggers=("manual",)), CHECKED)
-    later = {run.key.job_id: run for run in manual if is_later(run.key)}  # the oldest of each job
-    holds = await store.list_holds() if later else []
-    expected = []
-    for job in await store.get_jobs(sorted(later)):
+    manual = await store.list_runs(replace(where, triggers=("manual",)), RUNS_PER_QUERY)
+    # Runs are listed newest first, so this keeps the oldest deferred run of each job.
+    deferred = {run.key.job_id: run for run in manual if is_later(run.key)}
+    holds = await store.list_holds() if deferred else []
+    overdue_deferred = []
+    for job in await store.get_jobs(sorted(deferred)):
         is_held = any(hold.covers(job) for hold in holds)
         if may_plan(job, held=is_held):
-            expected.append(later[job.id])
-    return undecided + await store.list_runs(where, CHECKED) + expected
+            overdue_deferred.append(deferred[job.id])
+    return unclaimed + await store.list_runs(where, RUNS_PER_QUERY) + overdue_deferred
 
 
-async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
-    """Return runs that were skipped because of others, if that is new for their job."""
+async def _find_skipped_runs(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+    """Return runs skipped because their job had too many active runs: the first of each series."""
     where = RunFilter(
         project_ids=tuple({alert.project_id for alert in alerts}),
         states=("skipped",),
-        from_us=now_us - SKIPPED_US,
+        from_us=now_us - SKIP_LOOKBACK_US,
         to_us=now_us,
     )
     first_skips = []
-    for run in await store.list_runs(where, CHECKED):
+    for run in await store.list_runs(where, RUNS_PER_QUERY):
         if not is_crowded_out(run):
             continue
-        earlier_runs = await runs_before(store, run, ON_TIME)
+        earlier_runs = await runs_before(store, run, SKIP_RESET_RUNS)
         if not any(map(is_crowded_out, earlier_runs)):
             first_skips.append(run)
     return first_skips
 
 
 async def new_alert(services: Services, actor: Actor) -> NotifyAction:
-    """Return what a form for an alert starts with: only events that all nodes know."""
+    """Return the defaults of the form for a new alert, with only events that all nodes support."""
     actor.require("read")
     node_format = oldest_format(await services.store.current_nodes(), services.clock.now_us())
     return without_new_choices(NotifyAction(to=(), on=NEW_ALERT_ON), node_format)

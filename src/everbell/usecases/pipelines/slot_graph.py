@@ -1,4 +1,9 @@
-"""Follows ``needs`` through the ledger: what a run waits for, and which runs wait for it."""
+"""Builds the dependency graph of a run from the ``needs`` of jobs, and finds its downstream runs.
+
+If ``report`` needs ``export``, then ``export`` is upstream and ``report`` is downstream. Each step
+of the graph is one slot of one job. A downstream run gives up, and fails without starting, if its
+upstream runs don't succeed in time.
+"""
 
 from __future__ import annotations
 
@@ -37,24 +42,29 @@ StepKey = tuple[str, int | None]
 
 
 class Step(NamedTuple):
-    """A slot of a job, and the steps that it needs."""
+    """One slot of one job in the graph."""
 
     need: Need
+    """The step's own job, slot and state."""
     needs: tuple[StepKey, ...] = ()
+    """The keys of the steps directly upstream."""
 
 
 class Graph(NamedTuple):
-    """Steps by key; ``is_complete`` False = some were left out."""
+    """The dependency graph around one slot."""
 
     steps: dict[StepKey, Step]
     is_complete: bool
+    """False if steps were left out to stay within ``STEPS_MAX``."""
 
 
 class Downstream(NamedTuple):
-    """Runs that gave up, each after those that it needs; ``has_more``: there may be others."""
+    """The downstream runs that gave up waiting."""
 
     runs: list[tuple[Run, Job]]
+    """In breadth-first order, from the upstream run."""
     has_more: bool
+    """True if the search stopped at a limit, so there may be more runs."""
 
 
 def key_of(need: Need) -> StepKey:
@@ -63,43 +73,43 @@ def key_of(need: Need) -> StepKey:
 
 
 async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
-    """Return the slot of a run, the slots that wait for it, and all that those need.
+    """Return the graph of a run's slot, its downstream slots, and everything upstream of them.
 
-    Of a job that waits for it several times, only the first slot is a step.
+    If several slots of a downstream job need the same slot, the graph has only the first.
     """
     if not is_of_slot(key):
         return Graph({}, is_complete=True)
-    slots = await _with_waiting_slots(store, job, key.slot_us)
+    slots = await _with_downstream_slots(store, job, key.slot_us)
     if len(slots) == 1 and job.definition.needs is None:
         return Graph({}, is_complete=True)
     steps: dict[StepKey, Step] = {}
-    # Half of the steps are left for the slots that these need. Each pass adds one level of those.
+    # Reserve half of the steps for upstream slots. Each iteration goes one level further upstream.
     level = await read_slots(store, slots[: STEPS_MAX // 2])
     is_complete = len(slots) == len(level)
     while True:
         unseen = {key_of(need): need for need in level if key_of(need) not in steps}
         if not unseen:
             return Graph(steps, is_complete)
-        room = STEPS_MAX - len(steps)
-        if len(unseen) > room:
+        steps_left = STEPS_MAX - len(steps)
+        if len(unseen) > steps_left:
             is_complete = False
-        level = await _add_steps(store, steps, list(unseen.values())[:room])
+        level = await _add_steps(store, steps, list(unseen.values())[:steps_left])
 
 
-async def _with_waiting_slots(store: Store, job: Job, slot_us: int) -> list[tuple[Job, int]]:
-    """Return a slot, and the first slot of each job that waits for it, directly or not."""
+async def _with_downstream_slots(store: Store, job: Job, slot_us: int) -> list[tuple[Job, int]]:
+    """Return a slot, and the first slot of each job directly or indirectly downstream of it."""
     slots = [(job, slot_us)]
     seen_ids = {job.id}
-    for needed_job, needed_us in slots:  # the list grows meanwhile
+    for upstream_job, upstream_us in slots:  # breadth-first: the loop appends to the list
         if len(slots) > STEPS_MAX:
             break
-        end_us = _next_slot_us(needed_job, needed_us)
-        for dependent in await needing(store, needed_job, STEPS_MAX):
-            dependent_us = _next_slot_us(dependent, needed_us - 1)
+        next_upstream_us = _next_slot_us(upstream_job, upstream_us)
+        for dependent in await needing(store, upstream_job, STEPS_MAX):
+            dependent_us = _next_slot_us(dependent, upstream_us - 1)
             if dependent_us is None or not dependent.enabled or dependent.id in seen_ids:
                 continue
-            if end_us is not None and dependent_us >= end_us:
-                continue  # it needs a later slot
+            if next_upstream_us is not None and dependent_us >= next_upstream_us:
+                continue  # this slot needs a later slot of the upstream job
             seen_ids.add(dependent.id)
             if dependent_us > dependent.created_us:
                 slots.append((dependent, dependent_us))
@@ -107,7 +117,7 @@ async def _with_waiting_slots(store: Store, job: Job, slot_us: int) -> list[tupl
 
 
 async def _add_steps(store: Store, steps: dict[StepKey, Step], level: list[Need]) -> list[Need]:
-    """Add a step for each slot of ``level`` to ``steps``; return what these slots need."""
+    """Add a step for each slot of ``level`` to ``steps``; return the next level upstream."""
     for need in level:
         steps[key_of(need)] = Step(need)
     jobs = {job.id: job for job in await store.get_jobs([need.job_id for need in level])}
@@ -124,32 +134,33 @@ async def _add_steps(store: Store, steps: dict[StepKey, Step], level: list[Need]
 async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
     """Return the runs that gave up waiting for the slot of a run, directly or through others."""
     given_up: list[tuple[Run, Job]] = []
-    waiting = deque([(job, key.slot_us)] if is_of_slot(key) else [])
+    to_visit = deque([(job, key.slot_us)] if is_of_slot(key) else [])
     seen = {(job.id, key.slot_us)}
-    while waiting and len(given_up) <= RETRIES_MAX and len(seen) <= SEARCHED_MAX:
-        needed_job, slot_us = waiting.popleft()
-        for dependent in await needing(store, needed_job, SEARCHED_MAX):
+    while to_visit and len(given_up) <= RETRIES_MAX and len(seen) <= SEARCHED_MAX:
+        upstream_job, slot_us = to_visit.popleft()
+        for dependent in await needing(store, upstream_job, SEARCHED_MAX):
             if len(given_up) > RETRIES_MAX:
                 break
-            for run in await _slots_behind(store, needed_job, slot_us, dependent):
-                work = await work_key(store, run)
-                if (dependent.id, work.slot_us) not in seen:
-                    seen.add((dependent.id, work.slot_us))
-                    waiting.append((dependent, work.slot_us))
+            for run in await _dependent_runs(store, upstream_job, slot_us, dependent):
+                original = await work_key(store, run)
+                if (dependent.id, original.slot_us) not in seen:
+                    seen.add((dependent.id, original.slot_us))
+                    to_visit.append((dependent, original.slot_us))
                     if has_given_up(run) and not dependent.quarantined:
                         given_up.append((run, dependent))
-    has_more = bool(waiting) or len(given_up) > RETRIES_MAX
+    has_more = bool(to_visit) or len(given_up) > RETRIES_MAX
     return Downstream(given_up[:RETRIES_MAX], has_more)
 
 
-async def _slots_behind(store: Store, job: Job, slot_us: int, dependent: Job) -> list[Run]:
-    """Return the deciding runs of the slots of ``dependent`` that need a slot of a job.
+async def _dependent_runs(store: Store, job: Job, slot_us: int, dependent: Job) -> list[Run]:
+    """Return one run for each slot of ``dependent`` that needs the given slot of ``job``.
 
-    Only those slots count that wait for it, or have given up at some time.
+    A slot is included only if one of its runs is unfinished or gave up waiting. If the slot has
+    several runs, such as manual retries, ``deciding_run`` chooses one.
     """
-    end_us = _next_slot_us(job, slot_us)
-    from_us = await _first_replaced_us(store, job, slot_us)
-    to_us = end_us - 1 if end_us else end_us
+    next_upstream_us = _next_slot_us(job, slot_us)
+    from_us = await _catch_up_start_us(store, job, slot_us)
+    to_us = next_upstream_us - 1 if next_upstream_us else next_upstream_us
     where = RunFilter(job_id=dependent.id, from_us=from_us, to_us=to_us, future=False)
     slots: dict[int, list[Run]] = {}
     for run in reversed(await store.list_runs(where, 2 * SEARCHED_MAX)):
@@ -169,8 +180,11 @@ async def _slots_behind(store: Store, job: Job, slot_us: int, dependent: Job) ->
     ]
 
 
-async def _first_replaced_us(store: Store, job: Job, slot_us: int) -> int:
-    """Return the first of the slots that a slot may have replaced, or else that slot."""
+async def _catch_up_start_us(store: Store, job: Job, slot_us: int) -> int:
+    """Return the earliest slot that ``slot_us`` may have caught up for, or else ``slot_us``.
+
+    After an outage or a hold, a job may run only its latest slot in place of all missed ones.
+    """
     where = RunFilter(job_id=job.id, to_us=slot_us, triggers=tuple(sorted(PLANNED)))
     for run in await store.list_runs(where, STEPS_MAX):
         if (await replaced_until_us(store, job, run) or 0) >= slot_us:
@@ -187,12 +201,12 @@ def _next_slot_us(job: Job, after_us: int) -> int | None:
 
 
 async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
-    """Return what a waiting run waits for, in its job's time zone; "" = nothing any more."""
+    """Return what a run waits for, with times in its job's zone, or "" if the wait is over."""
     needs = await needs_of(store, job, run.key)
     if not must_wait(needs):
         return ""
     unmet = [need for need in needs if need.state != "succeeded"]
-    # A step that needs a person comes before one that only takes time.
+    # Prefer to name an upstream job that a person must fix over one that is still in progress.
     first = min(unmet, key=lambda need: need.state in {"undecided", "queued", "running"})
     others = f" (and for {len(unmet) - 1} more)" if len(unmet) > 1 else ""
     local = partial(_local_time, zone_of(job.definition.timezone) or UTC, now_us)
@@ -211,18 +225,18 @@ def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
 
 
 async def repair_hint(store: Store, job: Job, run: Run) -> str:
-    """Return the command that lets a run continue that waits or gave up; "" = there is none."""
+    """Return the command that unblocks a run that waits or gave up, or "" if there is none."""
     return (await repair_of(store, job, run)).hint
 
 
 async def run_needs(services: Services, actor: Actor, job: Job, run: Run) -> list[Need]:
-    """Return what a run needs."""
+    """Return the slots directly upstream of a run, with their states."""
     require_on(actor, "read", job)
     return await needs_of(services.store, job, run.key)
 
 
 async def run_graph(services: Services, actor: Actor, job: Job, run: Run) -> Graph:
-    """Return the slots that a run needs, and those that wait for it."""
+    """Return the graph of a run's upstream and downstream slots."""
     require_on(actor, "read", job)
     return await graph_of(services.store, job, await work_key(services.store, run))
 

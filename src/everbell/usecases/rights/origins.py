@@ -24,7 +24,7 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     secret_hash: str = ""
     """The hash of the key's secret or, with the issuer ``PASSWORD``, the person's session stamp.
 
-    That stamp is a value that is replaced to sign the person out everywhere.
+    The stamp changes with the person's password or role, which invalidates their sessions.
     """
     issuer: str = ""
     """The URL of an OpenID Connect provider, ``PROXY`` or ``PASSWORD``; "" for an API key."""
