@@ -29,7 +29,8 @@ def _shown(person: Credential, link: SignInLinkOut | None = None) -> PersonOut:
 def _with_link(call: Call, invitation: people.Invitation) -> PersonOut:
     person, path = invitation
     url = call.services.settings.server.url + path
-    return _shown(person, SignInLinkOut(url=url, path=path, expires_at=iso(person.old_until_us)))
+    link = SignInLinkOut(url=url, path=path, expires_at=iso(person.invitation_expires_us))
+    return _shown(person, link)
 
 
 @Endpoint(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Literal
 
+from msgspec.structs import replace
+
 from everbell.domain.job import Job, NotifyAction, Record
 from everbell.domain.remembered import Topic, topic
 
@@ -55,8 +57,10 @@ class Credential(Record, frozen=True):
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
     rotation. ``archived`` = revoked. ``origin``: how a session began, see
-    ``usecases.rights.origins``; for an agent, its labels. ``creator``: who created an API key, or
-    the latest link of a person.
+    ``usecases.rights.origins``. ``creator``: who created an API key, or the latest link of a
+    person.
+
+    People and agents store other values in some of these fields. The properties name those values.
     """
 
     id: int
@@ -74,6 +78,33 @@ class Credential(Record, frozen=True):
     kind: CredentialKind = "key"
     origin: str = ""
     creator: Creator = Creator()
+
+    @property
+    def session_stamp(self) -> str:
+        """A value that changes with a person's password or role, which ends their sessions."""
+        return self.old_hash
+
+    @property
+    def invitation_expires_us(self) -> int:
+        """When a person's invitation expires; 0 once they have chosen a password."""
+        return self.old_until_us
+
+    @property
+    def agent_labels(self) -> list[str]:
+        """The labels that an agent was added with."""
+        return self.origin.split()
+
+    def with_session_stamp(self, stamp: str) -> Credential:
+        """Return a person with another ``session_stamp``."""
+        return replace(self, old_hash=stamp)
+
+    def with_invitation(self, link_hash: str, expires_us: int) -> Credential:
+        """Return a person who has an invitation instead of a password."""
+        return replace(self, secret_hash=link_hash, old_until_us=expires_us)
+
+    def with_password(self, password_hash: str) -> Credential:
+        """Return a person who has this password, and no invitation."""
+        return replace(self, secret_hash=password_hash, old_until_us=0)
 
 
 class Limit(Record, frozen=True):

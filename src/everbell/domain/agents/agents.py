@@ -106,8 +106,8 @@ def agent_of(credential: Credential) -> Agent:
     return Agent(
         id=credential.id,
         name=credential.name,
-        given_labels=given_labels(credential.origin.split()),
-        container_jobs=container_jobs_in(credential.origin.split()),
+        given_labels=given_labels(credential.agent_labels),
+        container_jobs=container_jobs_in(credential.agent_labels),
         project_id=credential.project_id,
     )
 

@@ -234,8 +234,9 @@ async def warn_of_remaining(services: Services, actor: Actor, source: Creator) -
     if actor.project_id is not None:
         return
     people, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
-    # A person's link lasts until `old_until_us`, which is cleared when they choose a password.
-    waiting = [person for person in people if not person.archived and person.old_until_us > now_us]
+    waiting = [
+        person for person in people if not person.archived and person.invitation_expires_us > now_us
+    ]
     if invited := invited_by(source, waiting, visible):
         services.warn(open_invitations_note(source.name, invited))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.records import Creator
+from everbell.domain.records import Creator, Credential
 from everbell.domain.rights.access import Person
 from everbell.usecases.context import Actor, Services
 
@@ -48,8 +48,13 @@ async def of_actor(services: Services, actor: Actor) -> Origin:
         secret_hash = actor.secret_hash or credential.secret_hash
         return Origin(key=credential.id, secret_hash=secret_hash)
     if credential.kind == "person":
-        return Origin(issuer=PASSWORD, key=credential.id, secret_hash=credential.old_hash)
-    return msgspec.json.decode(credential.origin, type=Origin)
+        return Origin(issuer=PASSWORD, key=credential.id, secret_hash=credential.session_stamp)
+    return of_session(credential)
+
+
+def of_session(session: Credential) -> Origin:
+    """Return the origin that is stored with a session or a sign-in link."""
+    return msgspec.json.decode(session.origin, type=Origin)
 
 
 def as_creator(origin: Origin, name: str) -> Creator:

@@ -3,8 +3,8 @@
 Each is a credential of the kind ``person``, which no API accepts:
 
 - ``api_key`` is a keyed hash of the name, so the database keeps names unique.
-- ``secret_hash`` is that of the password, or of an invitation that lasts until ``old_until_us``.
-- ``old_hash`` is a stamp that changes with the password and the role. Sessions end with it.
+- ``secret_hash`` is that of the password, or of an invitation.
+- ``session_stamp`` changes with the password and the role, which ends the person's sessions.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def role_of(person: Credential) -> str:
 
 def invited_until_us(person: Credential) -> int | None:
     """Return when the person's invitation expires; None = they have chosen a password."""
-    return None if passwords.is_hash(person.secret_hash) else person.old_until_us
+    return None if passwords.is_hash(person.secret_hash) else person.invitation_expires_us
 
 
 def key_of(services: Services, name: str) -> str:
@@ -86,12 +86,9 @@ async def _scopes(services: Services, role: str, project_id: int | None) -> tupl
 
 async def _invited(services: Services, actor: Actor, person: Credential) -> Invitation:
     secret = api_secret(services.entropy)
-    person = replace(
-        person,
-        secret_hash=_keyed(services, "invitation", secret),
-        old_until_us=services.clock.now_us() + INVITATION_S * US,
-        creator=await origins.creator_of(services, actor),
-    )
+    expires_us = services.clock.now_us() + INVITATION_S * US
+    person = person.with_invitation(_keyed(services, "invitation", secret), expires_us)
+    person = replace(person, creator=await origins.creator_of(services, actor))
     return Invitation(person, f"/ui/welcome?link={person.api_key}.{secret}")
 
 
@@ -119,7 +116,7 @@ async def invite(
         raise LimitError(f"there are {MAX_PEOPLE:,} people", hint="remove some")
     uuid = uuid7(services.clock, services.entropy)
     new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
-    person, path = await _invited(services, actor, replace(new, old_hash=uuid))
+    person, path = await _invited(services, actor, new.with_session_stamp(uuid))
     try:
         person = await audited_store(services, actor, "person.invite").add_credential(person)
     except ConflictError:
@@ -163,7 +160,7 @@ async def _change(
 ) -> Credential:
     """Store a changed person, which ends their sessions."""
     await users.remember(services.store, was)
-    new = replace(new, old_hash=uuid7(services.clock, services.entropy))
+    new = new.with_session_stamp(uuid7(services.clock, services.entropy))
     try:
         stored = await audited_store(services, actor, what, was).change_credential(new, was)
     except StoreConflict:
@@ -216,7 +213,7 @@ async def invited(services: Services, token: str) -> Credential:
         person is None
         or person.archived
         or not hmac.compare_digest(_keyed(services, "invitation", secret), person.secret_hash)
-        or person.old_until_us <= services.clock.now_us()
+        or person.invitation_expires_us <= services.clock.now_us()
     ):
         hint = "ask an administrator for a new one"
         raise AuthenticationError("this link was already used, or has expired", hint=hint)
@@ -247,7 +244,7 @@ async def set_password(
     salt = services.entropy.token_bytes(16)
     stored = await services.offload.run(passwords.hashed, password, salt, _pepper(services))
     actor = replace(caller, name=person.name, credential_id=person.id)
-    new = replace(person, secret_hash=stored, old_until_us=0)
+    new = person.with_password(stored)
     return await _change(services, actor, "person.password", new, person)
 
 

@@ -81,7 +81,7 @@ async def _add(
 
 def _holder(session: Credential) -> tuple[object, ...]:
     """Return whose session or link it is. A name says too little, because anyone can choose one."""
-    origin = msgspec.json.decode(session.origin, type=Origin)
+    origin = origins.of_session(session)
     if origin.person is not None:
         return origin.issuer, origin.person.subject
     return (origin.key or session.name,)
@@ -110,7 +110,7 @@ async def _find(services: Services, token: str, kind: CredentialKind) -> Credent
 
 async def _person(services: Services, session: Credential) -> Actor | None:
     """Return the rights that a session or link has now; None = its origin has ended it."""
-    origin = msgspec.json.decode(session.origin, type=Origin)
+    origin = origins.of_session(session)
     if origin.issuer == PASSWORD:
         return await _with_password(services, origin)
     if origin.issuer and origin.rule not in {rule.text for rule in choices(services, origin)}:
@@ -131,7 +131,7 @@ async def _with_password(services: Services, origin: Origin) -> Actor | None:
         person = await services.store.get_credential(origin.key)
     except NotFoundError:
         return None
-    if person.archived or person.old_hash != origin.secret_hash:
+    if person.archived or person.session_stamp != origin.secret_hash:
         return None
     return await _without_unsafe_exec(services, credentials.actor_of(services, person))
 
@@ -238,7 +238,7 @@ async def start_with_password(
     services: Services, caller: Actor, person: Credential, *, stay: bool = False
 ) -> str:
     """Return the token of a session for a person whose password ``people`` has checked."""
-    origin = Origin(issuer=PASSWORD, key=person.id, secret_hash=person.old_hash)
+    origin = Origin(issuer=PASSWORD, key=person.id, secret_hash=person.session_stamp)
     actor = _from(caller, credentials.actor_of(services, person))
     until_us = services.clock.now_us() + STAY_S * US if stay else 0
     return await _add(services, actor, "session", origin, until_us)
@@ -263,7 +263,7 @@ async def start_with_link(services: Services, caller: Actor, token: str) -> str:
         raise AuthenticationError(
             "this link was already used, or has expired", hint="`everbell open` prints a new one"
         )
-    origin = msgspec.json.decode(link.origin, type=Origin)
+    origin = origins.of_session(link)
     return await _add(services, _from(caller, person), "session", origin)
 
 
@@ -277,7 +277,7 @@ async def check(services: Services, token: str) -> Session:
     person = None if session is None else await _person(services, session)
     if session is None or person is None:
         raise AuthenticationError("your session has ended", hint="sign in again")
-    return Session(person, session, msgspec.json.decode(session.origin, type=Origin))
+    return Session(person, session, origins.of_session(session))
 
 
 async def end(services: Services, caller: Actor, token: str, only_of: str = "") -> None:
@@ -319,14 +319,14 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
         raise missing("session", key)
     if not session.archived:
         await _archive(services, actor, session)
-    origin = msgspec.json.decode(session.origin, type=Origin)
+    origin = origins.of_session(session)
     await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, session.name))
     return session
 
 
 def method_of(it: Credential) -> str:
     """Return how a session began: ``password``, ``key``, ``oidc``, ``proxy``, or ``local``."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
+    origin = origins.of_session(it)
     if origin.issuer:
         return origin.issuer if origin.issuer in {PROXY, PASSWORD} else "oidc"
     return "key" if origin.key else "local"
