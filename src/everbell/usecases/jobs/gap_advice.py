@@ -10,13 +10,14 @@ from msgspec.structs import replace
 from everbell.core.ledger import deleted_until_us
 from everbell.core.pipelines.needed import needing
 from everbell.core.projects import read_hint_project
+from everbell.domain.errors import ConflictError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.jobs.gap_warning import NAMED_MAX, GapWarning
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.edit_gap import Edit, EditGap
-from everbell.domain.times import DAY_US
 from everbell.usecases.context import Services
+from everbell.usecases.ledger import backfill_checks
 
 NEEDING_MAX = 1000
 """How many of the jobs that need one job are checked."""
@@ -44,13 +45,15 @@ async def warning_for(services: Services, job: Job, edit: Edit, gap: EditGap) ->
 
 async def _can_backfill(services: Services, job: Job, gap: EditGap) -> bool:
     """Return whether ``backfill`` accepts the missed slots of an enabled job."""
-    if job.parked or job.quarantined:
-        return False
-    if job.definition.overlap == "replace" and len(gap.slots_us) > 1:
-        return False
-    history_us = int(services.settings.engine.history_days * DAY_US)
+    from_us = gap.slots_us[0]
     deleted_us = await deleted_until_us(services.store)
-    return gap.slots_us[0] >= max(services.clock.now_us() - history_us, deleted_us)
+    try:
+        backfill_checks.check_age(services, from_us)
+        backfill_checks.check_history(job, from_us, deleted_us)
+        backfill_checks.check_job(job, starts_several=len(gap.slots_us) > 1)
+    except (ConflictError, ValidationError):
+        return False
+    return True
 
 
 async def _also_skipped(services: Services, first: _SkippedPeriod) -> tuple[str, ...]:

@@ -30,12 +30,13 @@ from everbell.domain.runs.keys import backfill_id, is_of_slot
 from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.domain.schedule import Schedule
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.holds import held_by
+from everbell.usecases.ledger import backfill_checks
 from everbell.usecases.runs.runs import with_wait
 
 NAME = "backfill"
@@ -98,7 +99,9 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     """
     actor.require("run")
     _check_range(services, request)
-    await _check_history(services, job, request)
+    backfill_checks.check_age(services, request.from_us)
+    deleted_us = await current_deleted_until_us(services.store)
+    backfill_checks.check_history(job, request.from_us, deleted_us)
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)
     open_slots, done, waiting = await services.offload.run(_classify, slots, rows)
@@ -266,28 +269,11 @@ def _catch_ups(services: Services, job: Job, releases: tuple[Release, ...]) -> s
 
 
 def _check_range(services: Services, request: BackfillRequest) -> None:
-    now_us = services.clock.now_us()
-    days = services.settings.engine.history_days
     if request.to_us < request.from_us:
-        problem = FieldProblem("/to", "is before `from`")
-    elif request.to_us > now_us:
-        problem = FieldProblem("/to", "is in the future", hint="use the current time or earlier")
-    elif request.from_us < now_us - int(days * DAY_US):
-        hint = "older runs are deleted (setting engine.history_days)"
-        problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
-    else:
-        return
-    raise ValidationError.of(problem)
-
-
-async def _check_history(services: Services, job: Job, request: BackfillRequest) -> None:
-    """Raise ValidationError if runs of the range may have been deleted under an earlier setting."""
-    deleted_us = await current_deleted_until_us(services.store)
-    has_lost_runs = job.created_us < deleted_us
-    if has_lost_runs and request.from_us < deleted_us:
-        message = f"is before {time_text(deleted_us)}, up to which runs have been deleted"
-        hint = "it is unknown which of those slots have run; use that time or a later one"
-        raise ValidationError.of(FieldProblem("/from", message, hint=hint))
+        raise ValidationError.of(FieldProblem("/to", "is before `from`"))
+    if request.to_us > services.clock.now_us():
+        hint = "use the current time or earlier"
+        raise ValidationError.of(FieldProblem("/to", "is in the future", hint=hint))
 
 
 def _checked_schedule(job: Job, request: BackfillRequest) -> Schedule:
@@ -296,17 +282,8 @@ def _checked_schedule(job: Job, request: BackfillRequest) -> Schedule:
             f"job {job.name!r:.80} runs on each machine",
             hint=f"name one, as in `{job.name:.80}@web1`; `everbell job list` shows them",
         )
-    states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
-    for state, applies in states.items():
-        if applies:
-            hint = f"enable or resolve it first; `everbell why {job.id}` shows the reason"
-            raise ConflictError(f"job {job.id} is {state}", hint=hint)
     is_one_slot = request.from_us == request.to_us
-    if job.definition.overlap == "replace" and not request.dry_run and not is_one_slot:
-        raise ConflictError(
-            "the overlap policy `replace` would cancel all of these runs but the latest",
-            hint="set it to `queue` or `allow` during the backfill",
-        )
+    backfill_checks.check_job(job, starts_several=not request.dry_run and not is_one_slot)
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
