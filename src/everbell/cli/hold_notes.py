@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from everbell.cli.messages import note, note_verbatim
@@ -32,19 +33,46 @@ def planned_holds(api: Api, **query: object) -> list[dict[str, Any]]:
 
 def holds_of(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the active and planned holds that cover a job, as far as they can be read."""
+    return _read_holds(api, job=job["id"])
+
+
+class AllHolds:
+    """The active and planned holds, read at most once for a command that shows several jobs."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+
+    @cached_property
+    def _holds(self) -> list[dict[str, Any]]:
+        return _read_holds(self._api)
+
+    def covering(self, job: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return the same as ``holds_of``."""
+        from everbell.domain.records import hold_targets
+
+        job_ids = (job["id"], job["copy_of"]) if job.get("copy_of") else (job["id"],)
+        is_alert = job["action"]["kind"] == "notify"
+        targets = hold_targets(job["project_id"], *job_ids, is_alert=is_alert)
+        return [hold for hold in self._holds if (hold["scope"], hold["target_id"]) in targets]
+
+
+def _read_holds(api: Api, **query: object) -> list[dict[str, Any]]:
     try:
-        active = api.call("holds_list", query={"job": job["id"]})["data"]
-        return [*active, *planned_holds(api, job=job["id"])]
+        active = api.call("holds_list", query=query)["data"]
+        return [*active, *planned_holds(api, **query)]
     except ClientError:  # such as an older server, or a key that can only write
         return []
 
 
-def relevant_holds(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
+def relevant_holds(
+    api: Api, job: dict[str, Any], all_holds: AllHolds | None = None
+) -> list[dict[str, Any]]:
     """Return the active holds of a job, and the planned ones that cover its next run."""
     is_stopped = job.get("parked") or job.get("quarantined")
     next_run = None if is_stopped else job["next_run"]
+    holds = all_holds.covering(job) if all_holds else holds_of(api, job)
     relevant = []
-    for hold in holds_of(api, job):
+    for hold in holds:
         is_active = not hold.get("starts_at")
         if is_active or (next_run and is_held_at([hold], next_run)):
             relevant.append(hold)

@@ -2,10 +2,12 @@
 
 import json
 from datetime import datetime, timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases import holds
 
 pytestmark = pytest.mark.slow
 PLAN = ("hold", "job", "report", "--until", "2h", "--from", "90m", "--reason", "new disk")
@@ -133,3 +135,20 @@ def test_the_window_is_also_shown_in_another_zone_of_the_job(ready, zone):
 
     assert ("the job's time zone" in ready.err) == (zone != "UTC")
     assert ("11:00:00 JST until" in ready.err) == (zone != "UTC")
+
+
+def test_enabling_several_jobs_reads_the_holds_once_and_prints_the_same(ready, monkeypatch):
+    assert ready("job", "create", "other", "--every", "1h", "--", "true") == 0
+    assert ready("hold", "project", "default") == ready("hold", "job", "report") == 0
+    assert ready("hold", "job", "other", "--from", "30m", "--until", "2h", "--then", "skip") == 0
+    separately = ""
+    for name in ("report", "other"):
+        assert ready("job", "enable", name) == 0
+        separately += ready.err
+    read_holds = AsyncMock(wraps=holds.pausing)
+    monkeypatch.setattr(holds, "pausing", read_holds)
+
+    assert ready("job", "enable", "report", "other") == 0
+
+    assert ready.err == separately
+    assert read_holds.call_count == 1

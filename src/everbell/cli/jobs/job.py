@@ -20,7 +20,14 @@ from everbell.cli.base import (
     state,
 )
 from everbell.cli.connection import connect, get_job, job_in_hint
-from everbell.cli.hold_notes import hold_text, holds_in_list, is_held_at, note_holds, relevant_holds
+from everbell.cli.hold_notes import (
+    AllHolds,
+    hold_text,
+    holds_in_list,
+    is_held_at,
+    note_holds,
+    relevant_holds,
+)
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.jobs.repeated_options import when_option
@@ -130,13 +137,15 @@ def show_changed(answer: dict[str, Any], verb: str) -> None:
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
 
 
-def show_changed_with_holds(api: Api, answer: dict[str, Any], verb: str) -> None:
+def show_changed_with_holds(
+    api: Api, answer: dict[str, Any], verb: str, all_holds: AllHolds | None = None
+) -> None:
     """Print as ``show_changed``, but name the job's holds, and promise no run that they stop."""
     job = answer["data"]
     if state().form != "table" or not job["enabled"]:
         show_changed(answer, verb)
         return
-    holds = relevant_holds(api, job)
+    holds = relevant_holds(api, job, all_holds)
     note_holds(holds, job["timezone"])
     show_changed({**answer, "data": {**job, "held_by": holds}}, verb)
 
@@ -305,8 +314,9 @@ def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str)
     api = connect(state(), changes=True)
     answers = (api.call(operation, job["id"]) for job in _get_jobs(api, keys, project))
     if len(keys) == 1 or state().form == "table":
+        all_holds = AllHolds(api) if len(keys) > 1 else None
         for answer in answers:
-            show_changed_with_holds(api, answer, verb)
+            show_changed_with_holds(api, answer, verb, all_holds)
         return
     all_answers = list(answers)
     notes = [text for answer in all_answers for text in answer.get("notes") or ()]
