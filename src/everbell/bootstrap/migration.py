@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from everbell.bootstrap.left_behind import SET_SCHEMA_ASIDE
 from everbell.bootstrap.storage import postgres_tls, requires_driver, rqlite_client
 from everbell.config.loader import Loaded
 from everbell.config.schema import Cluster
@@ -92,7 +93,15 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
         return RqliteMigrationTarget(*_cluster(loaded, url), directory)
     with requires_driver():
         from everbell.stores.postgres.migration_target import PostgresMigrationTarget
-    return await PostgresMigrationTarget.open(url, tls=postgres_tls(loaded.settings, home))
+    how_to_replace = ""
+    # Another database, which is the usual advice, wouldn't have the Django project's tables.
+    if loaded.follows_django and url == loaded.settings.database.url:
+        how_to_replace = (
+            "only if those jobs should stop: stop the runners and the web server,"
+            f" {SET_SCHEMA_ASIDE}, and run this command again"
+        )
+    tls = postgres_tls(loaded.settings, home)
+    return await PostgresMigrationTarget.open(url, how_to_replace, tls=tls)
 
 
 def _cluster(loaded: Loaded, url: str) -> tuple[Client, str]:

@@ -22,7 +22,7 @@ from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
 from everbell.domain.database.upgrade import needs_upgrade
 from everbell.domain.secrets.secrets import key_check
-from everbell.ports.migration import MigrationTarget, Source, TargetState
+from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.database.migration import Moved, move, plan
@@ -96,7 +96,6 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     clock = SystemClock()
     new_id = SystemEntropy().token_bytes(16).hex()
     async with open_sides(loaded, source_url, target_url) as (source, target):
-        _adapt_hint(loaded, target, target_url)
         begun_s = clock.monotonic()
         with progress("moving") as report:
             moved = await move(
@@ -132,16 +131,6 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     return EXIT_OK
 
 
-def _adapt_hint(loaded: Loaded, target: MigrationTarget, target_url: str) -> None:
-    """Don't advise another database if the target is the one with a Django project's tables."""
-    is_configured = target_url == loaded.settings.database.url
-    if loaded.follows_django and is_configured and target_url.startswith("postgres"):
-        target.how_to_replace = (
-            "only if those jobs should stop: stop the runners and the web server,"
-            f" {left_behind.SET_SCHEMA_ASIDE}, and run this command again"
-        )
-
-
 def _report_rows(report: Callable[[str], None], name: str, rows: int, total: int) -> None:
     report(f"{name}, {rows:,} of {total:,} rows")
 
@@ -150,7 +139,6 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
     from everbell.bootstrap.migration import open_sides
 
     async with open_sides(loaded, source_url, target_url) as (source, target):
-        _adapt_hint(loaded, target, target_url)
         planned = await plan(source, target, SystemClock().now_us())
     source_state = planned.source
     obstacle = planned.obstacle

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 from everbell.domain.database.migration import (
     CARRIED_INTO,
@@ -84,11 +85,14 @@ class _TableReader:
 class PostgresMigrationTarget(MigrationSession):
     """Implements ``everbell.ports.migration.MigrationTarget``."""
 
-    how_to_replace = "create another database, and name it with --to"
     how_to_empty = (
         "it has no jobs or runs; if no node uses it, and you don't need its secrets,"
         " API keys or people, empty it: DROP SCHEMA everbell CASCADE"
     )
+
+    def __init__(self, con: Any, where: str, how_to_replace: str = "") -> None:
+        super().__init__(con, where)
+        self.how_to_replace = how_to_replace or "create another database, and name it with --to"
 
     async def state(self, now_us: int) -> TargetState:  # noqa: ARG002  (nodes count as data)
         """See MigrationTarget."""
