@@ -8,7 +8,10 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
+
+from everbell.domain.cluster.formats import later_fields
+from everbell.domain.job import Action
 
 ROOT = Path(__file__).resolve().parents[1]
 TARGET = ROOT / "src" / "everbell" / "client" / "records.py"
@@ -55,9 +58,12 @@ PARTS = {
     "Health",
 }
 SENT = {"JobIn", "JobPatch"}
-SENT_IF_GIVEN = {"template", "tls"}
-"""Later fields of actions. Older servers refuse even their defaults, and a change from a program
-that doesn't know them must not reset them."""
+SENT_IF_GIVEN = {
+    (action.__name__, later.name.removesuffix("_s"))  # the API names durations without their unit
+    for action in get_args(Action)
+    for later in later_fields(action)
+}
+"""The class and name of each later field of an action; see ``formats.SENT_IF_GIVEN``."""
 ATTRIBUTES = {"from": "start", "to": "end"}
 """``from`` can't be the name of an attribute."""
 MORE = {
@@ -177,11 +183,14 @@ def field(name: str, schema: dict[str, Any], *, required: bool) -> str:
 
 def part_field(name: str, schema: dict[str, Any], *, required: bool) -> str:
     """Return a field of an action or policy, which programs write too."""
-    if name in SENT_IF_GIVEN:
-        kind = type_of(schema)
-        null = " | None" if kind.endswith("None") else ""
-        return f"{name}: {kind.removesuffix(null)} | UnsetType{null} = UNSET"
     return f"{name}: {type_of(schema)}" if required else field(name, schema, required=False)
+
+
+def later_field(name: str, schema: dict[str, Any]) -> str:
+    """Return a field of an action that is sent only if a program gives it."""
+    kind = type_of(schema)
+    null = " | None" if kind.endswith("None") else ""
+    return f"{name}: {kind.removesuffix(null)} | UnsetType{null} = UNSET"
 
 
 def sent_field(name: str, schema: dict[str, Any], *, required: bool) -> str:
@@ -209,7 +218,12 @@ def class_of(component: str, schema: dict[str, Any]) -> str:
     required = set(schema.get("required", ()))
     answer = component.endswith("Out") or component in {"FilledSlot", "Health"}
     write = sent_field if component in SENT else field if answer else part_field
-    lines = [write(one, shape, required=one in required) for one, shape in fields.items()]
+    lines = []
+    for key, shape in fields.items():
+        if (name, key) in SENT_IF_GIVEN and key not in required:
+            lines.append(later_field(key, shape))
+        else:
+            lines.append(write(key, shape, required=key in required))
     text = " ".join(schema.get("description", name).replace("\n\n", "\0").split())
     first, *others = (one.strip() for one in text.split("\0"))
     doc = [*textwrap.wrap(f'"""{first}', 92)]

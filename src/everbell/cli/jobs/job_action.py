@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import click
 
 from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.messages import UsageError
 from everbell.cli.values import DURATION, default_help, read_file, read_pairs
-from everbell.domain.job import ExternalAction, HttpAction
+from everbell.domain.job import Action, ExternalAction, HttpAction
 
 ACTION_OPTIONS = (
     click.option("--http", metavar="URL", help="Call this URL instead of running a command."),
@@ -107,7 +107,7 @@ def action_body(options: dict[str, Any], argv: tuple[str, ...], *, partial: bool
     settings = {name: value for name, value in settings.items() if value}
     if (body := options.get("body")) is not None:
         settings["body"] = read_text(body[1:], PART_OF_JOB) if body.startswith("@") else body
-    for name in ("grace", "keep_background", "template"):  # 0 and False are values too
+    for name in _fields_with_zero_or_false():
         if options.get(name) is not None:
             settings[name] = options[name]
     if not kinds and settings and not partial:
@@ -117,6 +117,21 @@ def action_body(options: dict[str, Any], argv: tuple[str, ...], *, partial: bool
         hint = "add --http URL, --script FILE or -- COMMAND"
         raise UsageError(f"--{option} needs something to run", hint=hint)
     return _bare_action(options, places, argv) | settings
+
+
+def _fields_with_zero_or_false() -> list[str]:
+    """Return the durations and on/off switches of the current command that set an action's field.
+
+    Unlike an empty string, their 0 or False is a value to send.
+    """
+    fields = {name for action in get_args(Action) for name in action.__struct_fields__}
+    names = []
+    for option in click.get_current_context().command.params:
+        is_switch = bool(option.secondary_opts) and option.name in fields
+        is_duration = f"{option.name}_s" in fields
+        if option.name and (is_switch or is_duration):
+            names.append(option.name)
+    return sorted(names)
 
 
 def _tls(options: dict[str, Any]) -> dict[str, str | None]:

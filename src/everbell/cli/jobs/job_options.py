@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
+from click.core import ParameterSource
 
 from everbell.cli.base import (
     FIRST_EXAMPLES,
@@ -372,10 +373,9 @@ def edit(
     **options: Any,
 ) -> None:
     """Change the given settings of a job. An option for a list, such as --tag, replaces it."""
-    switches = ("start_url", "once", "keep_background", "template")
-    is_off = any(options[name] is False for name in switches)
-    is_given = any(value is not False and value not in (None, ()) for value in options.values())
-    if not (command or new_name or is_off or is_given):
+    source_of = click.get_current_context().get_parameter_source
+    has_option = any(source_of(name) is ParameterSource.COMMANDLINE for name in options)
+    if not (command or new_name or has_option):
         raise UsageError("nothing to change", hint="see `everbell job edit --help`")
     api = connect(state(), changes=True)
     job = get_job(api, key, project)

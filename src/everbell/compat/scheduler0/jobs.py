@@ -26,6 +26,7 @@ from everbell.compat.scheduler0.requests import (
     route,
     shown,
 )
+from everbell.domain.cluster.formats import fields_of, later_fields
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -34,7 +35,7 @@ from everbell.domain.errors import (
     ScheduleError,
     ValidationError,
 )
-from everbell.domain.job import US
+from everbell.domain.job import US, HttpAction, Tls
 from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.intervals import EverySchedule
@@ -376,12 +377,14 @@ def _other_tags(job: Record) -> list[str]:
 
 
 def _without_inherited(action: Record) -> Record:
-    """Return an action as a patch that also removes the ``tls`` and ``template`` that it lacks.
+    """Return an action as a patch that also removes the later fields that it lacks.
 
     Otherwise, a job would present a former executor's certificate at its new address.
     """
-    tls = {"ca": None, "client": None} | action.get("tls", {})
-    return {"template": None} | action | {"tls": tls}
+    # In a patch, None removes a key. The API names durations without their unit.
+    removed = {field.name.removesuffix("_s"): None for field in later_fields(HttpAction)}
+    removed_tls = {field.name: None for field in fields_of(Tls)}
+    return removed | action | {"tls": removed_tls | action.get("tls", {})}
 
 
 def _calling(url: Any, old: Record) -> Record:

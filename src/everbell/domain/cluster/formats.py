@@ -106,6 +106,9 @@ FIRST_AGENT_FORMAT = 1
 """The format of agents that announce none."""
 IN_EVERY_ANSWER = 1
 """The API shows the fields up to this format even at their defaults, as that release did."""
+SENT_IF_GIVEN = 8
+"""From this format on, the Python client sends a field of an action only if it was given. Older
+servers refuse even its default, and a program that doesn't know the field must not reset it."""
 
 
 class Since:
@@ -173,6 +176,11 @@ def fields_of(kind: type[Record]) -> tuple[Field, ...]:
         )
         for field in msgspec.structs.fields(kind)
     )
+
+
+def later_fields(kind: type[Record]) -> list[Field]:
+    """Return the fields that a record got in the format ``SENT_IF_GIVEN`` or later."""
+    return [field for field in fields_of(kind) if field.format >= SENT_IF_GIVEN]
 
 
 def stored_form(value: Any) -> Any:
