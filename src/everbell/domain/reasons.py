@@ -2,6 +2,8 @@
 
 The forms are ``CODE``, ``CODE: NOTE`` and ``NOTE``. A note that would be read as a code is stored
 after ``note: ``, so that no reader mistakes it: neither SQL nor a node of an earlier release.
+
+This module also has the sentences that are stored and later compared.
 """
 
 from __future__ import annotations
@@ -26,6 +28,27 @@ _OTHERS = """backlog cancelled crash_limit disabled fenced held job_deleted job_
     queue queue_full refused replaced rescheduled superseded worker"""
 CODES = frozenset({START_URL, BY_HAND, NEEDS, NEEDS_MET, NO_CONTACT, EXPECT, *_OTHERS.split()})
 _ESCAPE = f"note{SEPARATOR}"
+
+# Never reword these sentences: databases contain them, and nodes of other releases compare them.
+RESTORE_REASON = "restored from a backup"
+"""How the reason of the hold of ``restore`` begins, in every version."""
+MACHINE_GONE = "its machine was removed, or no longer has the label of the job"
+"""The error of a run that was still waiting for its machine."""
+RETIRED = "the job is no longer in the code of its program"
+RETIRED_WHILE_DISABLED = f"{RETIRED}, and was disabled before"
+RETIRED_WHILE_ENABLED = f"{RETIRED}, and was enabled before"
+"""The values of an action's ``retired``. Only releases up to 1.4 store the first. It doesn't say
+whether the job was enabled, because those before 1.4 store it for disabled jobs too."""
+RESENT_NOTE = b"everbell: the connection closed without a response; sending the request again\n"
+"""A line in the stream ``err`` that is only for people: followers and ``expect`` don't get it."""
+OWN_LINE_PREFIX = "everbell: "
+"""How a line begins that a node has added to the output of a run."""
+RETRY_OF = "retry of"
+"""In the note of a manual retry, in front of the id of the run that it repeats."""
+RUNS_INSTEAD = "runs instead"
+"""In the note of a skipped slot, after the id of the run that replaces it."""
+PARKED_AFTER_ONE = "1 failed runs in a row"
+"""The ``parked`` of a job that an SQL statement has parked after its first failure."""
 
 
 class Reason(NamedTuple):

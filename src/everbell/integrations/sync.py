@@ -29,6 +29,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import OUTPUT_TAG, Job, PythonAction
 from everbell.domain.jobs.edits import with_stored_parts
+from everbell.domain.reasons import RETIRED, RETIRED_WHILE_DISABLED, RETIRED_WHILE_ENABLED
 from everbell.domain.records import Project
 from everbell.integrations import declare
 from everbell.ports.store import JobFilter
@@ -46,11 +47,6 @@ TRIES = 10
 """How many times to try, because other processes of the program may store the same jobs."""
 RETRY_STEP_S = 0.02
 """The pause before the next try grows by this much each time."""
-RETIRED = "the job is no longer in the code of its program"
-RETIRED_WHILE_DISABLED = f"{RETIRED}, and was disabled before"
-RETIRED_WHILE_ENABLED = f"{RETIRED}, and was enabled before"
-"""The values of ``retired``. Only releases up to 1.4 store the first. It doesn't say whether the
-job was enabled, because those before 1.4 store it for disabled jobs too."""
 
 
 class Report(msgspec.Struct, frozen=True):

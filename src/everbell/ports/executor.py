@@ -16,8 +16,6 @@ from everbell.domain.runs.destinations import Ticket
 
 LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
-RESENT_NOTE = b"everbell: the connection closed without a response; sending the request again\n"
-"""A line in the stream ``err`` that is only for people: followers and ``expect`` don't get it."""
 
 
 class LeaseInDoubt(Exception):

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.health.failures import read_cause
+from everbell.domain.reasons import RESENT_NOTE
 from everbell.domain.records import name_scope
-from everbell.ports.executor import RESENT_NOTE
 from everbell.ports.store import OutputChunk
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger import explain_run

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import PythonAction
 from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
-from everbell.integrations.sync import RETIRED
+from everbell.domain.reasons import RETIRED
 from everbell.ports.store import Finish
 from support.contracts.making import node
 

@@ -1,7 +1,8 @@
-"""A person's note in the reason of a run is never read as a code."""
+"""A person's note in the reason of a run is never read as a code, and stored sentences stay."""
 
 import pytest
 
+from everbell.domain import reasons
 from everbell.domain.health import health
 from everbell.domain.ledger import why
 from everbell.domain.reasons import CODES, Reason, of_function, read_reason
@@ -37,3 +38,23 @@ def test_a_function_can_only_give_the_code_for_nothing_to_do():
 
 def test_all_codes_that_are_explained_are_listed():
     assert {*why._REASONS, *WAIT_BY_REASON, *health.INTENDED} <= CODES
+
+
+def test_stored_sentences_keep_the_bytes_that_earlier_releases_wrote():
+    retired = "the job is no longer in the code of its program"
+    stored = {
+        "RESTORE_REASON": "restored from a backup",
+        "MACHINE_GONE": "its machine was removed, or no longer has the label of the job",
+        "RETIRED": retired,
+        "RETIRED_WHILE_DISABLED": f"{retired}, and was disabled before",
+        "RETIRED_WHILE_ENABLED": f"{retired}, and was enabled before",
+        "RESENT_NOTE": (
+            b"everbell: the connection closed without a response; sending the request again\n"
+        ),
+        "OWN_LINE_PREFIX": "everbell: ",
+        "RETRY_OF": "retry of",
+        "RUNS_INSTEAD": "runs instead",
+        "PARKED_AFTER_ONE": "1 failed runs in a row",
+    }
+
+    assert {name: getattr(reasons, name) for name in stored} == stored

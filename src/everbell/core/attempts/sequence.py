@@ -24,11 +24,11 @@ from everbell.domain.attempts.expect import judge
 from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, read_check
 from everbell.domain.job import Action, Expect
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.reasons import RESENT_NOTE
 from everbell.domain.run import Outcome
 from everbell.ports.clock import Clock
 from everbell.ports.executor import (
     LEASE_RECHECK_S,
-    RESENT_NOTE,
     AttemptRequest,
     LeaseInDoubt,
     OutputSink,

@@ -20,6 +20,7 @@ from everbell.domain.health.health import last_success
 from everbell.domain.job import US
 from everbell.domain.jobs.script_hints import program_of
 from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.reasons import OWN_LINE_PREFIX
 from everbell.domain.run import Run
 from everbell.domain.times import duration_text
 from everbell.ports.output import OutputChunk
@@ -35,8 +36,6 @@ READ_TOGETHER = 10
 """How many outputs one query reads. They are searched without a pause, which delays other work."""
 SUCCESSES = 5
 """How many successes are read: a later retry of the same slot may be among them."""
-_OWN_NOTE = "everbell: "
-"""The beginning of what a node adds after the program's own output."""
 _PROCESS = re.compile(r":\d+$")
 """The port or process id in the default name of a node."""
 
@@ -131,7 +130,7 @@ def _lines(chunks: Sequence[OutputChunk], *streams: str) -> list[str]:
     """Return the lines of these streams as a terminal shows them, without the node's notes."""
     data = b"".join(chunk.data for chunk in chunks if chunk.stream in streams)
     text = readable(data.decode("utf-8", "replace"))
-    return [line for line in text.split("\n") if not line.lstrip().startswith(_OWN_NOTE)]
+    return [line for line in text.split("\n") if not line.lstrip().startswith(OWN_LINE_PREFIX)]
 
 
 def with_line(text: str, line: str) -> str:

@@ -21,12 +21,12 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, Then
 from everbell.domain.pipelines.chain import LINKS_MAX, follower_key
 from everbell.domain.pipelines.chain import followers as links_for_state
+from everbell.domain.reasons import RESENT_NOTE
 from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
 from everbell.domain.runs.keys import links as count_earlier_runs
 from everbell.domain.runs.keys import work_in_key
-from everbell.ports.executor import RESENT_NOTE
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewRun, Store
 

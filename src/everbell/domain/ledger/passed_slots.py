@@ -22,11 +22,9 @@ from everbell.domain.job import US, Definition, ExternalAction, Misfire
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import EarlierSlots, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX, SlotToRun
+from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.run import Trigger
-
-RESTORE_REASON = "restored from a backup"
-"""How the reason of the hold of ``restore`` begins, in every version."""
 
 Decider = Release | Literal["policy", "missed"]
 """What decides a slot: a release's choice, or the misfire policy. "missed" is for slots before a

@@ -13,6 +13,7 @@ from typing import Literal
 from everbell.domain.job import Definition, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.reasons import RETRY_OF, RUNS_INSTEAD
 from everbell.domain.run import FINAL, Listing, Run, RunKey, State
 from everbell.domain.runs.keys import (
     comes_from_later,
@@ -23,8 +24,8 @@ from everbell.domain.runs.keys import (
 )
 
 _RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
-_RETRY_NOTE = re.compile(f"retry of {_RUN_ID}$")
-_MOVED_NOTE = re.compile(f"{_RUN_ID} runs instead")
+_RETRY_NOTE = re.compile(f"{RETRY_OF} {_RUN_ID}$")
+_MOVED_NOTE = re.compile(f"{_RUN_ID} {RUNS_INSTEAD}")
 
 PASSED_OVER = ("held", "overlap", "backlog", "queue_full")
 """Reasons of skipped slots whose work no person has called off."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 from collections.abc import AsyncIterator, Mapping
@@ -145,7 +146,7 @@ class EngineApi:
                 reason = "unknown host"
             else:
                 reason = "no valid reply"
-            hint = _NO_ACCESS if reason == "permission denied" else ""
+            hint = _NO_ACCESS if number == errno.EACCES else ""
             message = f"can't reach the container engine at {self._address}: {reason}"
             raise EngineError(message, hint=hint) from None
 

@@ -21,6 +21,7 @@ from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
 from everbell.domain.jobs.action_rules import is_plain_v4
+from everbell.domain.reasons import RESENT_NOTE
 from everbell.domain.run import Outcome
 from everbell.domain.runs.destinations import Ticket
 from everbell.executors.deadline import Deadline, interrupted
@@ -43,7 +44,7 @@ from everbell.executors.http.resending import TimedBody, can_resend
 from everbell.executors.http.resolver import GuardedResolver, SystemResolver, TrackingResolver
 from everbell.executors.http.tls import ProjectTls, TlsContexts
 from everbell.ports.clock import Clock
-from everbell.ports.executor import RESENT_NOTE, AfterCut, LeaseInDoubt, OutputSink
+from everbell.ports.executor import AfterCut, LeaseInDoubt, OutputSink
 
 MAX_RETRY_AFTER_S = 86400.0
 RETRYABLE = frozenset({408, 425, 429})

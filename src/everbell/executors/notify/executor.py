@@ -140,7 +140,7 @@ class NotifyExecutor:
             if earlier and not backlog.has_active:
                 earlier, failure = await self._send_first(sending, earlier)
             outcome = await self._send(sending, earlier)
-            if failure is not None and outcome.error == _WAITING.error:
+            if failure is not None and outcome is _WAITING:
                 return failure  # it says why the earlier message hasn't arrived
             return outcome
         except StoreError as error:
@@ -489,4 +489,6 @@ def _outcome_of_all(outcomes: Sequence[Outcome]) -> Outcome:
     deciding = max(failures, key=lambda failure: (failure.retryable, failure is not _WAITING))
     others = [failure for failure in failures if failure is not _WAITING]
     errors = dict.fromkeys(failure.error for failure in (deciding, *others) if failure.error)
+    if deciding is _WAITING and len(errors) == 1:
+        return _WAITING  # not a copy, because `run` checks for this object
     return replace(deciding, error="; ".join(errors))

@@ -11,9 +11,8 @@ from everbell.domain.agents.agents import is_session_id
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import UndecidedSlots
-from everbell.domain.ledger.passed_slots import RESTORE_REASON
 from everbell.domain.ledger.planner import skip_marks
-from everbell.domain.reasons import BY_HAND, Reason
+from everbell.domain.reasons import BY_HAND, RESTORE_REASON, Reason
 from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE
 from everbell.domain.runs.keys import is_replacement

@@ -21,6 +21,7 @@ from everbell.domain.ledger.passed_slots import (
     released_slots,
     stretches,
 )
+from everbell.domain.reasons import MACHINE_GONE
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, has_chosen_time
 from everbell.domain.runs.work import listing_of
@@ -32,8 +33,6 @@ from everbell.usecases.context import MACHINES, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.runs import with_wait
 
-MACHINE_GONE = "its machine was removed, or no longer has the label of the job"
-"""The error of a run that was still waiting for its machine."""
 RUNS_READ = 5000
 NO_NODE = ""
 """The node of a claim that is only made to end the run. If this process dies in between, the run is

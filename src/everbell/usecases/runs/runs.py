@@ -18,7 +18,7 @@ from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.why import state_text
 from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.reasons import START_URL, Reason
+from everbell.domain.reasons import RETRY_OF, START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
 from everbell.domain.run_input import (
     NO_INPUT,
@@ -201,7 +201,7 @@ def due_retry(job: Job, run: Run, key: RunKey, work: RunKey, now_us: int) -> New
         # A retry waits while its job is disabled or parked; a manual run doesn't.
         trigger="retry" if job.enabled and not job.parked else "manual",
         due_us=now_us,
-        reason=f"retry of {run.id}",
+        reason=f"{RETRY_OF} {run.id}",
         parent=run.parent,
         work=work,
     )

@@ -18,7 +18,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.pipelines.needs import NEEDS, must_wait
-from everbell.domain.reasons import BY_HAND, Reason
+from everbell.domain.reasons import BY_HAND, RUNS_INSTEAD, Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_replacement, replacement_id
 from everbell.domain.schedule import Schedule
@@ -104,7 +104,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
         instead = ReplacementRun(at_us=at_us, trigger_id=trigger_id, reason=reason)
         instead = await _with_wait(services, job, key, instead)
         instead_key = RunKey(at_us, job.id, trigger_id)
-        note = f"{instead_key.id} runs instead{because}"
+        note = f"{instead_key.id} {RUNS_INSTEAD}{because}"
     why = Reason(BY_HAND, note).stored
     undecided = UndecidedSlots(
         cursor_us=cursor_us,

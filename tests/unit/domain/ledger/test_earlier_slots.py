@@ -7,8 +7,9 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US, Misfire
 from everbell.domain.ledger.decision import DueJob, Release
-from everbell.domain.ledger.passed_slots import RESTORE_REASON, earlier_slots
+from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.ledger.planner import PlannerOptions, plan
+from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.schedule import parse_schedule
 from support.contracts.making import NOW, definition, hold
 
