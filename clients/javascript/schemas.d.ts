@@ -434,7 +434,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. `waited_for` is the code of the last limit that has delayed the run. `expired` is only present if just a summary of the run remains, which can't be read by its id or retried. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. `waited_for` is the code of the last limit that has delayed the run. `expired` is only present if just a summary of the run remains, which can't be read by its id or retried. `why_code` is the code of the cause in `why`; it is only present when you read a run that waits for a known cause. */
 export interface RunOut {
   id: string
   job_id: number
@@ -455,6 +455,7 @@ export interface RunOut {
   work?: WorkOut
   matching_line?: string | null
   expired?: boolean
+  why_code?: string
   project_id: number
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
   trigger: "backfill" | "catch_up" | "chain" | "manual" | "retry" | "schedule"

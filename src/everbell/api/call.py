@@ -16,6 +16,7 @@ from starlette.responses import Response
 from everbell import __version__
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import FieldProblem, UserError, ValidationError
+from everbell.domain.jobs.notes import note_fields
 from everbell.domain.records import ReleaseChoice, Scope
 from everbell.domain.times import counts_from_start, parse_time
 from everbell.ports.store import Page
@@ -313,9 +314,9 @@ def answer(
     return raw_answer(encode(data, **extra), status, headers)
 
 
-def encode(data: Any, **extra: Any) -> bytes:
+def encode(data: Any, *, notes: Sequence[str] = (), **extra: Any) -> bytes:
     """Return the envelope as JSON."""
-    return msgspec.json.encode({"data": data, "success": True, **extra})
+    return msgspec.json.encode({"data": data, "success": True, **extra, **note_fields(notes)})
 
 
 def raw_answer(body: bytes, status: int = 200, headers: dict[str, str] | None = None) -> Response:

@@ -182,6 +182,7 @@ def _success_schema(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any
         "data": {"type": "array", "items": data} if endpoint.many else data,
         "success": {"type": "boolean", "const": True},
         "notes": {"type": "array", "items": {"type": "string"}},
+        "note_codes": {"type": "array", "items": {"type": ["string", "null"]}},
     }
     if endpoint.many:
         properties["page"] = shapes[_type_key(PageOut)]

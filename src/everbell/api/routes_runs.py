@@ -34,8 +34,8 @@ from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger import ledger
-from everbell.usecases.ledger.explain_run import why_run
-from everbell.usecases.ledger.run_lists import explained_runs
+from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
+from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import future_runs, output_lines, runs
 from everbell.usecases.runs.repeats import after_storing
@@ -141,7 +141,8 @@ async def get_run(call: Call) -> Response:
     job = await _job(call, run)
     shown = views.run(run, job, await runs.attempts(call.services, run))
     run_input = views.run_input(await runs.input_of(call.services, call.actor, run))
-    why = shown.why if job is None else await why_run(call.services, run, job)
+    if job is not None:
+        shown = with_explanation(shown, await explain_state(call.services, run, job))
     needs = [] if job is None else await slot_graph.run_needs(call.services, call.actor, job, run)
     shown = replace(shown, needs=tuple(map(views.need, needs)))
     [shown] = await _with_work(call, [run], [shown])
@@ -150,7 +151,7 @@ async def get_run(call: Call) -> Response:
         blocked_runs = [blocked_run for blocked_run, _ in blocked.runs]
         downstream = await views.downstream(call.services, blocked_runs, more=blocked.has_more)
         shown = replace(shown, downstream=downstream)
-    shown = replace(shown, input=run_input, why=why)
+    shown = replace(shown, input=run_input)
     [shown] = await _with_node_names(call, [shown])
     return answer(shown)
 

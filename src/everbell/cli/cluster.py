@@ -262,10 +262,7 @@ def _show_waiting(data: dict[str, Any]) -> None:
     """Print one line for each job and cause."""
     groups: dict[tuple[int, str], list[dict[str, Any]]] = {}
     for run in data["waiting"]:
-        # Only the first runs have details after a semicolon, and times and attempts differ.
-        summary = (run["why"] or "").partition(";")[0]
-        cause = re.sub(r"[0-9.]", "", summary)
-        groups.setdefault((run["job_id"], cause), []).append(run)
+        groups.setdefault((run["job_id"], _waiting_cause(run)), []).append(run)
     lines = []
     shown = 0
     for runs in list(groups.values())[:SHOWN]:
@@ -274,6 +271,17 @@ def _show_waiting(data: dict[str, Any]) -> None:
         lines.append(f"{_group_name(first, len(runs))}  {explanation_as_typed(why)}")
         shown += len(runs)
     _show_with_total(data, "waiting", lines, shown, "run list --waiting", max_shown=shown)
+
+
+def _waiting_cause(run: dict[str, Any]) -> str:
+    """Return a value that is equal for the runs of a job that wait for the same thing."""
+    code: str | None = run.get("why_code")
+    # A server before 1.8 sends no code, and only the text says which job a run needs.
+    if code and code != "needed_jobs":
+        return code
+    # Only the first runs have details after a semicolon, and times and attempts differ.
+    summary = (run["why"] or "").partition(";")[0]
+    return re.sub(r"[0-9.]", "", summary)
 
 
 def _group_name(run: dict[str, Any], size: int) -> str:

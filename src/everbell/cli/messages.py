@@ -129,9 +129,9 @@ def warn(text: str) -> None:
 
 def show_notes(answer: Mapping[str, Any]) -> None:
     """Print the notes that a response of the API has, if any."""
-    from everbell.domain.jobs.notes import is_warning  # `--help` loads few modules
+    from everbell.domain.jobs.notes import is_warning, read_notes  # `--help` loads few modules
 
-    for text in answer.get("notes") or ():
+    for text in read_notes(answer):
         if is_warning(text):
             warn(text)
         else:

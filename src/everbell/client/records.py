@@ -508,6 +508,8 @@ class Run(Record, frozen=True, kw_only=True):
     ``grep`` found. ``work`` is in a single run, and in lists if ``include`` names it.
     ``waited_for`` is the code of the last limit that has delayed the run. ``expired`` is only
     present if just a summary of the run remains, which can't be read by its id or retried.
+    ``why_code`` is the code of the cause in ``why``; it is only present when you read a run
+    that waits for a known cause.
     """
 
     id: str
@@ -528,6 +530,7 @@ class Run(Record, frozen=True, kw_only=True):
     work: Work | None = None
     matching_line: str | None = None
     expired: bool | None = None
+    why_code: str | None = None
     project_id: int = 0
     state: str = ""
     trigger: str = ""

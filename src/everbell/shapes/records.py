@@ -206,7 +206,8 @@ class RunOut(Out, frozen=True, kw_only=True):
     jobs that it needs; ``downstream`` only on request. ``matching_line`` is what ``grep`` found.
     ``work`` is in a single run, and in lists if ``include`` names it. ``waited_for`` is the code of
     the last limit that has delayed the run. ``expired`` is only present if just a summary of the
-    run remains, which can't be read by its id or retried.
+    run remains, which can't be read by its id or retried. ``why_code`` is the code of the cause in
+    ``why``; it is only present when you read a run that waits for a known cause.
     """
 
     id: str
@@ -227,6 +228,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     work: WorkOut | msgspec.UnsetType = msgspec.UNSET
     matching_line: str | msgspec.UnsetType | None = msgspec.UNSET
     expired: bool | msgspec.UnsetType = msgspec.UNSET
+    why_code: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class HoldIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):

@@ -13,6 +13,7 @@ from everbell.cli.files.job_file.parts import divide
 from everbell.cli.jobs.disabling import disable_before_deleting
 from everbell.cli.messages import say
 from everbell.client.errors import ApiError
+from everbell.domain.jobs.notes import note_fields, read_notes
 
 POINTER = re.compile(r"(?<![\w.~-])/jobs/(\d+)")  # not inside a path, such as /srv/jobs/1
 NOTES_MAX = 100
@@ -122,7 +123,7 @@ class _Answers:
             self._steps.setdefault((step["project"], step["job"], step["what"] == "remove"), step)
             if step["id"] is not None:
                 self.ids.add(step["id"])
-        self._notes |= dict.fromkeys(answer.get("notes") or ())
+        self._notes |= dict.fromkeys(read_notes(answer))
 
     def merged(self, total: int) -> dict[str, Any]:
         steps = list(self._steps.values())
@@ -137,4 +138,4 @@ class _Answers:
         notes = list(self._notes)
         if len(notes) > NOTES_MAX:
             notes[NOTES_MAX:] = [f"and {len(notes) - NOTES_MAX:,} more notes"]
-        return {"data": data, "success": True, **({"notes": notes} if notes else {})}
+        return {"data": data, "success": True, **note_fields(notes)}

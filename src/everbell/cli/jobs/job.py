@@ -39,6 +39,7 @@ from everbell.cli.values import DURATION, read_data, read_json, read_pairs, time
 from everbell.client.errors import ClientError
 from everbell.core.importing import local_zone
 from everbell.domain.finite import non_finite_places
+from everbell.domain.jobs.notes import note_fields, read_notes
 from everbell.domain.times import duration_text
 from everbell.telemetry.clock import SystemClock
 
@@ -319,10 +320,9 @@ def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str)
             show_changed_with_holds(api, answer, verb, all_holds)
         return
     all_answers = list(answers)
-    notes = [text for answer in all_answers for text in answer.get("notes") or ()]
+    notes = [text for answer in all_answers for text in read_notes(answer)]
     combined = {"data": [answer["data"] for answer in all_answers]}
-    if notes:
-        combined["notes"] = notes
+    combined |= note_fields(notes)
     show_changed(combined, verb)
 
 

@@ -7,6 +7,7 @@ from shlex import quote
 from zoneinfo import ZoneInfo
 
 from everbell.domain.job import Job, Record
+from everbell.domain.jobs.notes import NoteCode, with_code
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule.base import aware
 from everbell.domain.schedule.edit_gap import EditGap
@@ -35,11 +36,13 @@ class GapWarning(Record, frozen=True, kw_only=True):
         """Return the warning. Without ``show_time``, its times are in the job's zone."""
         show_time = show_time or self._local_time
         if self.gap.kind == "doubled":
+            code = NoteCode.RUN_DOUBLED
             effect = self._doubled(show_time, has_skip_button=has_skip_button)
         else:
+            code = NoteCode.RUN_DROPPED
             effect = self._missed(show_time)
         copies = "; check its other copies too" if self.is_for_all_copies else ""
-        return f"job `{self.job.name:.80}` {effect}{copies}"
+        return with_code(f"job `{self.job.name:.80}` {effect}{copies}", code)
 
     def _doubled(self, show_time: Callable[[int], str], *, has_skip_button: bool) -> str:
         [slot_us] = self.gap.slots_us

@@ -1,22 +1,71 @@
-"""Prepares notes for people: joins those that say the same, and picks out the warnings."""
+"""Notes for people: their codes, their form in the API, and joining those that say the same."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
+from enum import StrEnum
+from typing import Any
 
 _SEVERAL = "each of the jobs "
 # The second form is that of a joined note, so the notes of several requests can be joined again.
 _ABOUT_JOBS = re.compile(rf"(?:job |{_SEVERAL})?(`[^`]+`(?:, `[^`]+`)*)( .*)", re.DOTALL)
-_ABOUT_GAP = re.compile(r"` (?:has run for|loses (?:a run|[0-9]{1,2} runs),) |^the hold will skip ")
+
+
+class NoteCode(StrEnum):
+    """The kinds of notes that a program can recognize. The API shows the values, so they stay."""
+
+    RUN_DOUBLED = "run_doubled"
+    RUN_DROPPED = "run_dropped"
+    HOLD_SKIPS_RUNS = "hold_skips_runs"
+
+
+_WARNINGS = frozenset({NoteCode.RUN_DOUBLED, NoteCode.RUN_DROPPED, NoteCode.HOLD_SKIPS_RUNS})
+
+
+class _CodedNote(str):
+    """A note that keeps its code while callers pass it on as a string."""
+
+    __slots__ = ("code",)
+    code: str
+
+
+def with_code(text: str, code: str) -> str:
+    """Return a note that has a code: a ``NoteCode``, or one from a newer server.
+
+    A string that is built from the note has no code. msgspec only encodes ``str(note)``.
+    """
+    note = _CodedNote(text)
+    note.code = code
+    return note
+
+
+def code_of(note: str) -> str | None:
+    """Return the code of a note; None = it has none."""
+    return note.code if isinstance(note, _CodedNote) else None
 
 
 def is_warning(note: str) -> bool:
-    """Return whether a note says that a change or a hold doubles or drops a run.
+    """Return whether a note says that a change or a hold doubles or drops a run."""
+    return code_of(note) in _WARNINGS
 
-    The API's notes are plain strings without a code, so use this only to choose a label.
-    """
-    return _ABOUT_GAP.search(note) is not None
+
+def note_fields(notes: Sequence[str]) -> dict[str, Any]:
+    """Return ``notes`` and ``note_codes`` for a response, each only if it has something to say."""
+    fields: dict[str, Any] = {}
+    if notes:
+        fields["notes"] = [str(note) for note in notes]
+    codes = [code_of(note) for note in notes]
+    if any(codes):
+        fields["note_codes"] = codes
+    return fields
+
+
+def read_notes(response: Mapping[str, Any]) -> list[str]:
+    """Return the notes of a response with their codes. A server before 1.8 sends no codes."""
+    texts = response.get("notes") or ()
+    codes = dict(zip(texts, response.get("note_codes") or (), strict=False))
+    return [with_code(text, codes[text]) if codes.get(text) else text for text in texts]
 
 
 def joined_notes(notes: Iterable[str]) -> list[str]:

@@ -19,7 +19,7 @@ from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import retries
 from everbell.domain.runs.turns import TOO_MANY_REQUESTS
-from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
+from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Delay, Wait
 from everbell.domain.times import duration_text, time_text
 
 AS_ASKED = "as its receiver has asked with `Retry-After`"
@@ -111,6 +111,17 @@ def reason_text(run: Run) -> str:
     return "" if wait_in_reason(run) else run.reason_parts.text
 
 
+def waiting_code(run: Run) -> str:
+    """Return the code of the cause that ``reason_text`` names for a waiting run; "" = none."""
+    if run.state not in {"queued", "claimed"} or run.cancel_requested or run.error:
+        return ""
+    if run.state == "queued" and not retries(run) and (wait := stored_wait(run)):
+        return wait.code
+    if run.attempt > 1 and run.started_us is None:
+        return next_attempt_code(run)
+    return ""
+
+
 def no_run_text(days: float) -> str:
     """Return what is known about a job that is older than the history, and has no run in it."""
     period = "day" if days == 1 else f"{days:g} days"
@@ -121,6 +132,11 @@ def next_attempt_text(run: Run) -> str:
     """Return when the next attempt of a run starts, and who chose that time if not its job."""
     starts = f"attempt {run.attempt} starts at {time_text(run.due_us)}"
     return f"{starts}, {AS_ASKED}" if is_put_off(run) else starts
+
+
+def next_attempt_code(run: Run) -> str:
+    """Return the code for ``next_attempt_text``."""
+    return Wait.RETRY_AFTER.code if is_put_off(run) else Delay.NEXT_ATTEMPT
 
 
 def is_put_off(run: Run) -> bool:
@@ -248,6 +264,17 @@ def is_retired(job: Job) -> bool:
     return isinstance(action, PythonAction) and bool(action.retired)
 
 
+def blocking_state(job: Job, *, planned: bool) -> Delay | None:
+    """Return the state of a job that prevents a run, apart from holds; see ``blocked_text``."""
+    if job.quarantined:
+        return Delay.QUARANTINED
+    if planned and not job.enabled:
+        return Delay.DISABLED
+    if planned and job.parked:
+        return Delay.PARKED
+    return None
+
+
 def blocked_text(
     job: Job, holds: Iterable[Hold], project: str = "", *, planned: bool = True
 ) -> str:
@@ -257,12 +284,13 @@ def blocked_text(
     ``project``: the one that hints name.
     """
     job_argument = quote(job.name) + project_flag(project)
-    if job.quarantined:
+    state = blocking_state(job, planned=planned)
+    if state is Delay.QUARANTINED:
         return f"the job waits for a node that can read it: {job.quarantined}"
-    if planned and job.enabled and job.parked:
+    if state is Delay.PARKED:
         command = f"everbell job resolve {job_argument}"
         return f"the job is parked until `{command}`: {job.parked}"
-    if planned and not job.enabled:
+    if state is Delay.DISABLED:
         if is_retired(job):
             return "the job is disabled, and no longer in the code of its program"
         return f"the job is disabled until `everbell job enable {job_argument}`"
@@ -292,7 +320,7 @@ def no_scheduler_text(nodes: Sequence[Node], now_us: int) -> str:
 
 def no_node_text(nodes: Sequence[Node], now_us: int, job: Job | None = None) -> str:
     """Return why no node takes new runs, or those of ``job``; "" = at least one does."""
-    alive = [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]
+    alive = _live_nodes(nodes, now_us)
     if any(node.state == "up" for node in alive):
         has_agents = any(node.is_agent for node in nodes)
         needs_worker = job is not None and not (job.definition.run_on and has_agents)
@@ -304,3 +332,12 @@ def no_node_text(nodes: Sequence[Node], now_us: int, job: Job | None = None) -> 
                 f"no node takes new runs ({node.name}: {node.reason or 'its limits are reached'})"
             )
     return NO_NODE
+
+
+def are_all_down(nodes: Sequence[Node], now_us: int) -> bool:
+    """Return whether no node is up, not even a throttled one."""
+    return not any(node.state in {"up", "throttled"} for node in _live_nodes(nodes, now_us))
+
+
+def _live_nodes(nodes: Sequence[Node], now_us: int) -> list[Node]:
+    return [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import Enum
+from enum import Enum, StrEnum
 from typing import Literal, NamedTuple
 
 from everbell.domain.job import Record
@@ -89,6 +89,19 @@ WAIT_BY_REASON = {wait.reason: wait for wait in Wait} | {
     NEEDS_MET: Wait.NEEDED_JOBS,
 }
 """For runs without ``waited_for``. Many causes share the reason `worker`, so it names no limit."""
+
+
+class Delay(StrEnum):
+    """Why a run hasn't started, if that is not a ``Wait``. The API shows both as ``why_code``."""
+
+    START_TIME = "start_time"
+    NEXT_ATTEMPT = "next_attempt"
+    QUARANTINED = "quarantined"
+    PARKED = "parked"
+    DISABLED = "disabled"
+    HELD = "held"
+    NO_NODE = "no_node"
+    LINGERING = "lingering"
 
 
 class BlockedLane(Record, frozen=True):

@@ -20,8 +20,8 @@ from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
-from everbell.usecases.ledger.explain_run import why_run
-from everbell.usecases.ledger.run_lists import explained_runs
+from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
+from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credentials
 from everbell.usecases.runs import failed_work, future_runs, lingering
 from everbell.usecases.runs.work_requests import WorkSelection
@@ -109,7 +109,8 @@ async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, .
     jobs = {job.id: job for job in await services.store.get_jobs(job_ids)}
     for index, run in enumerate(runs[:EXPLAINED]):
         if job := jobs.get(run.key.job_id):
-            run_views[index] = replace(run_views[index], why=await why_run(services, run, job))
+            explanation = await explain_state(services, run, job)
+            run_views[index] = with_explanation(run_views[index], explanation)
     return tuple(run_views)
 
 

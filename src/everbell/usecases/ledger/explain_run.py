@@ -31,8 +31,8 @@ from everbell.domain.job import (
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import (
     DETAILS_EXPIRED,
-    NO_NODE,
     Summary,
+    are_all_down,
     blocked_text,
     delay_of,
     no_node_text,
@@ -198,7 +198,9 @@ class _Explainer:
             verdict = Summary("", await self._services.offload.run(self._no_slot, at_us, version))
         else:
             verdict = slot.summary
-        obstacle, wait, _ = await self._what_waits(slot, blocked)
+        explanation = await self._what_waits(slot, blocked)
+        obstacle = explanation.text
+        wait = explanation.wait
         if run is not None and is_waiting(run, self._now_us):
             verdict = Summary(run.state, f": it {obstacle}")
             obstacle = blocked
@@ -285,9 +287,10 @@ class _Explainer:
             job_id=job.id, states=("queued", "claimed"), to_us=self._now_us, future=None
         )
         for run in await self._store.list_runs(where, 1):
-            text, wait, _ = await explain_state(self._services, run, job)
+            state = await explain_state(self._services, run, job)
+            wait = state.wait
             if awaits_retry(run, self._now_us):
-                return Explanation(f"run {run.id} waits: {text}", wait)
+                return Explanation(f"run {run.id} waits: {state.text}", wait)
             if wait is not None and wait.setting:
                 return Explanation(wait.waiting_text, wait)
         return Explanation("")
@@ -557,7 +560,7 @@ class _Explainer:
                 return ""
             return await repair_hint(self._store, self._job, run)
         if state in {"undecided", "queued"} and not is_blocked:
-            is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE
+            is_down = are_all_down(await self._store.list_nodes(), self._now_us)
             advice = (problem.advice for problem in self._services.own_problems())
             return next(advice, "to start a node: everbell start") if is_down else ""
         if run is None:

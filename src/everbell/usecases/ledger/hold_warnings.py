@@ -11,6 +11,7 @@ from everbell.domain.errors import LimitError, StoreError
 from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.notes import NoteCode, with_code
 from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.passed_slots import awaited_slots, periods, released_slots
 from everbell.domain.ledger.planner import SLOTS_MAX
@@ -83,7 +84,8 @@ async def _loss_warnings(
     warnings = []
     if skipped and skips_runs:
         named = _losses_text(skipped, page_zone)
-        warnings.append(f"the hold will skip runs of daily or rarer jobs: {named}")
+        text = f"the hold will skip runs of daily or rarer jobs: {named}"
+        warnings.append(with_code(text, NoteCode.HOLD_SKIPS_RUNS))
         if page_zone is None:
             warnings.append("`--then once` runs each job's latest, and `--then each` all of them")
     if unwatched:

@@ -13,11 +13,14 @@ from everbell.domain.job import US, Job
 from everbell.domain.ledger.why import (
     FEWER_CALLS,
     blocked_text,
+    blocking_state,
     is_put_off,
+    next_attempt_code,
     next_attempt_text,
     no_node_text,
     reason_text,
     stored_wait,
+    waiting_code,
 )
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.records import Hold
@@ -25,7 +28,7 @@ from everbell.domain.run import ACTIVE, Attempt, Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.turns import TOO_MANY_REQUESTS
-from everbell.domain.runs.waiting import Wait
+from everbell.domain.runs.waiting import Delay, Wait
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.context import Services
@@ -55,6 +58,8 @@ class Explanation(NamedTuple):
     text: str
     wait: Wait | None = None
     is_from_row: bool = False
+    code: str = ""
+    """The ``Delay``, or the code of the ``Wait``, that ``text`` names; "" = it names neither."""
 
 
 def is_unstarted(run: Run) -> bool:
@@ -69,10 +74,11 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     if run.cancel_requested or not is_unstarted(run):
         return Explanation(reason_text(run))
     if is_waiting(run, now_us):
-        return Explanation(await waits_text(store, job, run, now_us), Wait.NEEDED_JOBS)
+        return _waiting_for(Wait.NEEDED_JOBS, await waits_text(store, job, run, now_us))
     if run.due_us > now_us + SOON_US or awaits_retry(run, now_us):
         put_off = Wait.RETRY_AFTER if is_put_off(run) else None
-        return Explanation(await _start_text(store, run, job), put_off)
+        code = next_attempt_code(run) if run.attempt > 1 else Delay.START_TIME
+        return Explanation(await _start_text(store, run, job), put_off, code=code)
     obstacle = await _obstacle(store, run, job, now_us)
     needs_place = run.state == "queued" and obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
     # If a node has claimed the run since the caller read it, the run itself has that place.
@@ -126,6 +132,12 @@ class DueRuns:
 
 
 async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, str]:
+    """Return only the texts of ``explain_waits``."""
+    causes = await explain_waits(services, runs)
+    return {key: cause.text for key, cause in causes.items()}
+
+
+async def explain_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, Explanation]:
     """Return what due runs and retries wait for. For other runs, ``reason_text`` says enough."""
     now_us = services.clock.now_us()
     due_runs = DueRuns(services)
@@ -142,9 +154,10 @@ async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKe
         if job is None:
             continue
         if due_runs.includes(run):
-            causes[run.key] = (await due_runs.explain(run, job)).text
+            causes[run.key] = await due_runs.explain(run, job)
         else:
-            causes[run.key] = _retry_text(run, job, holds)
+            text = _retry_text(run, job, holds)
+            causes[run.key] = Explanation(text, code=next_attempt_code(run))
     return causes
 
 
@@ -158,6 +171,10 @@ async def _last_result(store: Store, run: Run) -> Attempt | None:
     """Return the last earlier attempt that has a result."""
     earlier = reversed(await store.attempts(run.key))
     return next((attempt for attempt in earlier if attempt.state != "lost"), None)
+
+
+def _waiting_for(wait: Wait, text: str) -> Explanation:
+    return Explanation(text, wait, code=wait.code)
 
 
 def _retry_text(run: Run, job: Job, holds: Sequence[Hold]) -> str:
@@ -194,7 +211,7 @@ def _with_time_of_retry(run: Run, cause: Explanation) -> Explanation:
     if not retries(run):
         return cause
     if cause.is_from_row or not cause.text:
-        return cause._replace(text=next_attempt_text(run))
+        return cause._replace(text=next_attempt_text(run), code=next_attempt_code(run))
     was_due = f"attempt {run.attempt} was due at {time_text(run.due_us)}"
     return cause._replace(text=f"{cause.text}; {was_due}")
 
@@ -206,7 +223,7 @@ def _or_stored(run: Run, obstacle: Explanation) -> Explanation:
     if run.state != "queued":
         return Explanation("", is_from_row=True)
     wait = None if retries(run) else stored_wait(run)
-    return Explanation(reason_text(run), wait, is_from_row=True)
+    return Explanation(reason_text(run), wait, is_from_row=True, code=waiting_code(run))
 
 
 async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
@@ -214,7 +231,7 @@ async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanatio
     if run.state == "queued":
         return await _obstacle_in_queue(store, run, job, now_us)
     wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
-    return Explanation("" if wait is None else wait.waiting_text, wait)
+    return Explanation("") if wait is None else _waiting_for(wait, wait.waiting_text)
 
 
 async def _has_left_queue(store: Store, key: RunKey) -> bool:
@@ -228,22 +245,24 @@ async def _has_left_queue(store: Store, key: RunKey) -> bool:
 async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return why no machine has claimed a due run: first the job's causes, then the machines'."""
     holds = holding(run, job, await store.list_holds())
-    if blocked := await _blocked_text(store, job, holds, planned=not ignores_stop(run)):
-        return Explanation(blocked)
+    planned = not ignores_stop(run)
+    if blocked := await _blocked_text(store, job, holds, planned=planned):
+        return Explanation(blocked, code=blocking_state(job, planned=planned) or Delay.HELD)
     if earlier := await _runs_in_the_way(store, run, job, now_us):
         names = ", ".join(earlier[:NAMED_MAX])
-        return Explanation(f"{Wait.OVERLAP.waiting_text} ({names})", Wait.OVERLAP)
+        return _waiting_for(Wait.OVERLAP, f"{Wait.OVERLAP.waiting_text} ({names})")
     wait = await full_limit(store, job, now_us)
     if no_node := no_node_text(await store.list_nodes(), now_us, job):
-        return Explanation(no_node, wait)  # a node that is throttled also says by how much
+        # A node that is throttled also says by how much.
+        return Explanation(no_node, wait, code=Delay.NO_NODE)
     no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
     if job.name in no_machine:
-        return Explanation(no_machine[job.name], Wait.MACHINE)
+        return _waiting_for(Wait.MACHINE, no_machine[job.name])
     if lingering := await lingering_text(store, job):
-        return Explanation(lingering, Wait.OVERLAP)
+        return Explanation(lingering, Wait.OVERLAP, code=Delay.LINGERING)
     if await has_full_shared_limit(store, job, run):
         wait = Wait.SHARED_LIMIT
-    return Explanation("" if wait is None else wait.waiting_text, wait)
+    return Explanation("") if wait is None else _waiting_for(wait, wait.waiting_text)
 
 
 def _may_be_test(run: Run, job: Job) -> bool:

@@ -19,7 +19,7 @@ from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.systemd.jobs import Imported
-from everbell.domain.jobs.notes import joined_notes
+from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
 from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
@@ -88,13 +88,10 @@ class MovePlan:
             request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
             request |= common | {"prune": False}
             answer = send(self._api, request, batch.places)
-            notes += answer.get("notes") or ()
+            notes += read_notes(answer)
             for name in total.keys() - {"applied"}:
                 total[name] += answer["data"][name]
-        whole: Body = {"data": total, "success": True}
-        if notes:
-            whole["notes"] = joined_notes(notes)
-        return whole
+        return {"data": total, "success": True, **note_fields(joined_notes(notes))}
 
     def add_alerts(self, *, dry_run: bool) -> None:
         """Create the alerts that MAILTO asks for."""

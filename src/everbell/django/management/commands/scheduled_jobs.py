@@ -34,7 +34,6 @@ from everbell.django.job_facts import (
     task_of,
 )
 from everbell.domain.errors import EverbellError
-from everbell.domain.jobs.notes import is_warning
 from everbell.domain.records import ReleaseChoice
 
 SOURCES = ("celery-beat", "apscheduler", "pgeu-system")
@@ -260,8 +259,7 @@ class Command(BaseCommand):
                 self.say(options, f"{would}{change}: {name}")
         self.say(options, f"unchanged: {imported.unchanged}")
         for text in imported.notes:
-            label = "warning" if is_warning(text) else "note"
-            self.say(options, f"{label}: {as_typed(text)}")
+            self.say(options, f"note: {as_typed(text)}")
         return imported
 
     def check_jobs(self, options: dict[str, Any]) -> None:
