@@ -17,6 +17,12 @@ NAMED_MAX = 5
 """How many other jobs the warning names; it has to fit into a message of the dashboard."""
 
 
+def with_gap_code(text: str, gap: EditGap) -> str:
+    """Return the warning about a gap as a note with its code, for a response of the API."""
+    code = NoteCode.RUN_DOUBLED if gap.kind == "doubled" else NoteCode.RUN_DROPPED
+    return with_code(text, code)
+
+
 class GapWarning(Record, frozen=True, kw_only=True):
     """The facts of the warning, so that the dashboard can use its own zone and a button."""
 
@@ -36,13 +42,11 @@ class GapWarning(Record, frozen=True, kw_only=True):
         """Return the warning. Without ``show_time``, its times are in the job's zone."""
         show_time = show_time or self._local_time
         if self.gap.kind == "doubled":
-            code = NoteCode.RUN_DOUBLED
             effect = self._doubled(show_time, has_skip_button=has_skip_button)
         else:
-            code = NoteCode.RUN_DROPPED
             effect = self._missed(show_time)
         copies = "; check its other copies too" if self.is_for_all_copies else ""
-        return with_code(f"job `{self.job.name:.80}` {effect}{copies}", code)
+        return f"job `{self.job.name:.80}` {effect}{copies}"
 
     def _doubled(self, show_time: Callable[[int], str], *, has_skip_button: bool) -> str:
         [slot_us] = self.gap.slots_us

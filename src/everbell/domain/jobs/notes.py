@@ -33,7 +33,8 @@ class _CodedNote(str):
 def with_code(text: str, code: str) -> str:
     """Return a note that has a code: a ``NoteCode``, or one from a newer server.
 
-    A string that is built from the note has no code. msgspec only encodes ``str(note)``.
+    A string that is built from the note has no code. msgspec and YAML refuse the subclass, so
+    programs that use ``services`` must only get plain strings.
     """
     note = _CodedNote(text)
     note.code = code

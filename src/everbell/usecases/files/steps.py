@@ -20,6 +20,7 @@ from everbell.domain.job import (
 )
 from everbell.domain.jobs.changes import FieldChange
 from everbell.domain.jobs.edits import restarted
+from everbell.domain.jobs.gap_warning import with_gap_code
 from everbell.domain.jobs.partial import SeenJob, ShortJob
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
@@ -40,6 +41,7 @@ class Step(Record, frozen=True):
 
     ``job`` is the stored one, as the actor sees it. For a removal, it may be shortened instead.
     ``notes``: the warnings about what the change does to the job's slots, URL and user.
+    If there is an ``edit_gap``, the last one is about it.
     """
 
     what: What
@@ -53,6 +55,14 @@ class Step(Record, frozen=True):
     next_us: int | None = None
     notes: tuple[str, ...] = ()
     edit_gap: EditGap | None = None
+
+
+def coded_notes(step: Step) -> list[str]:
+    """Return the notes of a step with their codes, for a response of the API."""
+    notes = list(step.notes)
+    if step.edit_gap is not None:
+        notes[-1] = with_gap_code(notes[-1], step.edit_gap)
+    return notes
 
 
 def in_order(steps: Sequence[Step]) -> list[Step]:

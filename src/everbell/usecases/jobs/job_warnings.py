@@ -34,6 +34,7 @@ from everbell.ports.store import NewJob, RunFilter, Store
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
+from everbell.usecases.files.steps import coded_notes
 from everbell.usecases.importing.twins import twin_notes
 from everbell.usecases.jobs.referrers import dormant_links, lost_reference_notes, removal_notes
 from everbell.usecases.jobs.validate import job_warnings
@@ -127,7 +128,7 @@ async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[st
     return [
         *await of_jobs(services, actor, [*changed, *planned.kept]),
         *await of_new(services, added),
-        *(note for step in planned.steps for note in step.notes),
+        *(note for step in planned.steps for note in coded_notes(step)),
         *await removal_notes(services.store, removed, stored),
         *await services.offload.run(lost_reference_notes, removed, changed),
         *await twin_notes(services.store, () if planned.is_part else planned.steps),

@@ -1,14 +1,19 @@
 """The command or button that a warning about a change suggests acts on exactly that run."""
 
+import json
 import re
 import shlex
+from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from everbell.domain.times import DAY_US, parse_time
 from everbell.ports.store import RunFilter
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import patches
 from everbell.web import cookies
 from support import job_values
 from support.contracts.making import decision
@@ -75,6 +80,26 @@ def test_the_backfill_runs_the_lost_slot(friday, ready, jitter):
     assert ready(*friday.move_to("6"), "--yes") == 0
 
     assert friday.slots_us(triggers=("backfill",)) == [friday.job.next_slot_us - 3 * DAY_US]
+
+
+def test_a_program_gets_the_warning_as_a_string_that_it_can_encode(friday):
+    friday.start("9")
+    warnings = []
+    services = replace(friday.ways.services, warn=warnings.append)
+
+    friday.ways.run(patches.change(services, LOCAL, friday.job, {"schedule": "0 6 * * 1-5"}))
+
+    assert b"loses a run" in msgspec.json.encode(warnings)
+
+
+def test_the_warning_about_a_file_has_its_code(friday):
+    friday.start("9")
+    job = job_values.smallest_job("http", "extract")
+    job |= {"project": "shop", "schedule": "0 6 * * 1-5", "timezone": "Europe/Berlin"}
+
+    answer = json.loads(friday.ways.api("POST", "/apply", {"jobs": [job]}).text)
+
+    assert "loses a run" in answer["notes"][answer["note_codes"].index("run_dropped")]
 
 
 def test_the_backfill_runs_several_lost_slots(friday, ready):
