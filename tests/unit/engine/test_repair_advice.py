@@ -1,11 +1,13 @@
 """Whole nodes on virtual time: what runs when a person types the advice about undone work."""
 
 import re
+from dataclasses import replace
 from datetime import datetime
 
 import pytest
 
 from everbell.core.health.health import Examiner
+from everbell.core.pipelines.repair import repair_of
 from everbell.domain.job import US, Misfire, Needs, OnFailure, Then
 from everbell.domain.run_input import RunInput
 from everbell.executors.notify import reader
@@ -189,6 +191,65 @@ async def test_one_command_repairs_all_slots_of_a_pipeline(small, source, name, 
     text = answer.hint if source == "why" else receivers.texts(A)[0]
 
     assert await type_twice(small, text) == {step: [1, 2, 3] for step in steps}
+
+
+@on_small_cluster()
+async def test_the_hint_of_a_pipeline_leaves_earlier_spells_alone(small):
+    await small.job("orders", **EACH)
+    report = await small.job("report", **EACH, needs=Needs(("orders",), 5.0))
+    await fail_until(small, 1, "orders")
+    await fail_until(small, 2)
+    await fail_until(small, 4, "orders")
+
+    answer = await why(small.services, report)
+
+    assert await type_twice(small, answer.hint) == {"orders": [3, 4], "report": [3, 4]}
+
+
+@on_small_cluster()
+async def test_the_hint_for_an_old_slot_of_a_pipeline_runs_that_slot(small):
+    await small.job("orders", **LATEST)
+    report = await small.job("report", **LATEST, needs=Needs(("orders",), 5.0))
+    await fail_until(small, 1, "orders")
+    [gave_up] = await small.rows(report)
+    await fail_until(small, 2)
+    small.given.clear()
+
+    hint = (await repair_of(small.store, report, gave_up)).hint
+    [run_id] = re.findall(r"run retry (\S+) --downstream", hint)
+    await runs.retry_downstream(small.services, LOCAL, run_id)
+    await passes(8)
+
+    assert [work.slot_us for work in small.given] == [gave_up.key.slot_us] * 2
+
+
+@on_small_cluster()
+async def test_the_advice_after_a_cancellation_leaves_earlier_slots_alone(small):
+    job = await small.job("export", **EACH, overlap="skip")
+    await fail_until(small, 1, "export")
+    small.script = {("export", "work"): [(1000, FAILED)]}
+    manual = await small.start(job)
+    await passes(50)
+    small.script = {}
+    warnings = []
+
+    await runs.cancel(replace(small.services, warn=warnings.append), LOCAL, manual.id)
+    await passes(3)
+
+    assert await type_twice(small, warnings[0].rstrip("`")) == {"export": [2]}
+
+
+@on_small_cluster()
+async def test_a_long_summary_of_recoveries_that_owe_nothing_has_no_command(small, monkeypatch):
+    monkeypatch.setattr(reader, "LISTED", 2)
+    receivers = await alerted(small, quiet="07:00-08:04", on=("recovered",))
+    for name in "abc":
+        await small.job(name, **LATEST)
+    await fail_until(small, 1, *"abc")
+    await fail_until(small, 4)
+
+    [text] = receivers.texts(A)
+    assert "failed retry" not in text
 
 
 @on_small_cluster()

@@ -20,11 +20,12 @@ from everbell.core.owed import origin_of
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements, work_key
-from everbell.domain.job import Job
+from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.runs.repair_advice import Advice, Selection, advise, covering
 from everbell.domain.runs.work import deciding_run
 from everbell.ports.store import RunFilter, Store
@@ -88,9 +89,20 @@ async def repair_of(store: Store, job: Job, run: Run, *, for_later: bool = False
 
     ``for_later``: the commands must still work when runs that wait now have given up.
     """
-    search = await _Search.of(store, job, for_later=for_later)
+    by_id = not for_later and await _is_superseded(store, job, run)
+    search = await _Search.of(store, job, for_later=for_later, by_id=by_id)
     await search.follow(job, run, has_quit=False)
     return search.repair
+
+
+async def _is_superseded(store: Store, job: Job, run: Run) -> bool:
+    """Return whether a later slot stands in for a run that gave up, so that it isn't owed."""
+    if not has_given_up(run) or owes_each_slot(job.definition):
+        return False
+    later_slots = RunFilter(
+        job_id=job.id, triggers=tuple(sorted(PLANNED)), from_us=run.key.slot_us + 1, future=False
+    )
+    return bool(await store.list_runs(later_slots, 1))
 
 
 async def repair_after(store: Store, job: Job, run: Run) -> Repair:
@@ -157,6 +169,16 @@ async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repa
     return search.repair
 
 
+async def _spell_start_us(store: Store, job: Job, slot_us: int) -> int:
+    """Return a time after the job's last successful slot before this one."""
+    successes = RunFilter(
+        job_id=job.id, states=("succeeded",), triggers=tuple(sorted(PLANNED)), to_us=slot_us
+    )
+    latest = await store.list_runs(successes, 1)
+    start_us = latest[0].key.slot_us + US if latest else job.created_us
+    return min(start_us, slot_us)  # a backfilled slot can be older than its job
+
+
 def _waits(run: Run) -> bool:
     return run.state in {"queued", "claimed"} and run.started_us is None and has_waited(run)
 
@@ -174,10 +196,13 @@ class _Search:
     run of ``report``, and ``fix`` adds a retry of ``load`` with ``--downstream``, for both.
     """
 
-    def __init__(self, store: Store, project: str, *, for_later: bool) -> None:
+    def __init__(self, store: Store, project: str, *, for_later: bool, by_id: bool) -> None:
         self._store = store
         self._project = project
         self._for_later = for_later
+        self._by_id = by_id
+        self._spell_starts_us: list[int] = []
+        self._may_owe_older_slots = False
         self._slot_by_command: dict[str, int] = {}
         self._selections: list[Selection] = []
         self._obstacle = ""
@@ -186,10 +211,10 @@ class _Search:
         self._followed: dict[tuple[RunKey, bool], bool] = {}
 
     @classmethod
-    async def of(cls, store: Store, job: Job, *, for_later: bool) -> _Search:
-        """Begin a search in the project of a job."""
+    async def of(cls, store: Store, job: Job, *, for_later: bool, by_id: bool = False) -> _Search:
+        """Begin a search in the project of a job. ``by_id``: `failed retry` would find nothing."""
         name = await read_hint_project(store, job.project_id)
-        return cls(store, name, for_later=for_later)
+        return cls(store, name, for_later=for_later, by_id=by_id)
 
     @property
     def repair(self) -> Repair:
@@ -197,10 +222,14 @@ class _Search:
         by_slot = sorted(self._slot_by_command, key=self._slot_by_command.__getitem__)
         # Any job reaches the others. The first is a cause, so it also reaches its other waiters.
         first_job = self._selections[0].job if self._selections else None
+        selection = covering(first_job, self._selections)
+        # Slots before a success may have been repaired by hand.
+        if selection is not None and self._may_owe_older_slots:
+            selection = selection._replace(since_us=min(self._spell_starts_us))
         return Repair(
             project=self._project,
             commands=tuple(line for line in by_slot if f"{line} --downstream" not in by_slot),
-            selection=covering(first_job, self._selections),
+            selection=selection,
             obstacle=self._obstacle,
             causes=tuple(self._cause_by_job.values()),
         )
@@ -254,11 +283,16 @@ class _Search:
         """Add and return the advice for one slot, which ``waiters`` need."""
         origin = "single" if run is None else await origin_of(self._store, job, run)
         # A one-time job owes no slots, so `failed retry` doesn't see what it needs.
-        if origin == "slot" and any(waiter.definition.is_one_time for waiter in waiters):
+        has_one_time_waiter = any(waiter.definition.is_one_time for waiter in waiters)
+        if origin == "slot" and (self._by_id or has_one_time_waiter):
             origin = "single"
         advice = advise(job, run, origin, self._project, needed_us=slot_us, downstream=downstream)
         if origin == "slot" and advice.selection is not None:
             self._selections.append(advice.selection)
+            if not self._for_later:  # an alert knows the start of its own spell
+                self._spell_starts_us.append(await _spell_start_us(self._store, job, slot_us))
+                if any(owes_each_slot(member.definition) for member in (job, *waiters)):
+                    self._may_owe_older_slots = True
         elif advice.command:
             self._slot_by_command.setdefault(advice.command, slot_us)
         return advice

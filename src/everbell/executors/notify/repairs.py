@@ -86,8 +86,12 @@ def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -
     """Return one selection for the project. ``reports`` are about the first of ``events``."""
     selections = [report.repair.selection for report in reports if report.repair.selection]
     seen_ids = {report.event.job_id for report in reports if report.repair.selection}
+    has_undone_work = bool(selections)
     for event in events[len(reports) :]:
         if event.on not in OF_HEALTH or event.is_stall:
+            continue
+        # Most recoveries owe nothing, and the alert about the failure had the command.
+        if event.on == "recovered" and not has_undone_work:
             continue
         # The spells of these events aren't read. Only a first failure or miss shows its start.
         is_first = event.on != "recovered" and event.failures == 1
