@@ -172,7 +172,8 @@ async def retry_failed(visit: Visit) -> Response:
     question = title("Retry", preview.amount, "at least " if owed.next else "")
     text = (
         "Each runs again with its own input or planned time. Work that is done or under way isn't"
-        " sent again."
+        " sent again. A manual run may not count for a period, so first dismiss the periods that"
+        " you have repaired by hand."
     )
     if owed.next is not None:
         text += f" {INCOMPLETE}"

@@ -44,7 +44,9 @@ async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
     owed = await some_pages(partial(dry_run, WorkSelection(job=job_id)), cursor)
     shown = await some_pages(partial(dry_run, shown_work), cursor)
     has_other_work = owed.next is not None or owed.amount > min(shown.amount, 1)
-    if has_other_work or shown.left_out or (shown.amount and owed.left_out):
+    # With the overlap policy `replace`, the question would offer none of several slots.
+    leaves_out_other_work = shown.amount and owed.amount and owed.left_out
+    if has_other_work or shown.left_out or leaves_out_other_work:
         risk = "never_ran" if is_missed else None
         return visit.go(visit.url("failed", "retry", job=job_id, include=risk))
 
@@ -53,6 +55,8 @@ async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
     if shown.amount:
         retry = partial(failed_work.retry, services, actor, shown_work, include=include)
         await some_pages(retry, cursor)
+        if owed.left_out:
+            visit.warnings.append("the job still owes other slots; they are under Failed work")
         if is_missed:
             return visit.done("Queued the missed run", "jobs", job_id)
         work = (await runs.works_of(services, actor, [run]))[run.key]

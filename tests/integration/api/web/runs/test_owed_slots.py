@@ -87,6 +87,15 @@ async def test_the_button_of_an_old_overview_runs_one_slot_once(world, admin, st
         assert await sent(world) == expected
 
 
+async def test_the_overview_retries_one_of_the_slots_that_would_replace_each_other(world, admin):
+    fields = OWES_EACH | {"overlap": "replace"}
+    slots = await add_job(world, "export", "failed", "failed", fields=fields)
+    await admin.open()
+
+    assert "still owes other slots" in (await admin.press("Retry: export")).text
+    assert await sent(world) == {1: slots[-1:]}
+
+
 async def test_a_box_that_the_link_has_ticked_can_be_cleared(world, admin):
     slots = await add_job(world, "export", "failed", "missed")
     await admin.open("failed/retry?include=never_ran")
