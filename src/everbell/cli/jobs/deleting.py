@@ -135,10 +135,14 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
             done_ids.add(job_id)
             say(f"{descriptions[job_id]} deleted")
     except (Conflict, Forbidden, Invalid, NotFound):
-        # The server has refused one job, so the remaining ones stay as they were.
+        # The server has refused one job, so the remaining ones stay.
         for job_id in set(disabled_ids) - done_ids:
             if jobs_by_id[job_id]["enabled"]:
                 api.call("jobs_change_many", body={"action": "enable", "jobs": [job_id]})
+                say(
+                    f"warning: {descriptions[job_id]} was disabled for a moment, which skipped any"
+                    f" waiting runs; check with `everbell run list --job {job_id}`"
+                )
             done_ids.add(job_id)
         raise
     finally:

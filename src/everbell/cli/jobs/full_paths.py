@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -97,5 +98,8 @@ def _can_enter(directory: Path, account: pwd.struct_passwd | None) -> bool:
         return True
     if account and account.pw_uid in {0, status.st_uid}:
         return True
+    with suppress(OSError, AttributeError):  # only Linux has `listxattr`
+        if "system.posix_acl_access" in os.listxattr(directory):
+            return True  # the ACL may allow what the mode doesn't
     is_member = account and status.st_gid in os.getgrouplist(account.pw_name, account.pw_gid)
     return bool(status.st_mode & (stat.S_IXGRP if is_member else stat.S_IXOTH))

@@ -106,3 +106,4 @@ def test_a_refused_deletion_leaves_the_other_jobs_enabled(ready, monkeypatch):
 
     assert REMOVALS["job delete"](ready) != 0
     assert query(ENABLED_OLD_JOBS) == enabled_before
+    assert "skipped any waiting runs" in ready.err
