@@ -46,6 +46,7 @@ def variables(postgres_server):
         "EVERBELL_SECRET_KEY": base64.b64encode(os.urandom(32)).decode(),
         "EVERBELL_SERVER_PUBLIC_URL": "https://cron.example.com",
         "EVERBELL_EXECUTION_SHUTDOWN_GRACE": "20",
+        "EVERBELL_EXECUTION_PASS_ENV": re.search(r"PASS_ENV` to `(.*?)`", GUIDE)[1],
         "EVERBELL_DATABASE_CONNECTIONS": "3",
     }
     assert set(values) == set(re.findall(r"EVERBELL_\w+", GUIDE))
