@@ -34,6 +34,9 @@ environment over the file. Without `--config FILE`, Everbell reads the first of 
 {names}.
 A TOML file can have each `[section]` only once, so merge the examples that you copy.
 
+In the environment, write a list as `a,b` and a table as `key=value,key=value`, or write either as
+in TOML. A list replaces the default list, so repeat the entries that you want to keep.
+
 Defaults are in parentheses; all other settings are empty by default. Durations are in seconds.
 """
 EXPLAINED_SECTIONS = {"database", "cluster", "execution", "callbacks"}
