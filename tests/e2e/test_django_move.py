@@ -17,6 +17,7 @@ from support.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
 
+MANAGE = (sys.executable, "-m", "support.shop.manage")
 RUN_A_JOB = """
 import asyncio
 from everbell.django.registry import project_jobs
@@ -58,7 +59,7 @@ class Project:
 
     def manage(self, words: str, *, fails: bool = False, stdin: str = "") -> str:
         done = subprocess.run(
-            [sys.executable, "-m", "support.shop.manage", *shlex.split(words)],
+            [*MANAGE, *shlex.split(words)],
             cwd=self.home, env=self.env, input=stdin, capture_output=True, text=True, check=False,
         )  # fmt: skip
         output = done.stdout + done.stderr
@@ -72,7 +73,9 @@ class Project:
 
 
 def advised(output: str) -> str:
-    return re.findall(r"`manage.py (everbell migrate [^`]+)`", output)[0]
+    # A command repeats how it was typed, but a line in the log can't.
+    program = f"(?:manage.py|{re.escape(shlex.join(MANAGE))})"
+    return re.findall(rf"`{program} (everbell migrate [^`]+)`", output)[0]
 
 
 @pytest.mark.parametrize("order", ["data first", "setting first", "hurried"])
@@ -101,7 +104,7 @@ def test_all_jobs_arrive_and_the_project_still_owns_them(
         postgres_server.sql(statement, database)
         moved = project.manage(advised(warning))
 
-    assert "manage.py migrate" in moved
+    assert f"{shlex.join(MANAGE)} migrate" in moved
     assert not re.search(r"\.everbell|database\.url|everbell start|missing", moved)
     assert not re.search("weren't moved|belongs to|jobs created", project.manage("migrate"))
     assert project.jobs() == jobs
