@@ -560,7 +560,7 @@ def _change_the_originals(machine: Machine) -> None:
     )
     said = as_root(machine, f"{check} 2>&1 || true")
     assert "slow.timer is switched on again" in said
-    assert "`everbell job disable leaving`" in said
+    assert re.search(r"`everbell --config \S+ job disable leaving`", said), said
     assert "can't see" not in said, "the job reads the database"
     assert "check-moved-originals" in as_root(machine, "job list --failing")
     machine.run("mv", "/srv/leaver", "/var/spool/cron/crontabs")
