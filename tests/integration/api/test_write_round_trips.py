@@ -100,7 +100,8 @@ async def test_apply_removes_jobs(post):
         return await post("/apply", job_file(owner, 0))
 
     # Seven of them keep the definition, in a separate transaction that may fail alone.
-    assert await for_each_job(remove) <= 22
+    # Four delete the history, in a transaction that waits until all removed jobs have stopped.
+    assert await for_each_job(remove) <= 26
 
 
 @pytest.fixture

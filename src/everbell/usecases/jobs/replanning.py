@@ -110,8 +110,17 @@ def _url_of(job: Job) -> str | None:
 async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
+    carried = await _carry_slots(services, old, new, now_us, ranges=ranges, project="")
+    # Only notes name the project. They are rare, so most changes save that read.
+    if carried.notes and (project := await read_hint_project(services.store, new.project_id)):
+        return await _carry_slots(services, old, new, now_us, ranges=ranges, project=project)
+    return carried
+
+
+async def _carry_slots(
+    services: Services, old: Job, new: Job, now_us: int, *, ranges: bool, project: str
+) -> Carried:
     history_days = services.settings.engine.history_days
-    project = await read_hint_project(services.store, new.project_id)
 
     async def carry(old: Job, new: Job) -> Carried:
         past = await read_past(services.store, history_days, old, new, now_us)
