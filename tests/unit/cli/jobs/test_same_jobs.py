@@ -395,10 +395,13 @@ def test_jobs_and_warnings_are_the_same(ways, name):
 def test_errors_are_the_same(ways, name):
     said, page = give(ways, BAD[name])
     [problem] = said.pop("api")["errors"]
-    for text in (*(it["text"] for it in said.values()), page.text):
+    texts = {way: answer["text"] for way, answer in said.items()} | {"form": page.text}
+    for way, text in texts.items():
+        project = way if way in {"command", "form"} else "file"
         # The command line shows a position with a caret.
         assert plain(problem["message"].partition(" (at position")[0]) in plain(text)
-        assert plain(problem["hint"]) in plain(text)
+        hint = problem["hint"].replace("--project api", f"--project {project}")
+        assert plain(hint) in plain(text)
     assert (page.status, len(page.invalid)) == (422, 1)
     assert not any(map(ways.jobs, ways.projects))
 
