@@ -24,6 +24,7 @@ OF_THE_WORLD += ("POST /ui/sign-in", "POST /ui/welcome")
 """Agents and browsers send these when they have to."""
 
 _EXCUSED = {
+    "it only chooses between retries that other routes generate": ["POST /ui/jobs/{id}/retry"],
     "it never ends": ["GET /events"],
     "it needs an identity provider": [
         "GET /ui/sign-in/oidc",
