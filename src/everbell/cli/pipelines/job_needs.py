@@ -54,9 +54,11 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
 
 def _depends_on_job(schedule: str) -> bool:
     """Return whether the times depend on the hash key of a job, by trying many keys."""
+    # Only where it is required: with a start, the rule of an interval contains the key itself.
+    start_us = 0 if counts_from_start(schedule) else None
     try:
         rules = [
-            parse_schedule(schedule, "UTC", hash_key=key, start_us=0).rule()
+            parse_schedule(schedule, "UTC", hash_key=key, start_us=start_us).rule()
             for key in ascii_letters
         ]
     except ScheduleError:
