@@ -147,7 +147,7 @@ def typed_manage_command(argv: list[str]) -> str:
     """Return the words in front of a Django command, such as ``python manage.py``."""
     script = argv[0]
     is_executable = os.sep in script and os.access(script, os.X_OK)
-    # With a `#!` line, Python's own arguments can't be told from those of `python ./manage.py`.
+    # With a `#!` line, Python's own arguments look the same as those of `python ./manage.py`.
     if argv != sys.argv or (is_executable and os.sep not in sys.orig_argv[0]):
         return quote(script)
     return join(sys.orig_argv[: 1 - len(argv)])

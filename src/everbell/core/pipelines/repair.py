@@ -96,7 +96,7 @@ async def repair_of(store: Store, job: Job, run: Run, *, for_later: bool = False
 
 
 async def _is_superseded(store: Store, job: Job, run: Run) -> bool:
-    """Return whether a later slot stands in for a run that gave up, so that it isn't owed."""
+    """Return whether a later slot makes up for a run that gave up, so that it isn't owed."""
     if not has_given_up(run) or owes_each_slot(job.definition):
         return False
     later_slots = RunFilter(
