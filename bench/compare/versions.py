@@ -40,5 +40,5 @@ def copy_base(commit: str, place: Path) -> Version:
 def copy_ours(place: Path) -> Version:
     """Copy the working tree, so that it can be edited meanwhile."""
     for name in ("src", "bench", "tests/support"):
-        shutil.copytree(ROOT / name, place / name, ignore=shutil.ignore_patterns("results"))
+        shutil.copytree(ROOT / name, place / name)
     return Version(place, sys.executable)
