@@ -96,7 +96,8 @@ class Preparation:
         """
         definition = job.definition
         timeout_s = timeout_of(definition, self._defaults)
-        if lost_label := await self._lost_label(job, labels):
+        lost_label = await self._lost_label(job, labels) if job.copy_of else ""
+        if lost_label:
             reason = f"its machine no longer has the label `{lost_label}`"
             return Prepared(definition.action, timeout_s, refusal=refused(reason))
         # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
@@ -157,8 +158,6 @@ class Preparation:
 
         A copy is bound only to a host name, which a machine with other labels may have by now.
         """
-        if not job.copy_of:
-            return ""
         for original in await self._store.get_jobs([job.copy_of]):
             label = label_wanted(original.definition.run_on)
             if label and label not in labels:

@@ -104,7 +104,9 @@ def plan(
         if due.next_slot_us >= options.held_from_us:
             return SlotPlan(None, wait_until_us=due.next_slot_us)
         horizon_us = min(horizon_us, options.held_from_us - 1)
-    slots = _undecided_slots(due.next_slot_us, schedule, horizon_us)
+    second_us = schedule.next_us(due.next_slot_us)  # usually ahead, and then the next cursor
+    has_several = second_us is not None and second_us <= horizon_us
+    slots = _undecided_slots(due, schedule, horizon_us) if has_several else [due.next_slot_us]
     if len(slots) > SLOTS_MAX:
         # Too many for one pass, so take only the oldest slots that the same rule decides.
         oldest = stretches(slots, due.releases)[0]
@@ -129,7 +131,8 @@ def plan(
     if wait_until_us == due.next_slot_us:
         return SlotPlan(None, wait_until_us)
     marks = sorted([*marks, *overlap.marks], key=lambda mark: mark.slot_us)
-    cursor_us = wait_until_us if wait_until_us is not None else schedule.next_us(slots[-1])
+    following_us = schedule.next_us(slots[-1]) if has_several else second_us
+    cursor_us = following_us if wait_until_us is None else wait_until_us
     decision = _decision(due, cursor_us, overlap.claims, marks)
     return SlotPlan(decision, wait_until_us, overlap.replaces)
 
@@ -146,9 +149,9 @@ def _with_grace_for_stall(
     return options
 
 
-def _undecided_slots(cursor_us: int, schedule: Schedule, until_us: int) -> list[int]:
+def _undecided_slots(due: DueJob, schedule: Schedule, until_us: int) -> list[int]:
     """Return up to ``SLOTS_MAX`` + 1 slots. The extra one shows that there are too many."""
-    return [cursor_us, *schedule.slots_us(cursor_us, SLOTS_MAX, until_us)]
+    return [due.next_slot_us, *schedule.slots_us(due.next_slot_us, SLOTS_MAX, until_us)]
 
 
 def _drop_backlog(

@@ -298,6 +298,9 @@ def _rounded(amounts: Mapping[int, float], shard: int) -> float:
 
 def _last_slot(decision: Decision) -> int:
     """Return the time (us) of the last slot that a decision covers."""
-    slots = [claim.slot_us for claim in decision.claims]
-    slots += [mark.slot_us if mark.until_us is None else mark.until_us for mark in decision.marks]
-    return max(slots, default=decision.cursor_us)
+    last_us = decision.cursor_us
+    for claim in decision.claims:
+        last_us = max(last_us, claim.slot_us)
+    for mark in decision.marks:
+        last_us = max(last_us, mark.until_us or mark.slot_us)
+    return last_us

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Iterable
 from functools import partial
 
 from msgspec.structs import replace
@@ -350,15 +351,16 @@ class AttemptRunner:
         )
         return result_of(attempt.run, measured, settlement, then, now_us)
 
-    def stop_overrun(self, attempt: Attempt) -> None:
-        """Abandon the executor of a run that is still running long after its timeout.
+    def stop_overrun(self, attempts: Iterable[Attempt]) -> None:
+        """Abandon the executors of runs that are still running long after their timeouts.
 
         Call this regularly: a timer for each run would cost more than all its other bookkeeping.
         """
-        is_late = self._clock.monotonic() > attempt.deadline_s
-        if is_late and not attempt.is_overrun and attempt.task is not None:
-            attempt.is_overrun = True
-            attempt.task.cancel()
+        now_s = self._clock.monotonic()
+        for attempt in attempts:
+            if now_s > attempt.deadline_s and not attempt.is_overrun and attempt.task is not None:
+                attempt.is_overrun = True
+                attempt.task.cancel()
 
     def store_output(self, attempt: Attempt, *, last: bool = False) -> None:
         """Pass new output to the finisher."""

@@ -62,8 +62,7 @@ class Reporter(Service):
         """Check the running attempts once."""
         now_us = self.clock.now_us()
         running = list(self._inflight.running.values())
-        for attempt in running:
-            self._attempts.stop_overrun(attempt)
+        self._attempts.stop_overrun(running)
         for attempt in running:
             self._attempts.store_output(attempt)
         await self._mark_long_runs(running, now_us)

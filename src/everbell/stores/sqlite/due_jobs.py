@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from itertools import starmap
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import apsw
@@ -143,7 +144,7 @@ def due(
     if not due_rows:
         return []
     jobs = [rows.due_job(row) for row in due_rows]
-    jobs.sort(key=lambda job: (job.next_slot_us, job.id))
+    jobs.sort(key=attrgetter("next_slot_us", "id"))
     released_us = due_rows[0][6]
     if released_us is None or released_us <= jobs[0].next_slot_us:
         return jobs
