@@ -14,6 +14,7 @@ from everbell.cli.jobs.disabling import disable_before_deleting
 from everbell.cli.jobs.job import show_changed, show_urls
 from everbell.cli.messages import confirm, say, show_notes
 from everbell.cli.output import Column, count, print_answer
+from everbell.cli.runs.cancelling import stored_waiting_runs
 from everbell.cli.runs.future_runs import count_future
 from everbell.client.errors import (
     AnswerLost,
@@ -117,7 +118,9 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
     runs = "its runs" if len(jobs_by_id) == 1 else "their runs"
     confirm(f"Delete {', '.join(descriptions.values())} and all {runs}?", yes=yes)
     first_id, *later_ids = _referrers_first(referrers)
-    disabled_ids = disable_before_deleting(api, later_ids)
+    # Disabling skips a job's waiting slots, which would be lost if its deletion never followed.
+    idle_ids = [job_id for job_id in later_ids if not stored_waiting_runs(api, {"id": job_id}, 1)]
+    disabled_ids = disable_before_deleting(api, idle_ids)
     done_ids = set()
     try:
         for job_id in (first_id, *later_ids):
@@ -139,19 +142,16 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
         for job_id in set(disabled_ids) - done_ids:
             if jobs_by_id[job_id]["enabled"]:
                 api.call("jobs_change_many", body={"action": "enable", "jobs": [job_id]})
-                say(
-                    f"warning: {descriptions[job_id]} was disabled for a moment, which skipped any"
-                    f" waiting runs; check with `everbell run list --job {job_id}`"
-                )
-            done_ids.add(job_id)
+                say(f"{descriptions[job_id]} was disabled for a moment, and is enabled again")
+        done_ids.update(later_ids)
         raise
     finally:
-        left_jobs = [jobs_by_id[job_id] for job_id in disabled_ids if job_id not in done_ids]
+        left_jobs = [jobs_by_id[job_id] for job_id in later_ids if job_id not in done_ids]
         _show_left_jobs(left_jobs, keep=keep)
 
 
 def _show_left_jobs(left_jobs: list[dict[str, Any]], *, keep: bool) -> None:
-    """Print the jobs that an incomplete deletion has only disabled, if there are any."""
+    """Print the jobs that an incomplete deletion has left, if there are any."""
     if not left_jobs:
         return
     names = ", ".join(f"`{job['name']}`" for job in left_jobs)
@@ -159,7 +159,7 @@ def _show_left_jobs(left_jobs: list[dict[str, Any]], *, keep: bool) -> None:
     words = [job["uuid"] for job in left_jobs]
     if not keep:
         words.append("--forever")
-    say(f"disabled, but not deleted yet: {names}")
+    say(f"not deleted yet, and possibly disabled: {names}")
     say(f"to finish, run `everbell job delete {' '.join(words)}`")
 
 
@@ -207,8 +207,6 @@ def _warn_of_deleting(api: Api, job: dict[str, Any], deleted_ids: set[int]) -> N
 
 def _undone_work(api: Api, job_id: int) -> Iterator[str]:
     """Yield in words the runs of a job that wait, and those on the list of failed work."""
-    from everbell.cli.runs.cancelling import stored_waiting_runs
-
     with suppress(BadRequest, Invalid, NotFound):  # an older server
         page_size = 200
         waiting = stored_waiting_runs(api, {"id": job_id}, page_size + 1)

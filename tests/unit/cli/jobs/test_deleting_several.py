@@ -93,7 +93,10 @@ def test_more_jobs_than_a_batch_holds_are_deleted(ready, monkeypatch):
     assert query("SELECT count(*) FROM jobs") == 0
 
 
-def test_a_refused_deletion_leaves_the_other_jobs_enabled(ready, monkeypatch):
+def test_a_refused_deletion_leaves_the_other_jobs_enabled_with_their_work(ready, monkeypatch):
+    first_slot = "SELECT min(slot_us) FROM runs WHERE job_id = 2"
+    query(f"UPDATE runs SET state = 'queued' WHERE job_id = 2 AND slot_us = ({first_slot})")
+    assert ready("job", "run", "c", "--at", "in 1h") == 0
     call = Api.call
     enabled_before = query(ENABLED_OLD_JOBS)
 
@@ -106,4 +109,4 @@ def test_a_refused_deletion_leaves_the_other_jobs_enabled(ready, monkeypatch):
 
     assert REMOVALS["job delete"](ready) != 0
     assert query(ENABLED_OLD_JOBS) == enabled_before
-    assert "skipped any waiting runs" in ready.err
+    assert query("SELECT count(*) FROM runs WHERE state = 'queued'") == 2
