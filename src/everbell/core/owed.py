@@ -9,14 +9,14 @@ from collections.abc import Sequence
 
 from everbell.core.lookup import all_jobs
 from everbell.core.runs import work_key
-from everbell.domain.job import Job
+from everbell.domain.job import US, Job
 from everbell.domain.pipelines.chain import followers
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.owed import can_owe, owes_each_slot
 from everbell.domain.runs.repair_advice import Origin
 from everbell.domain.runs.work import listing_of
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.store import JobFilter, RunFilter, Store
 
 
 class Debtors:
@@ -63,6 +63,16 @@ class Debtors:
     def owes_each_slot(self, job: Job) -> bool:
         """Return whether a job or one of its leaders owes each slot."""
         return any(owes_each_slot(member.definition) for member in (job, *self.leaders(job)))
+
+
+async def spell_start_us(store: Store, job: Job, slot_us: int) -> int:
+    """Return a time after the job's last successful slot before this one."""
+    successes = RunFilter(
+        job_id=job.id, states=("succeeded",), triggers=tuple(sorted(PLANNED)), to_us=slot_us
+    )
+    latest = await store.list_runs(successes, 1)
+    start_us = latest[0].key.slot_us + US if latest else job.created_us
+    return min(start_us, slot_us)  # a backfilled slot can be older than its job
 
 
 async def followers_of_slots(store: Store, followers: Sequence[Run]) -> set[RunKey]:

@@ -1,13 +1,20 @@
 """Whole nodes on virtual time: which slots `failed retry --include scheduled` runs."""
 
 import asyncio
+from datetime import datetime
 
 import pytest
 
+from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import US, Misfire, Needs, Then
 from everbell.domain.run_input import RunInput
+from everbell.domain.schedule.base import to_us
+from everbell.executors.notify.message import Report
+from everbell.executors.notify.repairs import Adviser
+from everbell.executors.notify.spell_runs import SpellRuns
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, runs, scheduled_work
 from everbell.usecases.runs.owed import pages
 from everbell.usecases.runs.skipping import SkipRequest, skip
@@ -208,3 +215,34 @@ async def test_a_follower_is_left_to_its_leader_that_runs_again(small):
     await passes(2)
 
     assert await repair(small) == {"mail": [1]}
+
+
+@on_small_cluster()
+async def test_the_advice_of_why_leaves_out_an_earlier_outage(small):
+    job = await small.job("export", **EACH)
+    await fail_until(small, 1, "export")
+    await fail_until(small, 2)
+    await fail_until(small, 4, "export")
+
+    explanation = await why(small.services, job)
+    [advice] = [fact for fact in explanation.facts if "failed retry" in fact]
+    _, _, since = advice.partition("--since ")
+    from_us = to_us(datetime.fromisoformat(since)) if since else None
+
+    assert await repair(small, from_us=from_us) == {"export": [3, 4]}
+
+
+@on_small_cluster()
+async def test_an_alert_that_is_ahead_of_its_run_leaves_out_an_earlier_outage(small):
+    job = await small.job("export", **EACH)
+    await fail_until(small, 1, "export")
+    await fail_until(small, 2)
+    await fail_until(small, 4, "export")
+    run_id = f"{job.id}-{minute(4)}"
+    event = AlertEvent(
+        on="failure", run=run_id, job_id=job.id, job=job.name, at_us=minute(4), failures=2
+    )
+
+    report = await Adviser(small.services.store, "").with_repair(Report(event), job, SpellRuns())
+
+    assert await repair(small, from_us=report.repair.selection.since_us) == {"export": [3, 4]}

@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
 
-from everbell.core.owed import origin_of
+from everbell.core.owed import origin_of, spell_start_us
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements, work_key
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
@@ -169,16 +169,6 @@ async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repa
     return search.repair
 
 
-async def _spell_start_us(store: Store, job: Job, slot_us: int) -> int:
-    """Return a time after the job's last successful slot before this one."""
-    successes = RunFilter(
-        job_id=job.id, states=("succeeded",), triggers=tuple(sorted(PLANNED)), to_us=slot_us
-    )
-    latest = await store.list_runs(successes, 1)
-    start_us = latest[0].key.slot_us + US if latest else job.created_us
-    return min(start_us, slot_us)  # a backfilled slot can be older than its job
-
-
 def _waits(run: Run) -> bool:
     return run.state in {"queued", "claimed"} and run.started_us is None and has_waited(run)
 
@@ -290,7 +280,7 @@ class _Search:
         if origin == "slot" and advice.selection is not None:
             self._selections.append(advice.selection)
             if not self._for_later:  # an alert knows the start of its own spell
-                self._spell_starts_us.append(await _spell_start_us(self._store, job, slot_us))
+                self._spell_starts_us.append(await spell_start_us(self._store, job, slot_us))
                 if any(owes_each_slot(member.definition) for member in (job, *waiters)):
                     self._may_owe_older_slots = True
         elif advice.command:

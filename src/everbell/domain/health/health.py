@@ -571,10 +571,16 @@ def _displaced_stall(facts: Facts, displaced: _SkippedSlot) -> Problem:
 
 def _repeat_hint(facts: Facts, run: Run) -> str:
     """Return the command that does the work of a dropped or deleted run."""
-    origin: Origin = "manual" if slot_in_key(run.key) is None else "slot"
+    slot_us = slot_in_key(run.key)
+    origin: Origin = "manual" if slot_us is None else "slot"
     if run.key in facts.deleted or run.key in facts.remembered:
         origin = "expired"
-    return advise(facts.job, run, origin).command or f"everbell why {quote(facts.job.name)}"
+    success = last_success(facts.results)
+    since_us = None
+    if success is not None and slot_us is not None:
+        since_us = min(success.key.slot_us + US, slot_us)
+    advice = advise(facts.job, run, origin, since_us=since_us)
+    return advice.command or f"everbell why {quote(facts.job.name)}"
 
 
 def _backlog_stall(

@@ -15,7 +15,7 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
-from everbell.domain.runs.owed import is_undone
+from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.work import does_work, never_ran
 from everbell.domain.schedule.base import aware
 from everbell.domain.times import iso
@@ -62,11 +62,13 @@ def advise(
     *,
     needed_us: int | None = None,
     downstream: bool = False,
+    since_us: int | None = None,
 ) -> Advice:
     """Return how to repeat a run that didn't succeed. ``run`` None = its slot has no row.
 
     ``needed_us``: the slot, if it is part of a pipeline, for which a manual run doesn't count.
     ``downstream``: the runs that gave up waiting for it must be repeated too.
+    ``since_us``: when the problem began. Older periods may have been repaired by hand.
     """
     if not can_repeat(job):
         return Advice()
@@ -78,7 +80,8 @@ def advise(
     # `failed retry` follows the needs of slots, but not those of listed work.
     is_found = origin == "slot" or (origin == "listed" and not downstream)
     if is_found and run is not None and is_undone(run):
-        selection = Selection(job.name, never_ran=never_ran(run))
+        may_owe_older = origin == "slot" and owes_each_slot(job.definition)
+        selection = Selection(job.name, since_us if may_owe_older else None, never_ran(run))
         return Advice(selection.command(project), selection)
 
     if needed_us is not None and (run is None or _is_inside_range(needed_us, run)):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.core.owed import Debtors, origin_of
+from everbell.core.owed import Debtors, origin_of, spell_start_us
 from everbell.core.pipelines.repair import Repair, repair_after
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Selection, advise, can_repeat, covering
 from everbell.domain.runs.work import never_ran
@@ -40,7 +40,11 @@ class Adviser:
             return report
         report = report._replace(is_parked=bool(job.parked))
         if run is None or not is_undone(run):  # a message is queued before the result is stored
-            selection = Selection(job.name, never_ran=event.on == "missed")
+            since_us = None
+            if owes_each_slot(job.definition):
+                key = RunKey.parse(event.run)
+                since_us = await spell_start_us(self._store, job, slot_in_key(key) or key.slot_us)
+            selection = Selection(job.name, since_us, never_ran=event.on == "missed")
             return report._replace(repair=Repair(self._project, selection=selection))
         return await self._after_problem(report, job, run, spell)
 

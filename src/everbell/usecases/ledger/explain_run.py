@@ -11,7 +11,7 @@ from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, response_start, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
-from everbell.core.owed import origin_of
+from everbell.core.owed import origin_of, spell_start_us
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.projects import read_hint_project
 from everbell.core.results import recent_results
@@ -44,7 +44,7 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import ACTIVE, Run, RunKey, State
-from everbell.domain.runs.keys import is_later, is_replacement
+from everbell.domain.runs.keys import is_later, is_replacement, slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Advice, advise
 from everbell.domain.runs.run_rules import awaits_retry, waits
@@ -542,10 +542,14 @@ class _Explainer:
             return Advice()
         origin = await origin_of(self._store, self._job, run)
         has_later_slot = next_slot_us is not None and next_slot_us <= self._now_us
-        if origin == "slot" and has_later_slot and not owes_each_slot(self._job.definition):
+        since_us = None
+        if origin == "slot" and owes_each_slot(self._job.definition):
+            slot_us = slot_in_key(run.key) or run.key.slot_us
+            since_us = await spell_start_us(self._store, self._job, slot_us)
+        elif origin == "slot" and has_later_slot:
             return Advice()  # the later slot does the same work
         project = await read_hint_project(self._store, self._job.project_id)
-        return advise(self._job, run, origin, project)
+        return advise(self._job, run, origin, project, since_us=since_us)
 
     async def _hint(
         self, state: str, run: Run | None, retry: Run | None, repeat: Advice, *, is_blocked: bool

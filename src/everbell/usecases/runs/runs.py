@@ -29,7 +29,6 @@ from everbell.domain.run_input import (
     input_warnings,
 )
 from everbell.domain.runs.keys import is_future, is_of_slot, repair_key, retry_key
-from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.runs.repair_advice import advise, repair_command
 from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
@@ -290,11 +289,7 @@ async def _name_skipped_slot(services: Services, cancelled: Run) -> None:
             continue
         job = await services.store.get_job(slot.key.job_id)
         project = await read_hint_project(services.store, job.project_id)
-        advice = advise(job, slot, "slot", project)
-        command = advice.command
-        if advice.selection is not None and owes_each_slot(job.definition):
-            # Without a start, it would also run the slots that earlier holds have skipped.
-            command = advice.selection._replace(since_us=cancelled.started_us).command(project)
+        command = advise(job, slot, "slot", project, since_us=cancelled.started_us).command
         if command:
             services.warn(
                 f"the run planned for {time_text(slot.key.slot_us)} was skipped because of this"

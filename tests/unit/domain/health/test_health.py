@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import random
+from datetime import datetime
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.domain.health.health import Facts, HealthRecord, problems, to_remember
-from everbell.domain.job import US, CommandAction, ContainerAction, Definition, Job
+from everbell.domain.job import US, CommandAction, ContainerAction, Definition, Job, Misfire
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.schedule.base import to_us
 from everbell.domain.times import time_text
 from support.effort import EFFORT
 
@@ -149,6 +151,15 @@ def test_the_hint_shows_the_run_that_failed_also_if_a_later_one_ended_first():
     failed = run(0, "failed", 0, 9)
     [problem] = found([failed, good(5)], 20, failures=1, overlap="allow")
     assert problem.hint == f"everbell run logs {failed.id}"
+
+
+def test_the_hint_for_missed_periods_begins_after_the_last_success():
+    runs = [run(-20, "skipped", reason="held"), good(-5), *MISSED]
+
+    [problem] = found(runs, 20, misfire=Misfire(policy="all"))
+
+    _, _, since = problem.hint.partition("--since ")
+    assert at(-5) < to_us(datetime.fromisoformat(since)) <= at(0)
 
 
 RUN_MISSED = "failed retry --include scheduled --include never_ran --job a"
