@@ -97,9 +97,13 @@ def _known_databases(loaded: Loaded, secrets: Secrets | None) -> dict[str, str]:
 def find_beside_existing(loaded: Loaded, secrets: Secrets | None, own_id: str) -> LeftBehind | None:
     """Return the same as ``find`` for a database that isn't new."""
     other = find(loaded, secrets, own_id)
-    # Two programs in one directory can each name their own file in their code.
-    names_own_file = loaded.origins["database.url"] == "flag" and _file(loaded, _own_url(loaded))
-    return None if other and other.file and names_own_file else other
+    return None if other and other.file and _names_own_file(loaded) else other
+
+
+def _names_own_file(loaded: Loaded) -> bool:
+    """Return whether a program's code names its file. Such programs can share a directory."""
+    is_in_code = loaded.origins["database.url"] in {"flag", "EVERBELL"}  # the latter is Django's
+    return is_in_code and _file(loaded, _own_url(loaded)) is not None
 
 
 def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> LeftBehind | None:
@@ -129,6 +133,10 @@ def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> Left
 
 def record_start(loaded: Loaded, own_id: str, other: LeftBehind | None) -> None:
     """Record the database of a node that starts, and the one that it leaves behind."""
+    if _names_own_file(loaded):
+        default = read_file_facts(Path(loaded.directory, DEFAULT_FILE))
+        if default and default.has_jobs and not default.is_moved and default.database_id != own_id:
+            return  # those jobs may be another program's, whose commands a record would refuse
     url = _own_url(loaded)
     last = read_last_database(loaded.directory)
     # A node that returns to its jobs has followed the advice, so one warning is enough.

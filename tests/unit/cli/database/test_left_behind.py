@@ -123,3 +123,19 @@ def test_a_drill_of_a_restore_leaves_the_real_database_usable(used, monkeypatch)
         assert used("restore", "copy", "--yes") == 0
 
     assert used("job", "get", "invoice") == 0
+
+
+@pytest.mark.parametrize("line", ["job get invoice", "backup copy"])
+def test_a_program_with_its_own_file_leaves_the_default_file_usable(used, line):
+    start_node()
+    start_node(**{"database.url": OTHER})
+
+    assert used(*line.split()) == 0
+
+
+def test_a_copy_that_is_named_in_code_replaces_the_default_file(used):
+    shutil.copy("everbell.db", "other.db")
+    start_node(**{"database.url": OTHER})
+
+    assert used("backup", "copy") != 0
+    assert f"last used {OTHER}" in used.err
