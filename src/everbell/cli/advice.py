@@ -27,8 +27,9 @@ PLACELESS_COMMANDS = ("agent start", "completion", "demo", "ping", "schedule", "
 _MANAGE = r"(?:python )?manage\.py (?:everbell |(?=dbshell|migrate|scheduled_jobs))"
 _PROGRAM = re.compile(rf"(?<![^\s`(])(?:{_MANAGE}|everbell )")
 _ADVICE_IN_EXPLANATION = re.compile(
-    r"`everbell\s(?:backfill|failed|hold release|job (?:enable|resolve|run)|node resume"
-    r"|run (?:cancel|retry)|status|verify|why)\b[^`]*`"
+    r"(?:is parked until|is disabled until|on hold until|is drained; see|no explanation \(see)"
+    r" `everbell\s[^`]*`"
+    r"|; see `everbell\sfailed list --job [0-9]+`"
 )
 _BEFORE_NAME = ("job `", "alert `", "project `", "named `")
 _REST_OF_COMMAND = re.compile(r"[^`;&\n]{0,2000}")
@@ -81,8 +82,8 @@ def as_typed(text: str) -> str:
 def explanation_as_typed(text: str) -> str:
     """Return a server's sentence on why work waits, with its advice ``as_typed``.
 
-    Such a sentence also quotes names, reasons and errors. So only the commands that explanations
-    advise are rewritten, and only between backticks.
+    Such a sentence also quotes names, reasons and errors. So a command is rewritten only after
+    the words with which an explanation introduces its own advice.
     """
     return _ADVICE_IN_EXPLANATION.sub(lambda command: as_typed(command[0]), text)
 

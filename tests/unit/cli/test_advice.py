@@ -1,10 +1,16 @@
 """Advice begins as the typed command did."""
 
+import asyncio
+import re
+from pathlib import Path
+
 import pytest
 
 from everbell.cli.advice import advising_for, as_typed
 from everbell.cli.base import State
 from everbell.cli.main import COMMANDS
+from everbell.stores.sqlite import SqliteStore
+from support.contracts.making import claimed, end
 
 CONFIG = {"config": "my node.toml"}
 SERVER = {"server": "https://ops:secret@cron.example"}
@@ -64,3 +70,34 @@ def test_the_hint_for_a_guess_keeps_a_later_option(cli, guess):
     assert cli(*guess.split(), "--config", "other.toml") == 2
 
     assert "`everbell --config other.toml " in cli.err
+
+
+USERS_TEXT = "`everbell status` broke"
+
+
+async def fail_first_slot(next_due_us):
+    store = await SqliteStore.open(Path("everbell.db"))
+    job = await store.get_job(1)
+    run = await claimed(store, job, now_us=job.next_slot_us)
+    times = {"started_us": run.due_us, "finished_us": run.due_us, "next_due_us": next_due_us}
+    failure = end(run, state="failed", code=1, error=USERS_TEXT, failures="count", **times)
+    await store.finish([failure], run.due_us)
+    await store.close()
+    return run.id
+
+
+@pytest.mark.parametrize("next_due_us", [None, 10**17], ids=["failed", "retrying"])
+def test_errors_commands_and_reasons_are_shown_as_they_are(ready, next_due_us):
+    assert ready("job", "create", "a", "--every", "1h", "--", "echo", USERS_TEXT) == 0
+    run_id = asyncio.run(fail_first_slot(next_due_us))
+    assert ready("job", "run", "a") == 0
+    assert ready("hold", "job", "a", "--reason", USERS_TEXT) == 0
+
+    shown = ""
+    lists = ("failed list --include scheduled", "run list", "status")
+    for line in ("why a", f"run get {run_id}", "job get a", *lists):
+        assert ready("--config", "everbell.toml", *line.split()) == 0
+        shown += " ".join((ready.out + ready.err).split())
+
+    assert set(re.findall("`[^`]+` broke", shown)) == {USERS_TEXT}
+    assert "`everbell --config everbell.toml hold release 1`" in shown
