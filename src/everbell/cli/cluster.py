@@ -18,7 +18,7 @@ from everbell.cli.api import Api
 from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect, job_in_hint
 from everbell.cli.hold_notes import hold_text
-from everbell.cli.messages import UsageError, plain, say, show_notes
+from everbell.cli.messages import UsageError, note, plain, say, show_notes
 from everbell.cli.output import (
     Column,
     count,
@@ -195,7 +195,18 @@ def cluster_status() -> None:
 
     Without a database server, also show the leader and how many more machines may fail.
     """
-    print_record(connect(state(), reads=True).call("cluster_get"), CLUSTER)
+    from everbell.domain.cluster.replication import Replication
+
+    answer = connect(state(), reads=True).call("cluster_get")
+    print_record(answer, CLUSTER)
+    if shown := answer["data"].get("replication"):
+        with_all_nodes_up = Replication(shown["leader"], shown["members"], shown["unreachable"])
+        if shown["may_fail"] < with_all_nodes_up.may_fail:
+            note(
+                "MAY FAIL doesn't count members without a running node (starting, or with"
+                " --database-only);"
+                f" if they have all the data, {with_all_nodes_up.may_fail} may fail"
+            )
 
 
 @click.command(cls=Command)

@@ -38,3 +38,18 @@ def test_two_members_survive_no_failure(ready, monkeypatch, command, members):
     ready(*command.split())
 
     assert ("can survive no failure" in ready.out + ready.err) == (members == "ab")
+
+
+@pytest.mark.parametrize("starting", [(), ("c",)])
+@pytest.mark.parametrize("command", ["node remove web1", "doctor", "cluster status"])
+def test_a_member_without_a_node_is_explained(ready, monkeypatch, command, starting):
+    async def replication(_):
+        return Replication("a", tuple("abc"), (), starting)
+
+    monkeypatch.setattr(SqliteStore, "replication", replication)
+    asyncio.run(add_dead_machine("worker"))
+
+    ready(*command.split())
+
+    assert ("--database-only" in ready.out + ready.err) == bool(starting)
+    assert "node join" not in ready.out + ready.err

@@ -21,7 +21,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, Actor, Services, missing
-from everbell.usecases.health.lost_machines import RESERVE_HINT, reserve_warning
+from everbell.usecases.health.lost_machines import reserve_warning
 
 _GONE = frozenset({"dead", "left"})
 _SUMS = ("workers", "running", "queued", "rss_bytes", "cpu_percent")
@@ -220,7 +220,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
         store = audited_store(services, actor, "node.remove", target=node.name)
         await store.remove_node(node.id, services.clock.now_us())
     if warning := await reserve_warning(services.store):
-        services.warn(f"{warning}; {RESERVE_HINT}")
+        services.warn(f"{warning.text}; {warning.hint}")
 
 
 async def check_store(services: Services) -> None:

@@ -30,11 +30,7 @@ from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
-from everbell.usecases.health.lost_machines import (
-    RESERVE_HINT,
-    lost_machine_problems,
-    reserve_warning,
-)
+from everbell.usecases.health.lost_machines import lost_machine_problems, reserve_warning
 from everbell.usecases.jobs import job_warnings
 from everbell.usecases.jobs.referrers import broken_references, dormant_links
 from everbell.usecases.machines import container_labels
@@ -230,7 +226,7 @@ async def check_work(
     for problem in await lost_machine_problems(store, now_us):
         findings.append(Finding(WARN, "nodes", problem.title, problem.detail))
     if warning := await reserve_warning(store):
-        findings.append(Finding(WARN, "nodes", warning, RESERVE_HINT))
+        findings.append(Finding(WARN, "nodes", warning.text, warning.hint))
     if changed := await other_user(store):
         text = f"{len(changed)} imported jobs don't run as the user of their crontab"
         hint = "choose the user: `everbell job edit NAME --user root`"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from shlex import quote
+from typing import NamedTuple
 
 from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
@@ -11,7 +12,12 @@ from everbell.domain.times import time_text
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
 
-RESERVE_HINT = "add a member, for example with `everbell node join` on a new machine"
+
+class ReserveWarning(NamedTuple):
+    """Why the failure of one more machine can stop all jobs, and what to do about it."""
+
+    text: str
+    hint: str
 
 
 async def of_cluster(services: Services, actor: Actor) -> list[ServerProblem]:
@@ -31,14 +37,22 @@ async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem
     ]
 
 
-async def reserve_warning(store: Store) -> str:
-    """Return a warning if rqlite can survive no failure; "" = it can, or isn't used."""
+async def reserve_warning(store: Store) -> ReserveWarning | None:
+    """Return a warning unless rqlite is known to survive a failure, or isn't used."""
     replication = await store.replication()
-    # The warning advises a new machine, which isn't needed while a member is still starting.
-    if replication is None or replication.may_fail > 0 or replication.starting:
-        return ""
+    if replication is None or replication.may_fail > 0:
+        return None
+    if replication.starting:
+        names = ", ".join(replication.starting)
+        return ReserveWarning(
+            f"rqlite may survive no failure: no node is up on {names}, which may still lack data",
+            "wait for a starting node; a member with --database-only votes, but isn't counted",
+        )
     members = count(len(replication.members) - len(replication.unreachable), "reachable member")
-    return f"rqlite has {members} and can survive no failure: if one fails, all jobs stop"
+    return ReserveWarning(
+        f"rqlite has {members} and can survive no failure: if one fails, all jobs stop",
+        "add a member, for example with `everbell node join` on a new machine",
+    )
 
 
 def _detail(machine: LostMachine) -> str:
