@@ -1,4 +1,4 @@
-"""A Django project moves from SQLite to PostgreSQL by typing what Everbell advises."""
+"""A Django project keeps its jobs when it moves to PostgreSQL, or restores a backup."""
 
 from __future__ import annotations
 
@@ -67,6 +67,12 @@ class Project:
         assert "DROP" not in output
         return output
 
+    def add_job_with_secret(self) -> None:
+        self.manage("everbell secret set TOKEN", stdin="swordfish")
+        self.manage(
+            "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
+        )
+
     def jobs(self) -> dict[str, bool]:
         jobs = json.loads(self.manage("everbell job list --json"))["data"]
         return {job["uuid"]: job["enabled"] for job in jobs}
@@ -83,10 +89,7 @@ def test_all_jobs_arrive_and_the_project_still_owns_them(
     tmp_path: Path, postgres_server: PostgresServer, order: str
 ) -> None:
     project = Project(tmp_path)
-    project.manage("everbell secret set TOKEN", stdin="swordfish")
-    project.manage(
-        "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
-    )
+    project.add_job_with_secret()
     jobs = project.jobs()
     database = postgres_server.new_database()
 
@@ -123,3 +126,56 @@ def test_a_database_for_tests_causes_no_warning_and_no_record(tmp_path: Path, ur
 
     assert "weren't moved" not in output
     assert not (tmp_path / ".everbell-database").exists()
+
+
+def test_two_projects_in_one_directory_warn_only_when_a_file_is_new(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    project.configure("DATABASES['default']['NAME'] = BASE_DIR / 'blog.sqlite3'")
+
+    assert "weren't moved" in project.manage("migrate")
+    assert "weren't moved" not in project.manage("migrate")
+    project.configure("")
+    assert "weren't moved" not in project.manage("migrate")
+
+
+@pytest.mark.parametrize("loss", ["job", "file", "content"])
+def test_a_backup_is_restored_with_only_djangos_key(tmp_path: Path, loss: str) -> None:
+    project = Project(tmp_path)
+    project.add_job_with_secret()
+    project.manage("everbell backup copy.db")
+    file = tmp_path / "db-everbell.sqlite3"
+    {
+        "job": lambda: project.manage("everbell job delete token --yes"),
+        "file": file.unlink,
+        "content": lambda: file.write_text("damaged" * 1000),
+    }[loss]()
+
+    output = project.manage("everbell restore copy.db --yes")
+
+    assert "decrypt" not in output
+    assert not (tmp_path / ".everbell").exists()
+    assert [path.name for path in tmp_path.glob("copy.db*")] == ["copy.db"]
+    project.manage(f"shell -c {shlex.quote(RUN_A_JOB)}")
+
+
+def test_a_restore_names_djangos_key_if_that_has_changed(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    project.add_job_with_secret()
+    project.manage("everbell backup copy.db")
+    project.configure("SECRET_KEY = 'another'")
+
+    assert "SECRET_KEY_FALLBACKS" in project.manage("everbell restore copy.db --dry-run")
+    project.configure("SECRET_KEY_FALLBACKS = [SECRET_KEY]\nSECRET_KEY = 'another'")
+    assert "decrypt" not in project.manage("everbell restore copy.db --dry-run")
+
+
+def test_a_restored_postgresql_is_prepared_with_only_djangos_key(
+    tmp_path: Path, postgres_server: PostgresServer
+) -> None:
+    project = Project(tmp_path)
+    project.env["SHOP_POSTGRES"] = f"{postgres_server.port}/{postgres_server.new_database()}"
+    project.manage("migrate")
+
+    project.manage("everbell restore --after-pg-restore --hold --yes")
+
+    assert json.loads(project.manage("everbell hold list --json"))["data"]

@@ -11,6 +11,7 @@ from everbell.bootstrap.standalone import open_services
 from everbell.bootstrap.storage import open_checked, open_read_only
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
+from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import ConfigError, ConflictError, StoreError
 from everbell.ports.store import Store
@@ -64,6 +65,12 @@ async def ids_by_key(loaded: Loaded, keys: Collection[str]) -> dict[str, list[in
         return {}  # opening the backup of an older version would copy it
     async with open_read_only(loaded) as store:
         return {key: await restoring.ids_with_key(store, key) for key in keys}
+
+
+async def stored_key(loaded: Loaded) -> str | None:
+    """Return the secret key that a database keeps for a Django project. Raises StoreError."""
+    async with open_read_only(loaded) as store:
+        return await store.read_current_meta(meta_keys.SECRET_KEY)
 
 
 async def examine_postgres(loaded: Loaded, secrets: Secrets) -> Restarts:

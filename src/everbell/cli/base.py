@@ -91,6 +91,10 @@ class State:
         """Return what a program with its own nodes gives them, such as its way to send mail."""
         return None
 
+    def encryption_keys(self) -> tuple[str, ...]:
+        """Return a program's own keys for stored values, which it uses without a secrets file."""
+        return ()
+
     def check_server(self, url: str) -> None:
         """Raise UsageError if commands must not connect to this server."""
 

@@ -47,6 +47,10 @@ class ProjectState(OutboxState):
 
         return Program(None, prepare, mail=MAIL)
 
+    def encryption_keys(self) -> tuple[str, ...]:
+        """Return the keys that are derived from ``SECRET_KEY`` and its fallbacks."""
+        return conf.encryption_keys()
+
     def check_server(self, url: str) -> None:
         """Raise UsageError in a test, because any server may have the real jobs."""
         self._refuse_in_test(f"connect to the server {url}")
@@ -56,7 +60,8 @@ class ProjectState(OutboxState):
         if name in _NOT_IN_TESTS:
             self._refuse_in_test(f"use `{name}`")
         # In a test, reading the secrets creates the temporary database, which a move may need.
-        may_lack_database = name == "init" or (name == "migrate" and not self._is_under_test)
+        fills_database = name in {"migrate", "restore"}
+        may_lack_database = name == "init" or (fills_database and not self._is_under_test)
         if not may_lack_database:
             self.secrets = asyncio.run(conf.read_secrets(self.load()))
 

@@ -194,10 +194,6 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     elif not temporary.has_jobs and not create:
         await apps.get_app_config("everbell").store_jobs()
         temporary.has_jobs = True
-    keys = (
-        salted_hmac("everbell.secrets", "", secret=django_key, algorithm="sha256").hexdigest()
-        for django_key in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
-    )
     try:
         secrets = await read_or_create_key(loaded, create=create)
     except DatabaseMissing as error:
@@ -208,7 +204,15 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
             hint = "name that database in DATABASES or, if only the jobs move, in EVERBELL"
             raise ConfigError(error.message, hint=hint) from None
         raise
-    return replace(secrets, encryption_keys=tuple(keys))
+    return replace(secrets, encryption_keys=encryption_keys())
+
+
+def encryption_keys() -> tuple[str, ...]:
+    """Return the keys for stored values: that of ``SECRET_KEY``, then those of its fallbacks."""
+    return tuple(
+        salted_hmac("everbell.secrets", "", secret=django_key, algorithm="sha256").hexdigest()
+        for django_key in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
+    )
 
 
 def _is_moved_file(url: str) -> bool:

@@ -196,7 +196,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     loaded = state().load_here("restore", own=True)
     if not loaded.settings.database.url.startswith("postgres"):
         raise UsageError("the database isn't PostgreSQL", hint="use `everbell restore FILE`")
-    secrets = require_secrets(loaded.directory, os.environ)
+    secrets = _program_secrets(loaded) or require_secrets(loaded.directory, os.environ)
     with progress("checking that no node is running"):
         restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
     skipped_ids = _skipped_ids(loaded, restarts, skip)
@@ -230,7 +230,10 @@ def _restore_file(
     with progress("checking the backup"):
         content = database_copies.examine(backup, now_us)
         database_copies.refuse_in_use(backup)
-    secrets = _secrets_for(loaded, backup, content.secret_check, with_secrets=with_secrets)
+    program_secrets = None if with_secrets else _program_secrets(_with_file(loaded, backup))
+    secrets = program_secrets or _secrets_for(
+        loaded, backup, content.secret_check, with_secrets=with_secrets
+    )
     skipped_ids = _skipped_ids(_with_file(loaded, backup), content.restarts, skip)
     on_agents = asyncio.run(restoring.commands_on_agents(loaded)) if database.exists() else []
     released = database.release()
@@ -239,8 +242,7 @@ def _restore_file(
     _show_restarts(content.restarts, skipped_ids, held=held)
     _show_effects_elsewhere(loaded, content.restarts, on_agents)
     if not content.key_ids.issubset(map(key_id, secrets.keys_of_values)):
-        note("this .everbell can't decrypt all secrets in the backup, so their jobs will fail")
-        say("hint: use the .everbell from after the last `everbell secret rekey`")
+        _show_missing_key(is_djangos=program_secrets is not None)
     has_old_database = database.exists()
     if has_old_database:
         say(f"{database.name} will be kept as {old.name}")
@@ -309,6 +311,26 @@ def _show_next_step(*, needs_start: bool, held: bool) -> None:
 
 def _secrets_of(backup: Path) -> Path:
     return backup.with_name(backup.name + FILE_NAME)
+
+
+def _program_secrets(of_backup: Loaded) -> Secrets | None:
+    """Return the secrets of a program that keeps its key in its database; None = it doesn't."""
+    from everbell.bootstrap import restoring
+
+    encryption_keys = state().encryption_keys()
+    if not encryption_keys or load_secrets(of_backup.directory, os.environ):
+        return None
+    key = asyncio.run(restoring.stored_key(of_backup))
+    return Secrets(secret_key=key, encryption_keys=encryption_keys) if key else None
+
+
+def _show_missing_key(*, is_djangos: bool) -> None:
+    if is_djangos:
+        note("this SECRET_KEY can't decrypt all secrets in the backup, so their jobs will fail")
+        say("hint: add the SECRET_KEY from the time of the backup to SECRET_KEY_FALLBACKS")
+    else:
+        note("this .everbell can't decrypt all secrets in the backup, so their jobs will fail")
+        say("hint: use the .everbell from after the last `everbell secret rekey`")
 
 
 def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool) -> Secrets:
