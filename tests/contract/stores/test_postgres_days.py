@@ -296,3 +296,24 @@ async def test_a_refused_lock_is_tried_again_only_after_the_last_batch(
 
     await store.purge(NOW + DAY_US, 1)
     assert day not in await days(con)
+
+
+async def test_old_runs_expire_although_a_deleted_history_times_out(
+    store: PostgresStore, con: Any
+) -> None:
+    today = await con.fetchval(TODAY)
+    old_run = await ended(store, await add_job(store), (today - 5) * DAY_US)
+    deleted = await add_job(store, "deleted")
+    await store.delete_job(deleted.id, defers_history=True)
+    # `query_canceled` is the error of a statement timeout.
+    await con.execute("""
+        CREATE FUNCTION time_out() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN RAISE query_canceled; END';
+        CREATE TRIGGER time_out BEFORE DELETE ON job_cleanups EXECUTE FUNCTION time_out()
+    """)
+
+    await store.purge(today * DAY_US, 10)
+
+    with pytest.raises(NotFoundError):
+        await store.get_run(old_run.key)
+    assert await con.fetchval("SELECT job_id FROM job_cleanups") == deleted.id

@@ -85,3 +85,14 @@ def test_a_link_is_kept_only_if_the_user_can_follow_it(
     use_full_paths({"action": action}, stored, load_settings(None, os.environ))
 
     assert action["cwd"] == str(tmp_path / expected)
+
+
+def test_a_link_behind_an_acl_is_kept(home, monkeypatch):
+    home.chmod(0o710)
+    # Not every file system for temporary files has ACLs.
+    monkeypatch.setattr(os, "listxattr", lambda _: ["system.posix_acl_access"], raising=False)
+    action = {"cwd": ".", "user": "nobody"}
+
+    use_full_paths({"action": action}, {}, load_settings(None, os.environ))
+
+    assert action["cwd"] == str(home / "app")
