@@ -16,10 +16,10 @@ import click
 
 from everbell.cli.base import Command, state
 from everbell.cli.messages import UsageError, note, say
-from everbell.cli.server.config import create_admin, generate_secrets
+from everbell.cli.server.config import generate_secrets
 from everbell.config.loader import Loaded, load_settings
 from everbell.config.schema import Server
-from everbell.config.secrets import Secrets, create_secrets, require_secrets
+from everbell.config.secrets import Secrets, create_secrets, require_secrets, save_cli_key
 from everbell.domain.errors import ConfigError
 from everbell.domain.machines.machines import MAX_PORT
 
@@ -100,7 +100,6 @@ def _run(home: Path, port: int, nodes: int) -> int:
     env = {"EVERBELL_NODE_NAME": "node-1"} if nodes > 1 else {}
     loaded = load_settings(home / "everbell.toml", env)
     create_secrets(home, generate_secrets())
-    create_admin(loaded, require_secrets(home), create=True)
     secrets = require_secrets(home)
     actor = replace(LOCAL, name="demo")
     count, link = asyncio.run(_fill(loaded, secrets, actor))
@@ -153,16 +152,21 @@ def _show_cluster(address: str, pid: int) -> None:
 
 
 async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor) -> tuple[int, str]:
-    """Store the jobs that have a history; return their number, and a link that signs in."""
+    """Create the database with its history; return the number of jobs, and a link that signs in."""
+    from everbell.bootstrap.first_admin import create_first_admin
     from everbell.bootstrap.standalone import open_services
-    from everbell.cli.server.demo_jobs import PROJECT, samples
+    from everbell.cli.server.demo_jobs import MONTH_H, PROJECT, samples
+    from everbell.domain.times import HOUR_US
     from everbell.usecases.projects import projects
     from everbell.usecases.rights import sessions
-    from everbell.usecases.server.samples import add
+    from everbell.usecases.server.samples import add, earlier
 
     address = loaded.settings.server.url
-    async with open_services(loaded, secrets) as services:
-        await projects.create(services, actor, PROJECT, "sample jobs")
+    async with open_services(loaded, secrets, create=True) as services:
+        before_jobs = earlier(services, int((MONTH_H + 1) * HOUR_US))
+        if key := await create_first_admin(before_jobs, actor):
+            save_cli_key(loaded.directory, key)
+        await projects.create(before_jobs, actor, PROJECT, "sample jobs")
         jobs = samples(address)
         await add(services, actor, jobs)
         token = await sessions.create_link(services, actor)

@@ -53,13 +53,19 @@ async def add(services: Services, actor: Actor, samples: Sequence[Sample]) -> No
     actor.require("admin")
     now_us = services.clock.now_us()
     stored = list[Job]()
-    for sample in samples:
+    # The audit log is listed in the order in which it was written.
+    oldest_first = sorted(samples, key=lambda sample: sample.age_h, reverse=True)
+    for sample in oldest_first:
         age_us = int(sample.age_h * HOUR_US) + now_us % (60 * US)
-        past_services = dataclasses.replace(services, clock=_Earlier(services.clock, age_us))
-        stored += await jobs.create(past_services, actor, [sample.draft])
+        stored += await jobs.create(earlier(services, age_us), actor, [sample.draft])
     await services.store.remember(name_scope(NODE), NODE, b"", now_us)
-    pairs = zip(stored, samples, strict=True)
+    pairs = zip(stored, oldest_first, strict=True)
     await asyncio.gather(*(_add_runs(services, job, sample, now_us) for job, sample in pairs))
+
+
+def earlier(services: Services, by_us: int) -> Services:
+    """Return services that date their changes in the past."""
+    return dataclasses.replace(services, clock=_Earlier(services.clock, by_us))
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
