@@ -79,13 +79,17 @@ async def list_failed(visit: Visit) -> Response:
     listed = list[FailedWork]()
     slots = list[OwedSlot]()
     following = None
+    following_slots = None
+    has_searched = False
     summary = FailedCountOut()
     cursor = _cursor(visit)  # the form has no field that could show its error
     try:
         selection = await _selection(visit)
         listed, following = await failed_work.list_all(services, actor, selection, cursor, SHOWN)
-        if following is None:
-            slots, following = await _some_slots(visit, selection, cursor)
+        # The search can read a job's whole history, so an open tab keeps its first result.
+        if following is None and not visit.is_refresh:
+            slots, following_slots = await _some_slots(visit, selection, cursor)
+            has_searched = True
         summary = await failed_work.summary(services, actor, selection)
     except UserError as error:
         visit.refuse(error)
@@ -104,6 +108,8 @@ async def list_failed(visit: Visit) -> Response:
         previews=await _previews(visit, listed),
         linked_job=await linked_job_name(visit, project_of(visit)),
         following=following,
+        following_slots=following_slots,
+        has_searched=has_searched,
         undone=FailedCount(summary.failed, summary.retrying, summary.expired),
         expired_jobs=summary.expired_jobs,
         filters=_filters(visit),

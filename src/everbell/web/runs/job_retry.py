@@ -8,6 +8,7 @@ from functools import partial
 from starlette.responses import Response
 
 from everbell.domain.health.health import Problem
+from everbell.domain.job import HttpAction, Job
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import SCHEDULED
 from everbell.usecases.health import job_health
@@ -29,12 +30,26 @@ async def retry_job(visit: Visit) -> Response:
     return visit.done("Nothing was started: the job no longer has this problem", "jobs", job.id)
 
 
+async def _has_surely_failed(visit: Visit, job: Job, run: Run) -> bool:
+    """Return whether the last try of a run's work has reported a failure.
+
+    After a timeout, a lost node or a call without a response, the work may be done.
+    """
+    works = await runs.works_of(visit.services, visit.actor, [run])
+    last_try = works[run.key].deciding
+    lacks_response = isinstance(job.definition.action, HttpAction) and last_try.code is None
+    return last_try.state == "failed" and not lacks_response
+
+
 async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
     services = visit.services
     actor = visit.actor
     job_id = problem.job.id
     is_missed = problem.code == "missed"
     include = [SCHEDULED, "never_ran"] if is_missed else [SCHEDULED]
+    if not is_missed and await _has_surely_failed(visit, problem.job, run):
+        # This only applies to the run beside the button: any other leads to the question.
+        include.append("at_most_once")
     key = RunKey(run.until_us, job_id) if run.until_us else run.key  # the latest slot of a range
     shown_work = WorkSelection(job=job_id, run_ids=[key.id])
     cursor = Cursor(services.clock.now_us())

@@ -5,7 +5,7 @@ import pytest
 from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import pages
 from everbell.web.runs import failed_work, work_questions
-from support.contracts.making import end
+from support.contracts.making import claim, decision, end
 from support.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 
 
@@ -44,7 +44,7 @@ async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin, wit
 
     assert "export: 2 slots, from" in (await admin.open("failed/dismiss")).text
 
-    assert "no job owes a slot" in (await admin.press("Dismiss")).text
+    assert "No job owes a slot" in (await admin.press("Dismiss")).text
 
 
 async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
@@ -56,7 +56,7 @@ async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
 
     page = await admin.open("failed")
 
-    assert "no job owes" not in page.text
+    assert "No job owes" not in page.text
     assert "Retry all…" in page.links
     assert "export" in (await admin.click("Continue the list")).text
     assert "Not all jobs were searched" in (await admin.click("Retry all…")).text
@@ -116,3 +116,49 @@ async def test_the_overview_retries_a_manual_run_that_is_not_owed(world, admin):
 
     assert "Retrying the run" in (await admin.press("Retry: export")).text
     assert len((await sent(world))[1]) == 1
+
+
+async def add_job_that_runs_at_most_once(world, **result):
+    job = await world.job(name="charge", delivery="at_most_once", **OWES_LATEST)
+    stored = await world.store.get_job(job["id"])
+    slot_us = stored.next_slot_us
+    world.clock.us = slot_us + 10_000_000
+    decided = decision(stored, claims=(claim(slot_us),), next_us=slot_us + STEP_US)
+    [answer] = await world.store.decide("n1", [decided], slot_us)
+    times = {"started_us": slot_us, "finished_us": slot_us + 1}
+    await world.store.finish([end(answer.runs[0], failures="count", **times, **result)], slot_us)
+    return slot_us
+
+
+async def test_one_click_retries_a_plain_failure_that_runs_at_most_once(world, admin):
+    slot_us = await add_job_that_runs_at_most_once(world, state="failed", code=503)
+    overview = await admin.open()
+
+    for _ in range(2):
+        admin.page = overview
+        await admin.press("Retry: charge")
+
+    assert await sent(world) == {1: [slot_us]}
+
+
+@pytest.mark.parametrize("state", ["lost", "timed_out", "failed"])
+async def test_a_call_without_a_response_needs_a_tick_if_it_runs_at_most_once(world, admin, state):
+    slot_us = await add_job_that_runs_at_most_once(world, state=state, code=None)
+    await admin.open()
+
+    await admin.press("Retry: charge")
+    assert await sent(world) == {}
+    await admin.press("Retry", include=["at_most_once"])
+
+    assert await sent(world) == {1: [slot_us]}
+
+
+@pytest.mark.parametrize("how", ["shared", "now"])
+async def test_an_open_tab_does_not_search_the_ledger_again(world, admin, monkeypatch, how):
+    await add_job(world, "export", "failed")
+    monkeypatch.delattr(scheduled_work, "read_page")
+
+    page = await admin.open("failed", headers={"x-everbell-refresh": how})
+
+    assert page.status == 200
+    assert "No job owes" not in page.text
