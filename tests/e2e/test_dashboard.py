@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -25,6 +26,7 @@ FINDINGS = """async () => {
   return found.violations.map(it => `${it.id}: ${it.nodes[0].html.slice(0, 200)}`)
     .concat(wide > 0 ? [`${wide} px too wide`] : []);
 }"""
+IS_SEEN = "element => element.checkVisibility({ opacityProperty: true })"
 MORE = {"kind": "command", "argv": ["true"]}
 LOOKS = (("light", 1360), ("dark", 390))
 NOT_VISITED = {"runs/{id}/output", "switch", "password"}
@@ -377,3 +379,110 @@ def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):
         columns = {round(box["x"]) for box in first_line}
         assert {round(box["x"]) for box in boxes} == columns, width
         assert page.evaluate(messy.CUT_OFF) == [], width
+
+
+def test_skip_once_appears_under_the_pointer_or_the_focus(visit):
+    page = visit()
+    button = page.get_by_role("button", name="Skip once: nightly-report")
+    name = page.locator("#ledger").get_by_role("link", name="nightly-report", exact=True)
+    assert not button.evaluate(IS_SEEN)
+
+    name.hover()
+    assert button.evaluate(IS_SEEN)
+
+    page.mouse.move(0, 0)
+    name.focus()
+    assert button.evaluate(IS_SEEN)
+
+    page.keyboard.press("Tab")
+    expect(button).to_be_focused()
+
+
+@pytest.mark.parametrize("width", [390, 1024])
+def test_a_touch_screen_shows_skip_once(visit, width):
+    page = visit(viewport={"width": width, "height": 844}, has_touch=True, is_mobile=True)
+    button = page.get_by_label("Skip once: nightly-report")
+    assert button.evaluate(IS_SEEN)
+
+    button.tap()
+
+    says(page, "Skipped")
+
+
+@pytest.mark.parametrize("path", ["", "jobs?search=nightly"])
+@pytest.mark.parametrize("scripts", [True, False], ids=["with scripts", "without scripts"])
+def test_the_next_heading_names_the_zone_of_its_times(visit, path, scripts):
+    page = visit(path, timezone_id="Asia/Tokyo", java_script_enabled=scripts)
+    cookie = {"name": "everbell_zone", "domain": "127.0.0.1", "path": "/"}
+    page.context.add_cookies([cookie | {"value": "UTC"}])
+    page.reload()
+    heading = page.locator("thead th", has_text=re.compile("^Next"))
+    start = page.locator("[data-row]", has_text="nightly-report").locator(".at")
+    assert heading.inner_text() == "Next (UTC)"
+    assert start.inner_text().endswith("02:00")
+
+    # As after a first visit, or after a choice in another tab.
+    page.context.add_cookies([cookie | {"value": "Asia%2FTokyo"}])
+    if scripts:
+        page.evaluate("everbell.refresh('now')")
+    else:
+        page.reload()
+
+    expect(start).to_contain_text("11:00")
+    assert heading.inner_text() == "Next (Asia/Tokyo)"
+    assert page.locator("html").get_attribute("data-zone") == "Asia/Tokyo", "the clock's zone"
+
+
+def test_the_legend_names_each_mark_of_the_timeline(visit):
+    page = visit()
+    expect(page.locator("#ledger use[href='#f']").first).to_be_attached()
+
+    unexplained = page.evaluate("""() => {
+      const signs = id => everbell.$$(`#${id} use`).map(sign => sign.getAttribute("href"));
+      return signs("ledger").filter(sign => sign !== "#g" && !signs("legend").includes(sign));
+    }""")
+
+    assert unexplained == []
+    expect(page.get_by_role("list", name="Legend")).to_be_visible()
+
+
+def test_on_a_phone_a_schedule_is_nearest_to_its_own_job(visit):
+    page = visit("jobs?project=demo", viewport={"width": 390, "height": 844})
+    rows = page.locator("#rows tr")
+
+    status = rows.first.locator(".when").bounding_box()
+    schedule = rows.first.locator(".schedule").bounding_box()
+    next_name = rows.nth(1).locator("th > small").first.bounding_box()
+
+    gap_above = schedule["y"] - status["y"] - status["height"]
+    gap_below = next_name["y"] - schedule["y"] - schedule["height"]
+    assert gap_below >= gap_above + 12
+
+
+def test_a_hold_asks_for_its_end_before_retries(visit):
+    page = visit("jobs")
+
+    click(page, "Hold nightly-report", "link")
+
+    until_top = page.get_by_role("group", name="Until").bounding_box()["y"]
+    assert until_top < page.get_by_role("group", name="Retries").bounding_box()["y"]
+
+
+def test_the_changes_of_the_demo_are_in_the_order_of_their_times(visit):
+    page = visit("audit?cursor=20")  # the first entries, whatever other tests have added
+
+    cells = page.locator("tbody th time").all()
+
+    times = [datetime.fromisoformat(cell.get_attribute("datetime")) for cell in cells]
+    assert (max(times) - min(times)).days > 7
+    assert times == sorted(times, reverse=True)
+
+
+def test_a_refresh_of_failed_work_keeps_the_owed_slots_and_their_buttons(visit):
+    page = visit("failed?name=nightly-report")
+    before = page.get_by_role("main").inner_text()
+    assert "Jobs owe 1 slot" in before
+
+    page.evaluate("everbell.refresh('now')")
+
+    assert page.get_by_role("main").inner_text() == before

@@ -77,6 +77,8 @@
       location.reload();
       return;
     }
+    // The zone changes after a first visit, or with a choice in another tab.
+    document.documentElement.dataset.zone = page.documentElement.dataset.zone;
     tick(page);
     latest = page;
     isBehind = false;

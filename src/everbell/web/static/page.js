@@ -3,14 +3,13 @@
   const $ = (selector, from = document) => from.querySelector(selector);
   const $$ = (selector, from = document) => [...from.querySelectorAll(selector)];
   const root = document.documentElement;
-  const zone = root.dataset.zone;
   const make = (tag, properties) => Object.assign(document.createElement(tag), properties);
   const link = path => new URL(root.dataset.base + path, location.href);
   root.classList.add("script");
 
-  // Until a zone is chosen, times are in the browser's. This begins with the next page.
+  // Until a zone is chosen, times are in the browser's. This begins with the next page or update.
   const browserZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  if (zone === "UTC" && browserZone && !document.cookie.includes("everbell_zone=")) {
+  if (root.dataset.zone === "UTC" && browserZone && !document.cookie.includes("everbell_zone=")) {
     // The browser ignores this if a zone was chosen, because that cookie is HttpOnly.
     document.cookie = `everbell_zone=${encodeURIComponent(browserZone)}; path=/; max-age=31536000; samesite=lax`;
   }
@@ -29,12 +28,11 @@
   const now = () => Date.now() + ahead;
   const format = options => {
     try {
-      return new Intl.DateTimeFormat("en-GB", { timeZone: zone, ...options });
+      return new Intl.DateTimeFormat("en-GB", { timeZone: root.dataset.zone, ...options });
     } catch {
       return null;
     }
   };
-  const clock = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
   const units = [
     [86400, "d"],
     [3600, "h"],
@@ -61,6 +59,7 @@
   };
   const isSelected = node => !getSelection().isCollapsed && getSelection().containsNode(node, true);
   const tick = (from = document) => {
+    const clock = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
     for (const element of $$("[data-clock]", from)) write(element, clock?.format(now()));
     for (const element of $$("[data-rel]", from)) {
       const seconds = Math.round((Date.parse(element.dateTime) - now()) / 1000);

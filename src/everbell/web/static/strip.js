@@ -1,13 +1,13 @@
 // Words for the marks of a strip under the pointer, and stepping through a job's slots.
 (() => {
   const { $, $$, make, now, format, refresh } = window.everbell;
-  const when = format({
+  const TIME_PARTS = {
     weekday: "short",
     day: "numeric",
     month: "short",
     hour: "2-digit",
     minute: "2-digit",
-  });
+  };
   const tip = make("div", { className: "tip", hidden: true });
   tip.setAttribute("aria-hidden", "true");
   document.body.append(tip);
@@ -25,6 +25,7 @@
   const around = (strip, x) => {
     const lengthMs = Number(strip.closest("[data-window]")?.dataset.window);
     const box = strip.getBoundingClientRect();
+    const when = format(TIME_PARTS);
     if (!lengthMs || !when) return "";
     const fromNow = (x - box.left) / box.width - 0.75; // now is at three quarters of the axis
     return when.format(now() + fromNow * lengthMs);

@@ -106,7 +106,7 @@ async def test_a_planned_hold_is_shaded_and_its_runs_make_no_peak(
 
     page = await admin.open()
 
-    timeline = page.html.partition('id="ledger"')[2]
+    timeline = page.html.partition('id="ledger"')[2].partition("</table>")[0]
     assert timeline.count('class="pause"') == shaded_rows
     assert 'href="#h"' not in timeline
     assert re.findall(r"(\d+) jobs start together", page.text) == peak
