@@ -15,8 +15,9 @@ GROUP_MIN = 8
 """A burst begins with this many callbacks, which then open the connections that others reuse."""
 GROUP_MAX = 50
 """The most callbacks in one group."""
-GROWTH = 1.125
-"""The cost of a handshake only shows a few groups later, so groups must not grow too fast."""
+GROWTH = 1.01
+"""Groups grow by one for every hundred callbacks. Larger groups are cheaper to store, but each of
+their callbacks needs a connection, whose TLS handshake can cost as much as ten calls."""
 BURST_GAP_S = 1.0
 """After this long without a whole group, a new burst begins. Idle connections close about then."""
 TURNS_PER_GROUP = 4
@@ -44,7 +45,7 @@ class Pacer:
         has_urgent_work: Callable[[], bool] = lambda: False,
     ) -> None:
         self._has_urgent_work = has_urgent_work
-        self._size = GROUP_MIN
+        self._size: float = GROUP_MIN
         self._is_pausing = False
         self._clock = clock
         self._start = start
@@ -56,7 +57,7 @@ class Pacer:
         """Return how many callbacks one call of ``start`` may begin."""
         if self._clock.monotonic() - self._paused_at_s > BURST_GAP_S or self._has_urgent_work():
             self._size = GROUP_MIN
-        return self._size
+        return int(self._size)
 
     def must_wait(self) -> bool:
         """Return whether no run may start until the last group has had its turns.
@@ -94,5 +95,5 @@ class Pacer:
         if self._is_pausing:
             self._is_pausing = False
             is_slow = self._clock.monotonic() - self._paused_at_s > SLOW_S
-            self._size = GROUP_MIN if is_slow else min(int(self._size * GROWTH), GROUP_MAX)
+            self._size = GROUP_MIN if is_slow else min(self._size * GROWTH, GROUP_MAX)
         self._start()

@@ -27,11 +27,25 @@ async def test_groups_are_small_at_the_start_of_a_burst_and_after_slow_turns():
         return pacer.group_size()
 
     assert pacer.group_size() == GROUP_MIN
-    assert await size_after_groups(30) == GROUP_MAX
+    assert await size_after_groups(200) == GROUP_MAX
     assert await size_after_groups(1, 2 * SLOW_S) == GROUP_MIN
-    assert await size_after_groups(30) == GROUP_MAX
+    assert await size_after_groups(200) == GROUP_MAX
     clock.at += 2 * BURST_GAP_S
     assert pacer.group_size() == GROUP_MIN
+
+
+async def test_a_thousand_callbacks_start_in_groups_that_need_few_connections():
+    started = asyncio.Event()
+    pacer = Pacer(HandClock(), started.set)
+    sizes = []
+
+    while sum(sizes) < 1000:
+        sizes.append(pacer.group_size())
+        started.clear()
+        pacer.pause_after_group()
+        await started.wait()
+
+    assert max(sizes) < 20
 
 
 async def test_a_burst_leaves_turns_to_urgent_work():
