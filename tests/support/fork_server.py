@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import ctypes
 import gc
 import io
 import marshal
@@ -17,6 +18,8 @@ import time
 from collections.abc import Sequence
 from importlib import import_module
 
+PIDFD_OPEN = 434
+"""The number of that system call. Portable builds of Python lack ``os.pidfd_open``."""
 MOST_BYTES = 200_000
 """The size of a request: the words of the command, its directory and environment."""
 
@@ -54,7 +57,8 @@ def _attend(client: socket.socket) -> list[str]:
     client.send(b"%d" % pid)
     for file in files:
         os.close(file)
-    if client.fileno() in select.select([os.pidfd_open(pid), client.fileno()], [], [])[0]:
+    process = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)
+    if client.fileno() in select.select([process, client.fileno()], [], [])[0]:
         os.kill(pid, signal.SIGKILL)
     _, status = os.waitpid(pid, 0)
     with contextlib.suppress(BrokenPipeError):

@@ -29,7 +29,10 @@ sys.path += sys.argv[1:]
 import psutil, selectors
 from everbell.executors.launcher import linux
 sys.platform, linux._LIBC = "darwin", None
-del os.waitid, os.pidfd_open, os.memfd_create, os.pipe2, signal.pidfd_send_signal, resource.prlimit
+del os.waitid, os.pipe2, resource.prlimit
+vars(os).pop("pidfd_open", None)
+vars(os).pop("memfd_create", None)
+vars(signal).pop("pidfd_send_signal", None)
 """
 PORTABLE = """
 import os, signal
@@ -38,7 +41,9 @@ def posix_spawn(*words, setsid=False, real=os.posix_spawn, **options):
         raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
     return real(*words, **options)
 os.posix_spawn = posix_spawn
-del os.memfd_create, os.copy_file_range, signal.pidfd_send_signal
+vars(os).pop("memfd_create", None)
+vars(os).pop("copy_file_range", None)
+vars(signal).pop("pidfd_send_signal", None)
 """
 """A Python for Linux that was built for an old C library, as those of conda-forge are."""
 
