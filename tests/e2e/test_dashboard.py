@@ -399,12 +399,13 @@ def test_skip_once_appears_under_the_pointer_or_the_focus(visit):
 
 
 @pytest.mark.parametrize("width", [390, 1024])
-def test_a_touch_screen_shows_skip_once(visit, width):
+def test_a_touch_screen_asks_before_it_skips(visit, width):
     page = visit(viewport={"width": width, "height": 844}, has_touch=True, is_mobile=True)
-    button = page.get_by_label("Skip once: nightly-report")
+    button = page.get_by_label("Skip a run of nightly-report")
     assert button.evaluate(IS_SEEN)
 
     button.tap()
+    page.get_by_role("button", name="Skip the run").tap()
 
     says(page, "Skipped")
 

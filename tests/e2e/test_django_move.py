@@ -138,6 +138,15 @@ def test_two_projects_in_one_directory_warn_only_when_a_file_is_new(tmp_path: Pa
     assert "weren't moved" not in project.manage("migrate")
 
 
+def test_the_backup_of_another_project_causes_a_warning(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    project.manage("everbell backup copy.db")
+    project.configure("DATABASES['default']['NAME'] = BASE_DIR / 'blog.sqlite3'")
+    project.manage("migrate")
+
+    assert "another database" in project.manage("everbell restore copy.db --dry-run")
+
+
 @pytest.mark.parametrize("loss", ["job", "file", "content"])
 def test_a_backup_is_restored_with_only_djangos_key(tmp_path: Path, loss: str) -> None:
     project = Project(tmp_path)
@@ -153,6 +162,7 @@ def test_a_backup_is_restored_with_only_djangos_key(tmp_path: Path, loss: str) -
     output = project.manage("everbell restore copy.db --yes")
 
     assert "decrypt" not in output
+    assert "another database" not in output
     assert not (tmp_path / ".everbell").exists()
     assert [path.name for path in tmp_path.glob("copy.db*")] == ["copy.db"]
     project.manage(f"shell -c {shlex.quote(RUN_A_JOB)}")

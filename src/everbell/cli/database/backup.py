@@ -15,7 +15,7 @@ import msgspec
 
 from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, state, yes_option
-from everbell.cli.messages import UsageError, confirm, note, plain, say
+from everbell.cli.messages import UsageError, confirm, note, plain, say, warn
 from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.server.config import open_api
@@ -30,7 +30,7 @@ from everbell.config.secrets import (
     write_private,
 )
 from everbell.config.service import installed_config
-from everbell.domain.errors import ConfigError, ConflictError, NotFoundError
+from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, StoreError
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.telemetry.clock import SystemClock, SystemEntropy
@@ -245,6 +245,7 @@ def _restore_file(
         _show_missing_key(is_djangos=program_secrets is not None)
     has_old_database = database.exists()
     if has_old_database:
+        _warn_of_other_installation(loaded, program_secrets)
         say(f"{database.name} will be kept as {old.name}")
     if dry_run:
         return
@@ -322,6 +323,15 @@ def _program_secrets(of_backup: Loaded) -> Secrets | None:
         return None
     key = asyncio.run(restoring.stored_key(of_backup))
     return Secrets(secret_key=key, encryption_keys=encryption_keys) if key else None
+
+
+def _warn_of_other_installation(loaded: Loaded, of_backup: Secrets | None) -> None:
+    """Warn if a program's database has another key than its backup. None = a file has the key."""
+    if of_backup is None:
+        return
+    with suppress(ConfigError, StoreError):  # the database may be damaged
+        if _program_secrets(loaded) != of_backup:
+            warn("this backup was made from another database; check that it is this project's")
 
 
 def _show_missing_key(*, is_djangos: bool) -> None:

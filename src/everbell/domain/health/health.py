@@ -575,7 +575,8 @@ def _repeat_hint(facts: Facts, run: Run) -> str:
     origin: Origin = "manual" if slot_us is None else "slot"
     if run.key in facts.deleted or run.key in facts.remembered:
         origin = "expired"
-    success = last_success(facts.results)
+    # A manual run does the work of no period.
+    success = last_success(result for result in facts.results if result.trigger in PLANNED)
     since_us = None
     if success is not None and slot_us is not None:
         since_us = min(success.key.slot_us + US, slot_us)

@@ -18,6 +18,9 @@ from everbell.web.jobs.job_actions import request_run
 from everbell.web.runs.failed_work import some_pages
 from everbell.web.visit import Needs, Route, Visit
 
+_NO_RESPONSE = (None, 502, 504)
+"""A proxy sends these statuses if the application behind it hasn't responded."""
+
 
 @Route("POST", "jobs/{id}/retry", Needs("retry runs", "run"))
 async def retry_job(visit: Visit) -> Response:
@@ -37,7 +40,7 @@ async def _has_surely_failed(visit: Visit, job: Job, run: Run) -> bool:
     """
     works = await runs.works_of(visit.services, visit.actor, [run])
     last_try = works[run.key].deciding
-    lacks_response = isinstance(job.definition.action, HttpAction) and last_try.code is None
+    lacks_response = isinstance(job.definition.action, HttpAction) and last_try.code in _NO_RESPONSE
     return last_try.state == "failed" and not lacks_response
 
 

@@ -154,7 +154,8 @@ def test_the_hint_shows_the_run_that_failed_also_if_a_later_one_ended_first():
 
 
 def test_the_hint_for_missed_periods_begins_after_the_last_success():
-    runs = [run(-20, "skipped", reason="held"), good(-5), *MISSED]
+    manual = run(2, "succeeded", 2, 3, trigger="manual")
+    runs = [run(-20, "skipped", reason="held"), good(-5), manual, *MISSED]
 
     [problem] = found(runs, 20, misfire=Misfire(policy="all"))
 

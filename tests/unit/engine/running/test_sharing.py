@@ -152,4 +152,4 @@ def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reu
 
     monkeypatch.setattr(InFlight, "begin", counted)
     run_on_small_cluster(tell, callbacks=1000)
-    assert list(starts.values()) == [8, 9, 10, 11, 12, 13, 14, 15, 16, 12]
+    assert list(starts.values()) == [8] * 12 + [9, 9, 6]

@@ -141,9 +141,13 @@ async def test_one_click_retries_a_plain_failure_that_runs_at_most_once(world, a
     assert await sent(world) == {1: [slot_us]}
 
 
-@pytest.mark.parametrize("state", ["lost", "timed_out", "failed"])
-async def test_a_call_without_a_response_needs_a_tick_if_it_runs_at_most_once(world, admin, state):
-    slot_us = await add_job_that_runs_at_most_once(world, state=state, code=None)
+@pytest.mark.parametrize(
+    ("state", "code"), [("lost", None), ("timed_out", None), ("failed", None), ("failed", 504)]
+)
+async def test_a_call_without_a_response_needs_a_tick_if_it_runs_at_most_once(
+    world, admin, state, code
+):
+    slot_us = await add_job_that_runs_at_most_once(world, state=state, code=code)
     await admin.open()
 
     await admin.press("Retry: charge")
