@@ -532,7 +532,8 @@ class RunLoop(Service):
             cached = self._catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = cached or await until_available(self.clock, run, self._catalog.read)(run)
             is_foreign = run.key.job_id in self._catalog.foreign
-            must_wait = job is not None and await self._attempts.must_wait(run, job)
+            is_retry = run.attempt > 1
+            must_wait = is_retry and job is not None and await self._attempts.must_wait(run, job)
             may_continue = await self._attempts.may_continue(attempt)
             is_held = job is not None and self._planned_holds.holds_back(run, job)
             outcome: Outcome | None

@@ -9,6 +9,7 @@ The *cursor* is the job's first undecided slot. A *claim* is a slot that this no
 from __future__ import annotations
 
 from bisect import bisect_right
+from operator import attrgetter
 from typing import Literal
 
 from msgspec import Struct
@@ -24,6 +25,7 @@ from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.zone_updates import zone_shift_us
 
+_BY_SLOT = attrgetter("slot_us")
 SLOTS_MAX = 20_000
 """Slots of one job that are decided in one pass; a longer backlog takes several passes."""
 SINGLE_ROWS_MAX = 10
@@ -130,7 +132,8 @@ def plan(
             break
     if wait_until_us == due.next_slot_us:
         return SlotPlan(None, wait_until_us)
-    marks = sorted([*marks, *overlap.marks], key=lambda mark: mark.slot_us)
+    marks += overlap.marks
+    marks.sort(key=_BY_SLOT)
     following_us = schedule.next_us(slots[-1]) if has_several else second_us
     cursor_us = following_us if wait_until_us is None else wait_until_us
     decision = _decision(due, cursor_us, overlap.claims, marks)

@@ -257,10 +257,8 @@ class AttemptRunner:
     async def must_wait(self, run: Run, job: Job) -> bool:
         """Return whether a hold, or another run in its place, makes this retry wait.
 
-        The node claimed the retry without checking either. A first attempt returns False.
+        The node claimed the retry without checking either.
         """
-        if run.attempt == 1:
-            return False
         holds = await until_available(self._clock, run, self._store.list_holds)()
         check_place = until_available(self._clock, run, must_queue_again)
         must_wait = bool(holding(run, job, holds)) or await check_place(self._store, run, job)
