@@ -28,7 +28,7 @@ from support.executor_contract import (
 )
 
 TARGETS = """
-import asyncio, logging, os, subprocess, sys, time, threading
+import asyncio, contextvars, logging, os, subprocess, sys, time, threading
 import everbell.core.attempts.functions as eb
 from everbell.core.attempts.functions import Context, Skip
 
@@ -74,6 +74,11 @@ def flood():
 def coroutine(): return ahang()
 async def threads():
     await asyncio.to_thread(print, "from a thread")
+async def joins():
+    context = contextvars.copy_context()
+    thread = threading.Thread(target=context.run, args=(print, "from a thread"))
+    thread.start()
+    thread.join()
 def _private(): pass
 GATE, INSIDE, COUNTED = threading.Event(), 0, []
 def gated():
@@ -265,8 +270,9 @@ async def test_two_runs_at_once_do_not_mix(executor):
     assert [received(sink)["attempt"] for _, sink in pairs] == ["1", "1", "2", "2"]
 
 
-async def test_a_thread_of_an_async_function_belongs_to_its_run(executor):
-    _, sink = await perform(executor, of("threads"))
+@pytest.mark.parametrize("name", ["threads", "joins"])
+async def test_a_thread_of_an_async_function_belongs_to_its_run(executor, name):
+    _, sink = await perform(executor, of(name))
     assert sink.text() == "from a thread\n"
 
 

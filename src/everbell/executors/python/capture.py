@@ -47,6 +47,7 @@ class Capture:
         "_room",
         "_scheduled",
         "_sink",
+        "_waiting",
     )
 
     def __init__(
@@ -59,6 +60,7 @@ class Capture:
         self._lock: threading.Lock | None = None
         self._buffer: BoundedSink | None = None
         self._room = threading.Semaphore(WAITING_MAX) if limit is None else None
+        self._waiting: list[tuple[str, bytes]] = []
         self._scheduled = False
         self._over = False
 
@@ -70,16 +72,18 @@ class Capture:
 
     def write(self, stream: str, text: str) -> None:
         """Store text. It is ignored after the run has ended."""
+        if self._over:
+            return
         data = text.encode("utf-8", "replace")
         if threading.get_ident() == self._home:
-            if not self._over:
-                self._sink.write(stream, data)
+            self._sink.write(stream, data)
             return
         if self._lock is None or self._buffer is None:
             # A thread of an async function (asyncio.to_thread), or there is no limit.
-            if self._room is not None and not self._over:
+            if self._room is not None:
                 self._room.acquire(timeout=WAIT_S)
-            self._later(self._sink_write, stream, data)
+            self._waiting.append((stream, data))
+            self._later(self._store_waiting)
             return
         with self._lock:
             self._buffer.write(stream, data)
@@ -90,23 +94,27 @@ class Capture:
 
     def close(self) -> None:
         """Store the rest of the buffer, and ignore later writes. Call it in the loop's thread."""
+        # On newer Pythons, awaiting a thread that has already ended gives the loop no turn.
+        if self._waiting:
+            self._store_waiting()
         if self._lock is not None and self._buffer is not None:
             with self._lock:
                 pieces = self._buffer.finish()
             self._pass_on(pieces)
         self._over = True
 
-    def _later(self, call: Callable[..., None], *args: Any) -> None:
+    def _later(self, call: Callable[[], None]) -> None:
         try:
-            self._loop.call_soon_threadsafe(call, *args)
+            self._loop.call_soon_threadsafe(call)
         except RuntimeError:
             self._over = True  # the loop is closed
 
-    def _sink_write(self, stream: str, data: bytes) -> None:
-        if self._room is not None:
-            self._room.release()
-        if not self._over:
-            self._sink.write(stream, data)
+    def _store_waiting(self) -> None:
+        pieces = self._waiting.copy()
+        del self._waiting[: len(pieces)]  # a thread may have added more meanwhile
+        if pieces and self._room is not None:
+            self._room.release(len(pieces))
+        self._pass_on(pieces)
 
     def _drain(self) -> None:
         assert self._lock is not None
