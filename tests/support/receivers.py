@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import inspect
 import threading
 from collections import defaultdict
 from typing import NamedTuple
@@ -70,7 +71,7 @@ class Database:
                 raise StoreUnavailable(message)
             return await method(*args, **named)
 
-        return unless_down if asyncio.iscoroutinefunction(method) else method
+        return unless_down if inspect.iscoroutinefunction(method) else method
 
 
 class NodeMessage(NamedTuple):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from collections.abc import Sequence
@@ -91,7 +92,7 @@ def _operation(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
         "operationId": endpoint.name,
         "tags": [_tag(endpoint)],
         "summary": endpoint.summary,
-        "description": (endpoint.handler.__doc__ or "").strip(),
+        "description": inspect.cleandoc(endpoint.handler.__doc__ or "").strip(),
         "parameters": _parameters(endpoint),
         "responses": _responses(endpoint, shapes),
         "security": [] if endpoint.scope is None else _LOGIN,

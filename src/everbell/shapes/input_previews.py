@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping
-from os.path import commonprefix
 from typing import Any, TypeVar
 
 from everbell.domain.secrets.lookalikes import is_secret_name, without_secrets
@@ -90,10 +89,19 @@ def _short_name(path: str) -> str:
 def _short_value(value: str, column: list[str]) -> str:
     """Return a value, or the part where it begins to differ from the other values of its column."""
     if len(value) > VALUE_LENGTH and len(set(column)) > 1:
-        shared_length = len(commonprefix(column))  # noqa: RUF071 - these are texts, not paths
+        shared_length = _shared_length(column)
         if shared_length > 2 * CONTEXT_LENGTH:
             value = f"…{value[shared_length - CONTEXT_LENGTH :]}"
     return _cut(value, VALUE_LENGTH)
+
+
+def _shared_length(texts: list[str]) -> int:
+    """Return how many characters at the start are the same in all texts."""
+    # The first and the last in sorted order share the fewest.
+    first = min(texts)
+    last = max(texts)
+    differences = (index for index, character in enumerate(first) if character != last[index])
+    return next(differences, len(first))
 
 
 def _cut(text: str, length: int) -> str:

@@ -8,7 +8,8 @@ from functools import partial
 from starlette.responses import Response
 
 from everbell.domain.health.health import Problem
-from everbell.domain.job import HttpAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import SCHEDULED
 from everbell.usecases.health import job_health
@@ -40,7 +41,7 @@ async def _has_surely_failed(visit: Visit, job: Job, run: Run) -> bool:
     """
     works = await runs.works_of(visit.services, visit.actor, [run])
     last_try = works[run.key].deciding
-    lacks_response = isinstance(job.definition.action, HttpAction) and last_try.code in _NO_RESPONSE
+    lacks_response = kind_of(job.definition.action).has_status and last_try.code in _NO_RESPONSE
     return last_try.state == "failed" and not lacks_response
 
 

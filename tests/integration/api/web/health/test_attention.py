@@ -133,7 +133,8 @@ async def test_jobs_are_in_the_order_of_their_next_start(world, admin):
     assert text.index("c-sooner") < text.index("b-later") < text.index("a-boot")
     assert "When its machine starts" in text
     page = await admin.press("Skip once: c-sooner")
-    assert (page.url, "Skipped c-sooner at" in page.text) == ("/ui/", True)
+    assert page.url.removesuffix("?") == "/ui/"  # newer Pythons keep an empty query
+    assert "Skipped c-sooner at" in page.text
     assert page.text.index("b-later") < page.text.index("c-sooner")
 
 
