@@ -29,6 +29,7 @@ _PROGRAM = re.compile(rf"(?<![^\s`(])(?:{_MANAGE}|everbell )")
 _ADVICE_IN_EXPLANATION = re.compile(
     r"(?:is parked until|is disabled until|on hold until|is drained; see|no explanation \(see)"
     r" `everbell\s[^`]*`"
+    r"|^after your fix: `everbell\s[^`]*`"
     r"|; see `everbell\sfailed list --job [0-9]+`"
 )
 _BEFORE_NAME = ("job `", "alert `", "project `", "named `")

@@ -340,10 +340,11 @@ def short_time(text: str, zone: str) -> str:
 
 
 def with_short_times(message: str, zone: str) -> str:
-    """Return a message with its ISO times as ``short_time`` writes them, except in `commands`."""
+    """Return a message with its ISO times as ``short_time`` writes them, except in commands."""
 
     def shorten(time: re.Match[str]) -> str:
-        return short_time(time[0], zone)
+        is_argument = time.string.endswith(("--since ", "--from ", "--to "), 0, time.start())
+        return time[0] if is_argument else short_time(time[0], zone)
 
     parts = message.split("`")
     parts[::2] = [_ISO.sub(shorten, prose) for prose in parts[::2]]

@@ -226,7 +226,7 @@ async def test_the_advice_of_why_leaves_out_an_earlier_outage(small):
 
     explanation = await why(small.services, job)
     [advice] = [fact for fact in explanation.facts if "failed retry" in fact]
-    _, _, since = advice.partition("--since ")
+    _, _, since = advice.rstrip("`").partition("--since ")
     from_us = to_us(datetime.fromisoformat(since)) if since else None
 
     assert await repair(small, from_us=from_us) == {"export": [3, 4]}

@@ -217,7 +217,7 @@ class _Explainer:
         # The hint about a failure leads to its output, unless it already repairs a pipeline.
         has_failed_itself = run is not None and run.state in FAILED and not has_given_up(run)
         if has_failed_itself and advice.selection is not None and hint == own_hint:
-            facts.append(f"after your fix: {advice.command}")
+            facts.append(f"after your fix: `{advice.command}`")
         facts += await self._job_facts()
         facts += [_active_fact(other) for other in beside[:NAMED_MAX]]
         if version is not None:

@@ -7,10 +7,16 @@ import shlex
 import pytest
 
 from everbell.cli.api import Api
+from everbell.cli.output import with_short_times
 from everbell.client.errors import api_error
+from everbell.domain.times import HOUR_US
+from everbell.shapes.job import to_draft
 from everbell.shapes.times import iso
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import pages
+from everbell.usecases.server.samples import earlier
 from support.interfaces import Interfaces
 from support.owing import OWES_EACH, record_slots, run_queued
 
@@ -120,3 +126,26 @@ def test_an_older_server_needs_an_upgrade(ready, monkeypatch, verb, problem):
 
     assert ready("failed", verb, *SCHEDULED) == 2
     assert "upgrade" in ready.err
+
+
+@pytest.mark.parametrize("state", ["failed", "missed"])
+def test_the_advice_of_why_can_be_pasted(ready, ways, state):
+    services = ways.services
+    body = {"name": "export", "action": {"kind": "command", "argv": ["true"]}, **OWES_EACH}
+    draft, _ = to_draft(body | {"timezone": "Asia/Tokyo"})
+    [job] = ways.run(jobs.create(earlier(services, HOUR_US), LOCAL, [draft]))
+    states = (state, "succeeded", state, state)
+    slots = ways.run(record_slots(services.store, job.id, services.clock.now_us(), *states))
+
+    assert ready("--config", "everbell.toml", "why", "export", "--at", iso(slots[-1])) == 0
+    [command] = re.findall(r"everbell ([^`\n]*failed retry[^`\n]*)", ready.out)
+
+    assert ready(*shlex.split(command), "--yes") == 0
+    assert sorted(sent(ways)[2]) == slots[2:]
+    assert "--config" in command
+
+
+def test_a_command_without_backticks_keeps_its_time():
+    hint = "to continue: everbell failed retry --since 2026-03-01T02:00:00+00:00"
+
+    assert with_short_times(hint, "Asia/Tokyo") == hint
