@@ -142,7 +142,7 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
         for job_id in set(disabled_ids) - done_ids:
             if jobs_by_id[job_id]["enabled"]:
                 api.call("jobs_change_many", body={"action": "enable", "jobs": [job_id]})
-                say(f"{descriptions[job_id]} is enabled again; slots in between were skipped")
+                say(f"{descriptions[job_id]} is enabled again; any slot in between was skipped")
         done_ids.update(later_ids)
         raise
     finally:

@@ -106,8 +106,8 @@ def plan(
         if due.next_slot_us >= options.held_from_us:
             return SlotPlan(None, wait_until_us=due.next_slot_us)
         horizon_us = min(horizon_us, options.held_from_us - 1)
-    second_us = schedule.next_us(due.next_slot_us)  # usually ahead, and then the next cursor
-    has_several = second_us is not None and second_us <= horizon_us
+    second_slot_us = schedule.next_us(due.next_slot_us)  # usually ahead, and then the next cursor
+    has_several = second_slot_us is not None and second_slot_us <= horizon_us
     slots = _undecided_slots(due, schedule, horizon_us) if has_several else [due.next_slot_us]
     if len(slots) > SLOTS_MAX:
         # Too many for one pass, so take only the oldest slots that the same rule decides.
@@ -134,7 +134,7 @@ def plan(
         return SlotPlan(None, wait_until_us)
     marks += overlap.marks
     marks.sort(key=_BY_SLOT)
-    following_us = schedule.next_us(slots[-1]) if has_several else second_us
+    following_us = schedule.next_us(slots[-1]) if has_several else second_slot_us
     cursor_us = following_us if wait_until_us is None else wait_until_us
     decision = _decision(due, cursor_us, overlap.claims, marks)
     return SlotPlan(decision, wait_until_us, overlap.replaces)
