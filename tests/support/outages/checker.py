@@ -45,11 +45,14 @@ class Checker:
         slots = overdue.intersection(self._story.slots(job))
         return {Work(work.caller, slot) for slot in slots if slot > work.slot}
 
-    def _unmet_needs(self, work):
-        unmet = set()
+    def _needs(self, work):
         for name in self._jobs[work.caller].needs:
             slots = self._story.slots(self._jobs[name])
-            need = Work(name, max(slot for slot in slots if slot <= work.slot))
+            yield Work(name, max(slot for slot in slots if slot <= work.slot))
+
+    def _unmet_needs(self, work):
+        unmet = set()
+        for need in self._needs(work):
             either = {need, *self._stand_ins(need)}
             if not either & self._done:
                 unmet |= either
@@ -98,8 +101,12 @@ class Checker:
     def _check_order(self, calls):
         """A slot may only overtake an older one that waits for other jobs than it does."""
         queues = defaultdict(list)
+        repaired = {Work(call.caller, call.slot) for call in calls}
         for call in calls:
-            awaited = self._awaited_jobs(Work(call.caller, call.slot))
+            work = Work(call.caller, call.slot)
+            # A need that is repaired too is awaited, even if a later slot had stood in for it.
+            repaired_needs = {need.caller for need in self._needs(work) if need in repaired}
+            awaited = self._awaited_jobs(work) | repaired_needs
             if all(self._jobs[name].overlap != "allow" for name in (call.caller, *awaited)):
                 queues[call.caller, awaited].append(call.slot)
         for (caller, _), slots in queues.items():

@@ -43,8 +43,8 @@ CALL_S = 0.2
 """Calls take time, so that overlap policies matter."""
 QUIET_S = 10
 """A repair has ended if no call arrives for this long."""
-SUMMARY_MINUTES = 6
-"""By then, the alert has sent its last summary."""
+SUMMARY_MINUTES = 7
+"""A node may return only after the last slot. Its summary follows within six more minutes."""
 POLLS_S = {ChangeWatcher: 0.9, Placement: 8}
 """At their usual rates, these polls would take most of the CPU time."""
 _REPEATING_COMMAND = re.compile(r"everbell (?:failed retry|run retry|job run|backfill)[^`\n]*")
