@@ -21,7 +21,7 @@ HEADER_SHAPES: dict[str, dict[str, Any]] = {
         "pattern": "^[!-~]([ -~]*[!-~])?$",
     },
     "if-match": {"type": "string", "pattern": '^(\\*|(W/)?("[0-9A-Za-z]{1,64}"|[0-9]{1,18}))$'},
-    "last-event-id": {"type": "string", "pattern": "^([0-9]{1,7}-)?[0-9]{1,18}$"},
+    "last-event-id": {"type": "string", "pattern": "^(([0-9]{1,7}-)?[0-9]{1,18})?$"},
 }
 """JSON schemas of the request headers that operations take."""
 
