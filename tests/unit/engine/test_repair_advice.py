@@ -45,7 +45,7 @@ async def down_until(small, minute, receivers):
 
 async def type_twice(small, text):
     """Type the one command of a text. Return the minutes that each job has received."""
-    [command] = re.findall(r"everbell (?:failed retry|run retry|job run|backfill) [^&\n]*", text)
+    [command] = re.findall(r"everbell (?:failed retry|run retry|job run|backfill) [^&`\n]*", text)
     assert command.startswith("everbell failed retry")
     options = dict(re.findall(r"--(\w+) (\S+)", command))
     since = options.get("since")

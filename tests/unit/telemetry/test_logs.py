@@ -187,7 +187,10 @@ def test_lines_of_a_run_do_not_show_its_secrets(form):
     assert ("swordfish" in first, "swordfish" in last) == (False, True)
 
 
-def test_the_token_of_a_ping_url_is_not_logged():
+def test_the_token_of_a_ping_url_is_not_logged(monkeypatch, caplog):
+    # A server of an earlier test may have switched this logger off for the whole process.
+    monkeypatch.setattr(logging.getLogger("uvicorn.access"), "propagate", True)
+    caplog.set_level(logging.INFO, "uvicorn.access")
     sink = io.StringIO()
     set_up(Log(format="json", level="DEBUG"), stream=sink)
     get_logger("uvicorn.access").info('"GET %s HTTP/1.1" 200', f"/ping/7-{'a1' * 16}/start")
