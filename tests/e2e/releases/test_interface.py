@@ -208,6 +208,7 @@ API_STILL_WORKS = re.compile(
     "|(HoldIn|OlderJobIn)/anyOf is gone|success/type is new"  # these allow the same, or more
     '|/jobs/get/parameters lost {"name": "cursor"'  # a string, which may still be a number
     '|/failed-work/get/parameters lost {"name": "cursor"'  # its pattern allows more
+    '|/output/get/parameters lost {"name": "last-event-id"'  # it may also be empty
     '|ReleaseIn/required lost "missed"'  # a request, which may omit it for a planned hold
 )
 
