@@ -314,14 +314,14 @@ def _secrets_of(backup: Path) -> Path:
     return backup.with_name(backup.name + FILE_NAME)
 
 
-def _program_secrets(of_backup: Loaded) -> Secrets | None:
+def _program_secrets(loaded: Loaded) -> Secrets | None:
     """Return the secrets of a program that keeps its key in its database; None = it doesn't."""
     from everbell.bootstrap import restoring
 
     encryption_keys = state().encryption_keys()
-    if not encryption_keys or load_secrets(of_backup.directory, os.environ):
+    if not encryption_keys or load_secrets(loaded.directory, os.environ):
         return None
-    key = asyncio.run(restoring.stored_key(of_backup))
+    key = asyncio.run(restoring.stored_key(loaded))
     return Secrets(secret_key=key, encryption_keys=encryption_keys) if key else None
 
 
