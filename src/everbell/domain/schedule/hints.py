@@ -2,6 +2,9 @@
 
 Each row that matches rewrites the text, from top to bottom. The parser offers the result only if it
 is valid. It never accepts the result itself, because a row may have guessed wrong.
+
+A hint keeps the whole meaning, or offers no schedule. So a row may remove only words that it
+translates: any other word must stay, and make the result invalid.
 """
 
 from __future__ import annotations
@@ -19,7 +22,12 @@ TEXT_MAX = 200
 
 _Words = str | Callable[[re.Match[str]], str]
 _TIME = r"(?:\d{1,2}(?::\d\d)? ?[ap]m|\d{1,2}:\d\d|noon|midnight)"
+_TIME_12 = r"(?:\d{1,2}(?::\d\d)? ?[ap]m|noon|midnight)"
+_CLEAR_TIME = rf"(?:{_TIME_12}|(?:00|1[3-9]|2\d):\d\d)"
+"""A time that a word such as `evening` can't change."""
+_AND = r"(?:,? and|,) "
 _WEEKDAY = r"(?:mon|tue|wed|thu|fri|sat|sun)(?:day|sday|nesday|rsday|urday)?s?"
+_DAYS_AT = rf"(?:on |every )?(?:{_WEEKDAY}(?:-{_WEEKDAY})?|weekdays?|weekends?) at {_TIME}"
 _MONTH = f"(?:{'|'.join(MONTHS)})"
 _RANK = r"(?:\d{1,2}(?:st|nd|rd|th)|first|second|third|fourth|last)"
 _NUMBERS = {"two": 2, "three": 3, "four": 4, "five": 5, "six": 6, "ten": 10, "twelve": 12}
@@ -31,6 +39,7 @@ _ZONES = {
     "UTC": "utc gmt",
 }
 _ZONE_BY_WORD = {word: zone for zone, words in _ZONES.items() for word in words.split()}
+_ZONE_NAME = r"(?:africa|america|asia|atlantic|australia|europe|indian|pacific)/[a-z_/-]{4,30}"
 
 
 class _Row(NamedTuple):
@@ -85,8 +94,13 @@ def _every_months(match: re.Match[str]) -> str:
     return f"{match[2] or 'the 1st'} of {_months(MONTHS[:: int(match[1])])}"
 
 
+def _in_quarters(match: re.Match[str]) -> str:
+    months = MONTHS[2::3] if match[2].lower() == "last" else MONTHS[::3]
+    return f"{match[1]} of {_months(months)}"
+
+
 def _excluded_hours(match: re.Match[str]) -> str:
-    times = ("{:02}:{:02}".format(*_clock(time)) for time in match.groups())
+    times = ("{:02}:{:02}".format(*_clock(time)) for time in re.findall(_TIME, match[0].lower()))
     return f"--exclude {'-'.join(times)}"
 
 
@@ -107,45 +121,58 @@ def _with_half_day(match: re.Match[str]) -> str:
     return match[0] + ("am" if part == "morning" or is_after_midnight else "pm")
 
 
-_UNSURE = re.compile(
-    r"(?:months|other month|quarter).{1,60}(?:starting|beginning|from)|and last.{1,30}quarter"
-)
-"""Texts in which the rows would choose the wrong months."""
 _EXCEPT = r",? (?:except|excluding|but not|skipping|skip)(?: on| for)?"
+_START = r",? (?:starting|beginning|from)"
+_UNSURE = re.compile(
+    # Words may belong to one part or to all.
+    r";"
+    # The start chooses the months or the day, which `--start-at` wouldn't do.
+    r"|(?:months|other month|quarter|(?:weekly|monthly|yearly|annually)(?! on ))"
+    rf".{{0,200}}{_START}"
+    # The ends of the quarters are in other months than their starts.
+    r"|(?:months|other month|quarter|quarterly) on the (?:last|29|30|31)"
+    # The half of the day, or the day itself, is unclear.
+    rf"|night(?:ly)? at 0[6-9]|evenings? at (?:12|00|[\d:]{{1,5}} ?am)|at midnight{_EXCEPT}"
+    # Excluded weekdays would change which days are working days.
+    rf"|(?:working |business |work ?)day.{{0,200}}{_EXCEPT} (?:{_WEEKDAY}|weekend)"
+)
+"""Texts in lower case whose meaning the rows could change."""
+_NEEDS_OPTIONS = re.compile(rf"{_EXCEPT} | (?:starting|beginning|from \d{{4}}-)")
+_RANGE = re.compile(rf"(?:between ({_TIME}) and|({_TIME}) to) ({_TIME})")
 _ROWS = (
     _Row(r"^(?:cron\()?(?=(?:\S+ \S+ ){1,2}\? )((?:\S+ ){5}[\d*,/-]+)\)?$", _from_aws),
     _Row(r"\b(tue|wed|thu)(?:s|rs?)\b", r"\1"),
     _Row(r"\bm-f\b", "weekdays"),
     _Row(r"(\d)\.(\d\d ?[ap]m)", r"\1:\2"),
-    # What belongs into an option.
-    _Row(r",? (?:in )?([a-z]{4,10}/[\w/-]{4,30})(?: time)?", "", r"--tz \1"),
+    # What belongs into an option. Words after an exception may limit it, so it must end the text.
     _Row(
-        rf" ({'|'.join(_ZONE_BY_WORD)})\b(?: time)?",
+        rf",? (?:in )?({_ZONE_NAME}|{'|'.join(_ZONE_BY_WORD)})(?: time)?(?=[ ,]|$)",
         "",
-        lambda match: f"--tz {_ZONE_BY_WORD[match[1].lower()]}",
+        lambda match: f"--tz {_ZONE_BY_WORD.get(match[1].lower(), match[1])}",
     ),
-    _Row(r",? (?:until|ending)(?: on)? (\d{4}-\d\d-\d\d)", "", r"--end-at \1T23:59:59"),
-    _Row(r",? (?:starting|beginning|from)(?: on| from)? (\d{4}-\d\d-\d\d)", "", r"--start-at \1"),
     _Row(
-        r",? (?:starting|beginning) (?!at |\d\d?[:ap])(?:(?! at ).){1,40}",
+        rf"{_EXCEPT} (?:between |(?:from )?(?!{_TIME} and ))"
+        rf"(?:{_TIME_12}(?: and | to |-){_TIME_12}|\d\d:\d\d(?: and | to |-)\d\d:\d\d)$",
         "",
-        "--start-at YYYY-MM-DD",
+        _excluded_hours,
     ),
-    _Row(rf"{_EXCEPT} (?:between |from )?({_TIME})(?: and | to |-)({_TIME})", "", _excluded_hours),
     _Row(
-        rf"{_EXCEPT} ((?:(?:{_WEEKDAY}|weekends?)\b(?:, | and | or )?){{1,6}})(?= at |$)",
+        rf"{_EXCEPT} ((?:(?:{_WEEKDAY}|weekends?)\b(?:, | and | or )?){{1,6}})"
+        rf"(?=(?: at {_TIME})?$)",
         "",
         _excluded_days,
     ),
-    _Row(rf"{_EXCEPT} (?:\w{{1,10}} ){{0,2}}holidays", "", "--exclude @HOLIDAYS.ics"),
-    _Row(rf"{_EXCEPT} (?:(?! at ).){{1,40}}", "", "--exclude DAYS"),
     _Row(
-        r",? or the (?:friday before|previous (?:working|business) day).{0,60}",
-        "",
-        "--on-day-off previous",
+        rf"{_EXCEPT} (?:public |bank )?holidays(?=(?: at {_TIME})?$)", "", "--exclude @HOLIDAYS.ics"
     ),
+    _Row(r",? (?:until|ending)(?: on)? (\d{4}-\d\d-\d\d)", "", r"--end-at \1T23:59:59"),
+    _Row(rf"{_START}(?: on| from)? (\d{{4}}-\d\d-\d\d)", "", r"--start-at \1"),
     _Row(
-        r",? or the (?:monday after|next (?:working|business) day).{0,60}", "", "--on-day-off next"
+        r",? or the (?:(friday before|previous (?:working|business) day)"
+        r"|monday after|next (?:working|business) day)"
+        r"(?: if (?:it|that)(?:'s| is| falls on) a weekend)?$",
+        "",
+        lambda match: f"--on-day-off {'previous' if match[1] else 'next'}",
     ),
     # Other words for the same.
     _Row(rf"\b({'|'.join(_NUMBERS)})\b", lambda match: str(_NUMBERS[match[1].lower()])),
@@ -158,17 +185,22 @@ _ROWS = (
     _Row(r"\bat (\d\d?)(?: minutes)? past\b(?: the hour)?", lambda match: f"at :{match[1]:0>2}"),
     _Row(r"\b(?:during|in) (?:business|office|working) hours", "from 09:00 to 17:00 on weekdays"),
     _Row(
-        r"^(?:once|(?:twice|\d times)(?=.{1,40} and )) (?:an? |per )?"
-        r"(day|daily|hour|week|month|year)\b,?",
-        r"every \1",
+        # Only a list of times or days says what `twice` does.
+        rf"^(?:once|(?:twice|\d times)(?= (?:a day|per day|daily),? at {_TIME}{_AND}{_TIME}"
+        rf"| (?:a|per) (?:week|month) on (?:{_WEEKDAY}|the {_RANK}){_AND}))"
+        r" (?:an? |per )?(?:daily|(day|hour|week|month|year))\b,?",
+        lambda match: f"every {match[1] or 'day'}",
     ),
     _Row(
         r"\b(morning|afternoon|evening|night)(?:s|ly)? at "
         r"(1[0-2]|0?[1-9])(?::\d\d)?\b(?! ?[ap]m|:)",
         _with_half_day,
     ),
-    _Row(r"(day) (?:morning|afternoon|evening)(s?)", r"\1\2"),
-    _Row(r"\b(?:nightly|every (?:night|morning|afternoon|evening|daily))\b", "every day"),
+    _Row(rf"(day) (?:morning|afternoon|evening)(s?)(?= at {_CLEAR_TIME}$)", r"\1\2"),
+    _Row(
+        rf"^(?:nightly|every (?:night|morning|afternoon|evening))(?=(?: at {_CLEAR_TIME})?$)",
+        "every day",
+    ),
     _Row(
         rf"^(?:every other|(?:every other week|biweekly|fortnightly) on) ({_WEEKDAY})\b",
         r"every 2 weeks on \1",
@@ -186,15 +218,18 @@ _ROWS = (
     ),
     _Row(rf"^({_TIME}(?: and {_TIME})?),? (.{{1,80}})", r"\2 at \1"),
     _Row(rf"\b({_WEEKDAY}|daily|days?|weekdays?|weekends?|month),? ({_TIME})(?! to )", r"\1 at \2"),
-    _Row(rf"( at {_TIME})(?:,? and|,) (?=\D{{3,40}} at )", r"\1; "),
+    _Row(rf"^{_DAYS_AT}(?:{_AND}{_DAYS_AT}){{1,6}}$", lambda match: re.sub(_AND, "; ", match[0])),
     _Row(rf"( at {_TIME})?,? (?:from )?({_MONTH}) (?:to|through) ({_MONTH})", _month_range),
     # Months.
     _Row(r"^(?:quarterly|every quarter)\b", "every 3 months"),
     _Row(r"^every other month\b", "every 2 months"),
     _Row(r"^every ([2346]) months$", r"0 0 1 */\1 *"),
     _Row(rf"^every ([2346]) months(?: on (the {_RANK}(?: day)?))?", _every_months),
-    _Row(r"(last \D{3,15}) of (?:the|each|every) quarter", rf"\1 of {_months(MONTHS[2::3])}"),
-    _Row(r"\bof (?:the|each|every) quarter", f"of {_months(MONTHS[::3])}"),
+    _Row(
+        rf"^((?:on )?(?:the )?(first|1st|last) (?:(?:working |business |week)?day|{_WEEKDAY}))"
+        r" of (?:the|each|every) quarter",
+        _in_quarters,
+    ),
     _Row(r"\bof month\b", "of the month"),
     _Row(
         r"^(?:on )?(?:the )?(?:(?:second|2nd|next)[ -]to[ -]last day|(?P<days>\d\d?) days? before)"
@@ -206,15 +241,36 @@ _ROWS = (
 )
 
 
-def respell(text: str) -> Respelled:
-    """Return a refused text after all rows that match it."""
-    text = " ".join(text.split())
-    if _UNSURE.search(text.lower()):
-        return Respelled(text, ())
+def respell(text: str) -> Respelled | None:
+    """Return a refused text after all rows that match it; None = no row keeps its meaning."""
+    original = " ".join(text.split())
+    if _UNSURE.search(original.lower()):
+        return None
+    text = original
     options = []
     for row in _ROWS:
         pattern = re.compile(row.pattern, re.IGNORECASE | re.ASCII)  # rare, so not at the import
         if row.option and (match := pattern.search(text)):
             options.append(row.option(match) if callable(row.option) else match.expand(row.option))
-        text = pattern.sub(row.replacement, text)
-    return Respelled(text, tuple(options))
+        # An option translates only the first match.
+        text = pattern.sub(row.replacement, text, count=1 if row.option else 0)
+    # An option applies to all parts, and to calendar days, which cut a night in two.
+    is_limited = any(not option.startswith("--tz") for option in options)
+    if is_limited and (";" in text or _crosses_midnight(text)):
+        return None
+    return None if text == original else Respelled(text, tuple(options))
+
+
+def _crosses_midnight(text: str) -> bool:
+    match = _RANGE.search(text.lower())
+    return match is not None and _clock(match[3]) < _clock(match[1] or match[2])
+
+
+def general_hint(text: str) -> str:
+    """Return the hint for an exception or a start that no row translates; "" = there is none."""
+    if not _NEEDS_OPTIONS.search(text.lower()):
+        return ""
+    return (
+        "a schedule names only the days and times to run, as in every hour from 08:00 to 18:00 on"
+        " weekdays; `--exclude` leaves out calendar days or hours, and `--start-at` sets a start"
+    )

@@ -8,7 +8,7 @@ import pytest
 
 from everbell.domain.schedule import hints
 
-FILLED_IN = {"YYYY-MM-DD": "2090-01-09", "DAYS": "--12-25", "@HOLIDAYS.ics": "--12-25"}
+FILLED_IN = {"YYYY-MM-DD": "2090-01-09", "@HOLIDAYS.ics": "--12-25"}
 MEANT = {
     "0 12 * * ? *": "'0 12 * * *'",
     "cron(0/15 8 ? * 2-6 *)": "'*/15 8 * * 1-5'",
@@ -18,12 +18,10 @@ MEANT = {
     "Mon/Wed 18:00 Europe/Berlin": "'0 18 * * 1,3' --tz Europe/Berlin",
     "04:00 EST daily until 2090-01-05": "'0 4 1-5 1 *' --tz America/New_York --end-at 2090-02-01",
     "daily at 9am starting 2090-01-04": "'0 9 * * *' --start-at 2090-01-04",
-    "daily at 9am starting next week": "'0 9 * * *' --start-at 2090-01-09",
     "every six hrs starting at 8am": "'0 2,8,14,20 * * *'",
     "hourly at quarter past except between 2am and 4am": "'15 0,1,4-23 * * *'",
     "nightly at 1:30 except Sundays and Mondays": "'30 1 * * 2-6'",
     "daily at 9am except public holidays": "'0 9 * * *' --exclude --12-25",
-    "daily at 9am except Christmas": "'0 9 * * *' --exclude --12-25",
     "on the 25th at 8am, or the Friday before": "'0 8 25 * *' --on-day-off previous",
     "25th of month at 8am or the next working day": "'0 8 25 * *' --on-day-off next",
     "every 15 min during business hours": "'*/15 9-16 * * 1-5; 0 17 * * 1-5'",
@@ -31,6 +29,7 @@ MEANT = {
     "every hour at half past": "'30 * * * *'",
     "once an hour at 5 past": "'5 * * * *'",
     "twice a day at 8am and 8pm": "'0 8,20 * * *'",
+    "twice a week on Monday and Friday at 8am": "'0 8 * * 1,5'",
     "every night at 11:30": "'30 23 * * *'",
     "Tues & Thurs 7.15 pm": "'15 19 * * 2,4'",
     "M-F 06:00": "'0 6 * * 1-5'",
@@ -86,9 +85,34 @@ def test_each_row_has_an_example(monkeypatch):
         ("first and last day of every quarter at 9am", "March"),
         ("daily at 9am except Mon-Fri", "--exclude mon`"),
         ("daily at 9am except Sundays and holidays", "--exclude sun`"),
+        ("daily at 9am GMT+2", "--tz"),
+        ("0 9 * * 1 UTC-5", "--tz"),
+        ("daily at 9am EST and 5pm PST", "--tz"),
+        ("every Monday/Thursday at 9am", "--tz"),
+        ("the last and first day of each quarter at 9am", "March"),
+        ("on the 25th at 8am or the Friday before, and on the 10th", "--on-day-off"),
     ],
 )
 def test_a_hint_does_not_drop_a_part_of_the_wish(cli, text, wrong):
     assert cli("schedule", "next", text) == 2
 
     assert wrong not in cli.err.partition("hint: ")[2]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "daily at 9am starting next week",
+        "daily at 9am except Christmas",
+        "every hour except 3am",
+        "every hour from 22:00 to 02:00 except weekends",
+        "every day except Sunday at 2am; Sunday at 4am",
+        "weekdays at 7am, Saturday at 9am except holidays",
+        "monthly at 9am starting 2090-02-15",
+        "every 30 minutes starting from 8am until 6pm on weekdays",
+    ],
+)
+def test_a_doubtful_exception_or_start_gets_only_the_names_of_the_options(cli, text):
+    assert cli("schedule", "next", text) == 2
+
+    assert re.findall("`(.*?)`", cli.err.partition("hint: ")[2]) == ["--exclude", "--start-at"]
