@@ -437,7 +437,7 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -
         as_earlier("job run backup")
         until(lambda: "backup" in as_earlier("run list --state running"), 20, "the job runs")
         shown = as_root(machine, "service install -y || true")
-        assert "stop every node that is older than 1.7" in shown
+        assert "stop every node that is older than 1.8" in shown
 
         restart_with(PROGRAM)
         # By default, systemd gives up on the sixth start within ten seconds.

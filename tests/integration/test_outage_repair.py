@@ -88,6 +88,11 @@ def test_a_slot_is_left_out_with_a_need_that_would_be_replaced(sqlite):
     check_repair(sqlite, Story(jobs, broken={"extract": {1, 2}}))
 
 
+def test_the_repair_of_held_slots_covers_those_that_an_edit_skipped(sqlite):
+    jobs = [Job("export", has_template=True)]
+    check_repair(sqlite, Story(jobs, held={"export": range(1, 5)}, edited={"export": 5}))
+
+
 def test_a_slot_waits_for_a_missed_need_that_a_catch_up_stood_in_for(sqlite):
     jobs = [
         Job("extract", has_template=True),

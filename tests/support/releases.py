@@ -47,6 +47,7 @@ RELEASES = (
     Release("477198ba89ad4e02c7671d5e2aa42f8da6f24b5d", format=6),
     Release("ba61c0e53b1d0ec021e913ca70af77b728fc9bc9", format=7),
     Release("f738b8f943f04d199eff72e785b042d46df439ff", format=8),
+    Release("e76709cd0c579ac19770be831341a217a8fcc904", format=9),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]

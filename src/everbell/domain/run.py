@@ -141,6 +141,11 @@ class Run(Record, frozen=True, gc=False):
         return read_reason(self.reason)
 
     @property
+    def is_rescheduled(self) -> bool:
+        """Whether an edit skipped this overdue slot, because the new schedule doesn't have it."""
+        return self.state == "skipped" and self.reason == "rescheduled"
+
+    @property
     def skip_note(self) -> str | None:
         """What the user wrote who skipped this slot; None = no user skipped it."""
         code, note = self.reason_parts
@@ -163,6 +168,10 @@ class NewRun(Record, frozen=True):
     parent: str = ""
     input: str = ""
     work: RunKey | None = None
+    period_version: int | None = None
+    """The version of the job whose schedule gives a backfill its period; None = as planned."""
+    retried_trigger_id: str = ""
+    """The run with the same slot that this one retries, and whose ``period_version`` it keeps."""
 
 
 class Attempt(Record, frozen=True):

@@ -64,6 +64,10 @@ class WorkStore(Protocol):
         """Return each of the runs that has a link, with the first run of its work."""
         ...
 
+    async def period_versions(self, keys: Sequence[RunKey]) -> dict[RunKey, int]:
+        """Return the ``NewRun.period_version`` of each of the runs that has or inherits one."""
+        ...
+
     async def add_links(self, links: Mapping[RunKey, RunKey]) -> None:
         """Link runs to the first runs of their work. Existing links stay."""
         ...

@@ -24,7 +24,7 @@ from everbell.ports.store import Finish, Verdict
 from everbell.ports.work import Place, WorkFilter
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
-from everbell.stores.links import LINK_COLUMNS, add_links, link_values
+from everbell.stores.links import LINK_COLUMNS, link_queued, link_values
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Parameters, Sql
 from everbell.stores.work import (
@@ -203,7 +203,7 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
         ON CONFLICT DO NOTHING
     """
     queued = await sql.change(insert, retries_json)
-    await add_links(sql, {new.key: new.work or new.key for new in retries})
+    await link_queued(sql, retries)
     return queued
 
 

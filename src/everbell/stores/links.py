@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import NewRun, Run, RunKey
 from everbell.domain.runs.keys import BACKFILL
 from everbell.ports.work import STAND_INS_MAX
 from everbell.stores import conditions, rows
@@ -56,9 +56,39 @@ async def add_links(sql: Sql, links: Mapping[RunKey, RunKey]) -> None:
     await sql.execute(insert, rows.json_list(link_values(*link) for link in links.items()))
 
 
-async def link_retry(sql: Sql, key: RunKey, work: RunKey) -> None:
+async def link_queued(sql: Sql, queued: Sequence[NewRun]) -> None:
+    """Link the runs that were just queued, each with its own or its inherited period version."""
+    columns = f"{LINK_COLUMNS} period_version retried:text"
+    is_retried = has_key("l", Key("g.slot", "g.job", "g.retried"))
+    insert = f"""
+        INSERT INTO run_links ({rows.KEY}, work_slot_us, work_trigger_id, period_version)
+        SELECT {GIVEN}, g.work_slot, g.work_trigger,
+            coalesce(g.period_version, (SELECT period_version FROM run_links l WHERE {is_retried}))
+        FROM {sql.dialect.given(columns)} {join_run(sql.dialect, GIVEN)}
+        WHERE true ON CONFLICT DO NOTHING
+    """
+    values = (
+        (*link_values(new.key, new.work), new.period_version, new.retried_trigger_id)
+        for new in queued
+    )
+    await sql.execute(insert, rows.json_list(values))
+
+
+async def period_versions(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, int]:
+    """See WorkStore.period_versions."""
+    dialect = sql.dialect
+    query = f"""
+        SELECT {GIVEN}, l.period_version
+        FROM {dialect.given(KEY_COLUMNS)} {dialect.lookup("run_links", "l", has_key("l", GIVEN))}
+        WHERE l.period_version IS NOT NULL
+    """
+    return {rows.key(row): row[3] for row in await sql.rows(query, keys_json(keys))}
+
+
+async def link_retry(sql: Sql, new: NewRun) -> None:
     """Link a run that was just queued. Whoever asks for dismissed work wants it done after all."""
-    await add_links(sql, {key: work})
+    await link_queued(sql, [new])
+    work = new.work or new.key
     reopen = (
         "UPDATE failed_work SET dismissed_us = NULL"
         f" WHERE {rows.HAS_KEY} AND dismissed_us IS NOT NULL"

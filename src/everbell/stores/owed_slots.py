@@ -13,7 +13,7 @@ from everbell.domain.run import NewRun, Run, RunKey
 from everbell.domain.runs.owed import Dismissal
 from everbell.ports.work import SlotEnd
 from everbell.stores import conditions, rows
-from everbell.stores.links import LINK_COLUMNS, add_links, link_values
+from everbell.stores.links import LINK_COLUMNS, link_queued, link_values
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Parameters, Sql
 from everbell.stores.work import (
@@ -87,7 +87,7 @@ async def retry_slots(sql: Sql, retries: Sequence[NewRun]) -> int:
         ON CONFLICT DO NOTHING
     """
     queued = await sql.change(insert, retries_json)
-    await add_links(sql, {new.key: new.work or new.key for new in retries})
+    await link_queued(sql, retries)
     return queued
 
 

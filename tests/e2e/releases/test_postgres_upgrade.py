@@ -16,7 +16,7 @@ from support.postgres_server import programs
 from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.timeout(300)]
-VERSIONS = {"1.7": RELEASES[9], "1.4": RELEASES[6], "1.2": RELEASES[4]}
+VERSIONS = {"1.8": RELEASES[10], "1.4": RELEASES[6], "1.2": RELEASES[4]}
 
 
 class Call(NamedTuple):
@@ -78,7 +78,7 @@ def go_back(old, version, url, dump):
     old.start()
 
 
-@pytest.mark.parametrize("version", ["1.7", "1.4", pytest.param("1.2", marks=pytest.mark.deep)])
+@pytest.mark.parametrize("version", ["1.8", "1.4", pytest.param("1.2", marks=pytest.mark.deep)])
 def test_an_administrators_upgrade_and_the_way_back(
     version, postgres_server, receiver, tmp_path, monkeypatch
 ):
@@ -102,7 +102,7 @@ def test_an_administrators_upgrade_and_the_way_back(
         await_ticks(calls)
         run_tool(["pg_dump", "--format=custom", "--file", dump, url])
 
-        # A node of 1.7 keeps running. An older one must stop first, and a new node replaces it.
+        # A node of 1.8 keeps running. An older one must stop first, and a new node replaces it.
         must_stop = old.release != PREVIOUS
         if must_stop:
             assert old.stop() == 0

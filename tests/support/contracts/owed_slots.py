@@ -53,6 +53,19 @@ class OwedSlotsContract:
 
         assert await store.jobs_with_later_run(ends, NOW) == {jobs["done"].id, jobs["queued"].id}
 
+    async def test_a_retry_inherits_the_period_version_of_the_run_that_it_retries(self, store):
+        job = await add_job(store)
+        slot = RunKey(NOW, job.id)
+        backfill = replace(retry(job, "backfill1", slot), period_version=7)
+        of_backfill = replace(retry(job, "r1", slot), retried_trigger_id="backfill1")
+        of_slot = retry(job, "r2", slot)
+
+        for new in (backfill, of_backfill, of_slot):
+            await store.enqueue(new, NOW)
+
+        found = await store.period_versions([backfill.key, of_backfill.key, of_slot.key, slot])
+        assert found == {backfill.key: 7, of_backfill.key: 7}
+
     async def test_a_slot_gets_one_retry_at_a_time_until_it_is_done(self, store):
         job = await add_job(store)
         slot = RunKey(NOW, job.id)

@@ -44,6 +44,10 @@ class MemoryWork(MemoryNeeds):
     async def read_links(self, keys):
         return [(key, self._data.links[key]) for key in sorted({*keys} & self._data.links.keys())]
 
+    async def period_versions(self, keys):
+        versions = self._data.period_versions
+        return {key: versions[key] for key in keys if key in versions}
+
     async def add_links(self, links):
         for key in filter(self._data.run, links):
             self._data.links.setdefault(key, links[key])

@@ -117,8 +117,8 @@ class Checker:
         if first_call is not None:
             assert call.previous_slot == first_call.previous_slot, f"{call} has another period"
         elif call.previous_slot is not None and call.slot > 0:
-            step = self._story.step_at(self._jobs[call.caller], call.slot)
-            assert call.previous_slot == call.slot - step, f"{call} has a wrong period"
+            previous_slot = self._story.previous_slot(self._jobs[call.caller], call.slot)
+            assert call.previous_slot == previous_slot, f"{call} has a wrong period"
 
     def is_reported(self, work):
         """Return whether an alert must report the work. Holds and catch-ups cause no alert."""

@@ -49,7 +49,29 @@ class Story:
         return 2 if job.step == 1 else 1
 
     def slots(self, job):
-        return [minute for minute in range(MINUTES) if minute % self.step_at(job, minute) == 0]
+        planned = [minute for minute in range(MINUTES) if minute % self.step_at(job, minute) == 0]
+        return [minute for minute in planned if minute not in self.skipped_by_edit(job)]
+
+    def skipped_by_edit(self, job):
+        new_step = self.step_at(job, MINUTES)
+        return [minute for minute in self._due_at_edit(job) if minute % new_step]
+
+    def _due_at_edit(self, job):
+        """Return the minutes just before the job's edit that no node has decided by then."""
+        edited = self.edited.get(job.name, 0)
+        held = self.held.get(job.name, ())
+        first = edited
+        # In each minute, the nodes start or stop first. The edit and the hold follow.
+        while first - 1 in held or (first - 1 in self.down and first in self.down):
+            first -= 1
+        return range(first, edited)
+
+    def previous_slot(self, job, slot):
+        """Return where the period of a slot after the first one begins."""
+        earlier = max(minute for minute in self.slots(job) if minute < slot)
+        if {slot, earlier}.intersection(self._due_at_edit(job)):
+            return earlier
+        return slot - self.step_at(job, slot)
 
 
 def _minutes(dice):
@@ -94,9 +116,10 @@ def random_story(seed):
         if dice.random() < 0.15:
             story.held[job.name] = _minutes(dice)
         if dice.random() < 0.25:
-            minute = dice.randrange(1, MINUTES)
-            # An edit calls off the overdue slots that the new schedule lacks, with a warning.
-            overdue = {*story.down, *story.held.get(job.name, ())}
-            if minute - 1 not in overdue:
-                story.edited[job.name] = minute
+            story.edited[job.name] = dice.randrange(1, MINUTES)
+    # A run that needs a skipped slot is repaired with `run retry`, which these stories don't type.
+    needed = {name for job in story.jobs for name in job.needs}
+    for job in story.jobs:
+        if job.name in needed and story.skipped_by_edit(job):
+            del story.edited[job.name]
     return story

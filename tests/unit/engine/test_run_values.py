@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.errors import ConflictError, ValidationError
+from everbell.domain.errors import ValidationError
 from everbell.domain.job import US, Definition, HttpAction, Misfire, Retry, Then, compile_schedule
 from everbell.domain.jobs.run_values import template_problems, with_run_values
 from everbell.domain.jobs.template_notes import template_notes
@@ -248,19 +248,6 @@ def test_a_note_comes_only_with_the_change_that_causes_it(changes, expected):
 
     assert expected in template_notes(old, new)[0]
     assert template_notes(None, old) == template_notes(new, new) == []
-
-
-@pytest.mark.parametrize("schedule", ["*/10 * * * * *", "* * * * *"])
-@on_small_cluster()
-async def test_a_backfill_does_not_mix_the_periods_of_two_schedules(small, schedule):
-    small.script["export", "check"] = [(0, FAILED)]
-    job = await create(small, schedule="*/30 * * * * *")
-    await passes(125)
-    job = await edit(small, job, schedule=schedule)
-
-    request = BackfillRequest(from_us=job.created_us + US, to_us=small.clock.now_us())
-    with pytest.raises(ConflictError, match="overlap or leave gaps"):
-        await backfill(small.services, LOCAL, job, request)
 
 
 def test_a_job_on_each_machine_can_have_periods():

@@ -1,13 +1,29 @@
-"""Fills in a callback's template, so that every run of the same work names the same period."""
+"""Fills in a callback's template, so that periods adjoin, and a retry names the same period."""
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Sequence
+
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Definition, Job, JobVersion
-from everbell.domain.jobs.run_values import depends_on_schedule, has_periods, with_run_values
-from everbell.domain.jobs.slot_versions import nearest_with_slot, numbered, version_of_planned
+from everbell.domain.jobs.run_values import (
+    Period,
+    depends_on_schedule,
+    has_periods,
+    previous_slot_us,
+    with_run_values,
+)
+from everbell.domain.jobs.slot_versions import (
+    nearest_with_slot,
+    numbered,
+    schedule_of,
+    version_of_planned,
+)
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import Store
+from everbell.ports.store import RunFilter, Store
+
+_PAGE_ROWS = 50
+"""One page is enough for the hours of a day, or the days of a month."""
 
 
 def may_predate_schedule(job: Job, run: Run, slot_us: int) -> bool:
@@ -26,31 +42,85 @@ async def fill_run_values(
     """
     if not may_predate_schedule(job, run, slot_us):
         return with_run_values(job, slot_us, work.id)
-    version = await _first_version(store, job, run, work)
-    if version is None or (has_periods(job.definition) and not version.definition.active_schedule):
+    period = await read_period(store, job, await store.job_versions(job.id), run, work)
+    if period is None or (has_periods(job.definition) and not period.planned_by.active_schedule):
         message = (
             "the run's period is unknown: the job was edited since its first run, and no schedule"
             " of that time is stored; send the request for this period yourself"
         )
         raise RefusedError(message)
-    return with_run_values(job, slot_us, work.id, version.definition)
+    return with_run_values(job, slot_us, work.id, period)
 
 
-async def _first_version(store: Store, job: Job, run: Run, work: RunKey) -> JobVersion | None:
-    """Return the version that created the first run of some work; None = it is gone."""
-    versions = await store.job_versions(job.id)
+async def read_period(
+    store: Store, job: Job, versions: Sequence[JobVersion], run: Run, work: RunKey
+) -> Period | None:
+    """Return the period of a run whose first run is ``work``; None = its schedule is gone."""
     if run.parent:  # a follower's slot can be much older than its first run
         first_runs = await store.get_runs([work])
-        return numbered(versions, first_runs.get(work, run).version)
+        version = numbered(versions, first_runs.get(work, run).version)
+        return None if version is None else Period(version.definition)
     if work.trigger_id:  # the slot of a manual run is the time of its request
-        return version_of_planned(versions, work.slot_us, job.version)
+        version = version_of_planned(versions, work.slot_us, job.version)
+        return None if version is None else Period(version.definition)
 
-    [latest_rows] = await store.slot_runs([(job.id, work.slot_us)])
-    rows = [row for row in latest_rows if (row.until_us or row.key.slot_us) >= work.slot_us]
+    chosen_versions = {} if run.key == work else await store.period_versions([run.key])
+    if run.key in chosen_versions:
+        version = numbered(versions, chosen_versions[run.key])
+    else:
+        version = await _version_of_slot(store, job, versions, work.slot_us)
+    if version is None:
+        return None
+    start_us = _slot_before(job, version, work.slot_us)
+    if start_us is not None and has_periods(job.definition) and run.key not in chosen_versions:
+        start_us = await _before_skipped_slots(store, job, versions, start_us, work.slot_us)
+    return Period(version.definition, start_us)
+
+
+async def _version_of_slot(
+    store: Store, job: Job, versions: Sequence[JobVersion], slot_us: int
+) -> JobVersion | None:
+    """Return the version whose schedule gave a job one of its slots; None = it is gone."""
+    [latest_rows] = await store.slot_runs([(job.id, slot_us)])
+    rows = [row for row in latest_rows if (row.until_us or row.key.slot_us) >= slot_us]
+    # A queued run takes its job's version when it starts, so each row is only an upper bound.
     highest = min((row.version for row in rows), default=job.version)
     is_only_backfilled = bool(rows) and all(row.key.trigger_id for row in rows)
-    if is_only_backfilled:
+    if is_only_backfilled:  # its time comes from the schedule at the request, not at the slot
         likely = numbered(versions, highest)
     else:
-        likely = version_of_planned(versions, work.slot_us, highest)
-    return None if likely is None else nearest_with_slot(job, versions, likely, work.slot_us)
+        likely = version_of_planned(versions, slot_us, highest)
+    return None if likely is None else nearest_with_slot(job, versions, likely, slot_us)
+
+
+async def _before_skipped_slots(
+    store: Store, job: Job, versions: Sequence[JobVersion], start_us: int, slot_us: int
+) -> int:
+    """Extend a slot's period back over the slots that an edit skipped while this one stayed due."""
+    async for row in _planned_rows(store, job, start_us):
+        if row.key.slot_us > start_us:  # an earlier edit skipped it, and the period has it already
+            continue
+        if not row.is_rescheduled:
+            break
+        is_adjoining = (row.until_us or row.key.slot_us) == start_us
+        was_due_at_edit = slot_us <= (row.finished_us or 0)
+        if is_adjoining and was_due_at_edit:
+            slot_us = row.key.slot_us
+            version = version_of_planned(versions, slot_us, row.version)
+            start_us = _slot_before(job, version, slot_us) or slot_us
+    return start_us
+
+
+async def _planned_rows(store: Store, job: Job, to_us: int) -> AsyncIterator[Run]:
+    """Yield the rows of a job's slots up to a time, newest first."""
+    where = RunFilter(job_id=job.id, to_us=to_us, triggers=("schedule", "catch_up"), future=None)
+    before: RunKey | None = None
+    while page := await store.list_runs(where, _PAGE_ROWS, before):
+        for row in page:
+            yield row
+        before = page[-1].key
+
+
+def _slot_before(job: Job, version: JobVersion | None, slot_us: int) -> int | None:
+    schedule = None if version is None else schedule_of(job, version)
+    return None if schedule is None else previous_slot_us(schedule, slot_us)

@@ -26,6 +26,8 @@ from msgspec.structs import replace
 from everbell.core.runs import with_replacements
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, compile_schedule
+from everbell.domain.jobs.carry_over import PINS_MAX
+from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.ledger.why import reason_text
 from everbell.domain.pipelines.needs import (
@@ -117,7 +119,23 @@ async def replaced_until_us(store: Store, job: Job, run: Run) -> int | None:
         release = deciding_release(run.key.slot_us, await store.list_releases(job.id))
         if release is not None and release.choice == "once":
             return release.until_us - 1  # a slot at the very end isn't held
+    if run.is_rescheduled and has_periods(job.definition):
+        return await _covering_slot_us(store, job, run)
     return None
+
+
+async def _covering_slot_us(store: Store, job: Job, skipped: Run) -> int | None:
+    """Return the slot that stayed due at an edit, and whose period includes a skipped one."""
+    due_at_edit = RunFilter(
+        job_id=job.id,
+        from_us=skipped.key.slot_us,
+        to_us=skipped.finished_us,
+        triggers=("schedule", "catch_up"),
+        future=None,
+        oldest_first=True,
+    )
+    rows = await store.list_runs(due_at_edit, PINS_MAX + 1)  # an edit skips no more between two
+    return next((row.key.slot_us for row in rows if not row.is_rescheduled), None)
 
 
 async def need_of_copy(

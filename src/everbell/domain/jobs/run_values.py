@@ -1,7 +1,7 @@
 """``${run.slot}`` and the other values that a callback with ``template`` can refer to. Pure.
 
 They depend only on the slot of the work and on the schedule that it comes from. So
-a retry or a backfill names the same period as the planned run.
+a retry names the same period as the run that it repeats.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
-from typing import TypeGuard
+from typing import NamedTuple, TypeGuard
 from urllib.parse import quote
 from zoneinfo import ZoneInfo
 
@@ -28,6 +28,15 @@ NAMES = ("slot", "slot:date", "slot:unix", DAY_BEFORE, *PREVIOUS_NAMES, "work_id
 _REFERENCE = re.compile(r"\$\{run\.(?:!|([a-z_:]{1,20})\})")
 """A reference with its name, or an escape: ``${run.!slot}`` stands for the text ``${run.slot}``."""
 _LIKE_REFERENCE = re.compile(r"\$\{run\.(?!!)([\w:.+%-]{0,40})(\}?)")
+
+
+class Period(NamedTuple):
+    """Where the values of a run come from if its job was edited since."""
+
+    planned_by: Definition
+    """The version with the schedule and the zone of the slot."""
+    start_us: int | None = None
+    """The run's previous slot; None = it follows from that schedule."""
 
 
 def is_template(action: Action | None) -> TypeGuard[HttpAction]:
@@ -100,21 +109,21 @@ def _first_unknown(text: str) -> str:
 
 
 def with_run_values(
-    job: Job, slot_us: int, work_id: str, planned_by: Definition | None = None
+    job: Job, slot_us: int, work_id: str, period: Period | None = None
 ) -> Definition:
     """Return a job's definition with the values of one run. Raises ScheduleError.
 
-    ``planned_by`` has the schedule and the zone of the slot; None = the job still has them.
+    Without ``period``, the job still has the schedule and the zone of the slot.
     """
     definition = job.definition
-    planned_by = planned_by or definition
+    planned_by, start_us = period or Period(definition)
     schedule = compile_schedule(planned_by, job.uuid, job.created_us)
     zone_name = schedule.tz if schedule else planned_by.timezone
     get_zone(zone_name, zone_name, 0)  # raises ScheduleError if this machine lacks the zone
     zone = ZoneInfo(zone_name)
     times_us = {"slot": slot_us}
     if schedule is not None:
-        times_us["previous_slot"] = _previous_slot_us(schedule, slot_us)
+        times_us["previous_slot"] = start_us or previous_slot_us(schedule, slot_us)
     day_before = aware(slot_us, zone).date() - timedelta(days=1)
     values = {"work_id": work_id, DAY_BEFORE: day_before.isoformat()}
     for name, at_us in times_us.items():
@@ -125,7 +134,7 @@ def with_run_values(
     return replace(definition, action=_filled(definition.action, values), check=check)
 
 
-def _previous_slot_us(schedule: Schedule, slot_us: int) -> int:
+def previous_slot_us(schedule: Schedule, slot_us: int) -> int:
     """Return the slot before another. Before the first one, the schedule is extended backwards."""
     previous_us = schedule.previous_us(slot_us)
     if previous_us is not None:

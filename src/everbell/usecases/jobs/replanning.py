@@ -165,9 +165,7 @@ async def read_past(store: Store, history_days: float, old: Job, new: Job, now_u
     where = RunFilter(job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us)
     runs = await store.list_runs(where, _ROWS)
     # The occurrence of a slot that was rescheduled has moved, or is gone.
-    rows = {
-        run.key.slot_us for run in runs if (run.state, run.reason) != ("skipped", "rescheduled")
-    }
+    rows = {run.key.slot_us for run in runs if not run.is_rescheduled}
     unread_us = runs[-1].key.slot_us if len(runs) == _ROWS else 0
     complete_us = max(now_us - kept_us, old.ranged_until_us, unread_us)
     return Past(from_us, rows, await store.job_versions(old.id), complete_us)

@@ -8,9 +8,9 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from everbell.core.ledger import current_deleted_until_us
-from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements
 from everbell.domain.amounts import count
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -27,16 +27,17 @@ from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.reasons import Reason
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot
-from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.work import deciding_run, is_done, replacement_in_note
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
 from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger import backfill_checks
+from everbell.usecases.ledger.backfill_periods import check_periods, spans_of
 from everbell.usecases.runs.runs import with_wait
 
 NAME = "backfill"
@@ -88,6 +89,7 @@ class _OpenSlot(Record, frozen=True):
     slot: Slot
     number: int
     is_decided: bool
+    period_version: int | None = None
 
 
 async def backfill(services: Services, actor: Actor, job: Job, request: BackfillRequest) -> Filled:
@@ -105,10 +107,15 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)
     open_slots, done, waiting = await services.offload.run(_classify, slots, rows)
-    await _check_earlier_schedules(services, job, request, open_slots, _other_runs(slots, rows))
+    is_mixed = await _continues_mixed(services, job, rows)
+    if not is_mixed:
+        other_runs = _other_runs(slots, rows)
+        is_mixed = await _check_earlier_schedules(services, job, request, open_slots, other_runs)
     unplanned = await _without_catch_ups(services, job, open_slots)
     waiting += len(open_slots) - len(unplanned)
     chosen = unplanned[: request.most]
+    if is_mixed and chosen:
+        chosen = await _with_current_periods(services, actor, job, request, chosen)
     if request.dry_run:
         filled = [open_slot.slot for open_slot in chosen]
     else:
@@ -181,10 +188,11 @@ async def _check_earlier_schedules(
     request: BackfillRequest,
     open_slots: list[_OpenSlot],
     other_runs: list[Run],
-) -> None:
-    """Warn about slots that may lack a run only because the job had other times then.
+) -> bool:
+    """Return whether the slots' periods as they were planned would overlap or leave gaps.
 
-    Raises ConflictError instead if runs of the period have succeeded at such other times.
+    Otherwise, warn about slots that may lack a run only because the job had other times then, or
+    raise ConflictError if runs of the range have succeeded at such other times.
     """
     changed_us = 0
     for old, new in pairwise(await services.store.job_versions(job.id)):
@@ -192,24 +200,40 @@ async def _check_earlier_schedules(
             changed_us = new.since_us
     earlier = [open_slot.slot for open_slot in open_slots if open_slot.slot.slot_us <= changed_us]
     change = f"the schedule changed at {time_text(changed_us)}"
-    # A slot that was planned keeps its period, which doesn't adjoin those of today's other slots.
     planned = [slot for slot in earlier if slot.before != _NO_RUN]
     is_mixed = planned and (len(planned) < len(earlier) or other_runs)
     if is_mixed and has_periods(job.definition):
-        project = await read_hint_project(services.store, job.project_id)
-        repair = repair_command(project, job.name, since_us=request.from_us, never_ran=True)
-        message = f"{change}, so the periods of these slots would overlap or leave gaps"
-        raise ConflictError(
-            message, hint=f"to run the undone slots as they were planned: `{repair}`"
-        )
+        return True
     if len(planned) == len(earlier):
-        return
+        return False
     if not request.dry_run and any(run.state == "succeeded" for run in other_runs):
         raise ConflictError(
             f"{change}, so this would repeat work that has succeeded at the earlier times",
             hint="choose a period without successful runs, or use `everbell run retry ID`",
         )
     services.warn(f"{change}, so the work of earlier slots may have been done at other times")
+    return False
+
+
+async def _continues_mixed(services: Services, job: Job, rows: dict[int, dict[str, Run]]) -> bool:
+    """Return whether an earlier backfill of the range has replaced the planned periods."""
+    if not has_periods(job.definition):
+        return False
+    keys = [run.key for runs in rows.values() for run in runs.values() if run.trigger == "backfill"]
+    return bool(keys and await services.store.period_versions(keys))
+
+
+async def _with_current_periods(
+    services: Services, actor: Actor, job: Job, request: BackfillRequest, chosen: list[_OpenSlot]
+) -> list[_OpenSlot]:
+    """Give slots the periods of the current schedule. Raises ConflictError."""
+    what = "a backfill across a change of the schedule"
+    await require_format(services, actor, what, Since.PERIOD_VERSIONS)
+    slots = [open_slot.slot.slot_us for open_slot in chosen]
+    spans = await services.offload.run(spans_of, _checked_schedule(job, request), slots)
+    covered = replace(request, from_us=spans[0].start_us + 1, to_us=spans[-1].end_us)
+    await check_periods(services, job, slots, spans, await _rows(services, job, covered))
+    return [replace(open_slot, period_version=job.version) for open_slot in chosen]
 
 
 async def _without_catch_ups(
@@ -345,6 +369,7 @@ async def _queue(
         trigger="backfill",
         due_us=now_us,
         work=RunKey(slot.slot_us, job.id),
+        period_version=open_slot.period_version,
         reason=Reason(note=reason or f"was {slot.before}").stored,
     )
     new = await with_wait(services.store, job, new)

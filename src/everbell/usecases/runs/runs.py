@@ -204,6 +204,7 @@ def due_retry(job: Job, run: Run, key: RunKey, work: RunKey, now_us: int) -> New
         reason=f"{RETRY_OF} {run.id}",
         parent=run.parent,
         work=work,
+        retried_trigger_id=run.key.trigger_id,
     )
 
 

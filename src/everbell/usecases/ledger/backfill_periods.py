@@ -1,0 +1,134 @@
+"""Checks a backfill that gives the slots of an earlier schedule the periods of the current one.
+
+For example, a daily export has failed, is changed to hourly, and sends that day in 24 pieces.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from everbell.core.attempts.periods import read_period
+from everbell.core.projects import read_hint_project
+from everbell.domain.amounts import count
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.run_values import previous_slot_us
+from everbell.domain.jobs.slot_versions import schedule_of
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.owed import is_undone
+from everbell.domain.runs.repair_advice import repair_command
+from everbell.domain.runs.work import deciding_run
+from everbell.domain.schedule import Schedule
+from everbell.domain.times import time_text
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.context import Services
+
+
+class Span(NamedTuple):
+    """Periods that adjoin: the time after ``start_us``, up to and including ``end_us``."""
+
+    start_us: int
+    end_us: int
+
+
+def spans_of(schedule: Schedule, slots_us: Sequence[int]) -> list[Span]:
+    """Return the times that the periods of sorted slots cover."""
+    spans: list[Span] = []
+    for slot_us in slots_us:
+        start_us = previous_slot_us(schedule, slot_us)
+        if spans and spans[-1].end_us == start_us:
+            start_us = spans.pop().start_us
+        spans.append(Span(start_us, slot_us))
+    return spans
+
+
+async def check_periods(
+    services: Services,
+    job: Job,
+    slots_us: Sequence[int],
+    spans: Sequence[Span],
+    rows: Mapping[int, Mapping[str, Run]],
+) -> None:
+    """Raise ConflictError if a period overlaps one that has succeeded, or is being sent.
+
+    ``rows`` has the runs of each slot from the first span to the last. ``services.warn`` receives
+    what the backfill leaves to do.
+    """
+    store = services.store
+    versions = await store.job_versions(job.id)
+    decided = {slot_us: deciding_run(list(runs.values())) for slot_us, runs in rows.items()}
+    decided_slots = sorted(decided)
+    inside: list[int] = []
+    for span in spans:
+        first = bisect_right(decided_slots, span.start_us)
+        in_span = decided_slots[first : bisect_right(decided_slots, span.end_us)]
+        inside += in_span
+        sent = next(filter(_is_sent, (decided[slot_us] for slot_us in in_span)), None)
+        sent = sent or await _sent_across(store, job, versions, span.end_us)
+        if sent is not None:
+            raise await _overlap_error(store, job, sent, slots_us[0])
+
+    services.warn("the schedule has changed, so these runs take the periods of the current one")
+    backfilled = set(slots_us)
+    undone = [slot_us for slot_us in inside if is_undone(decided[slot_us])]
+    if others := sum(decided[slot_us].count for slot_us in undone if slot_us not in backfilled):
+        services.warn(
+            f"failed work keeps {count(others, 'run')} of the earlier schedule, whose retry would"
+            " overlap this backfill; dismiss what the backfill covers"
+        )
+    # A slot of both schedules counts as done after its piece, even if its period was longer.
+    shared_us = next((slot_us for slot_us in undone if slot_us in backfilled), None)
+    if shared_us is not None:
+        start_us = await _start_us(store, job, versions, decided[shared_us], shared_us)
+        if start_us < spans[0].start_us:
+            services.warn(
+                f"the run of {time_text(shared_us)} also covered the time from"
+                f" {time_text(start_us)} to {time_text(spans[0].start_us)}, which this backfill"
+                " leaves out; unless that is done, backfill it too"
+            )
+
+
+def _is_sent(run: Run) -> bool:
+    return run.state == "succeeded" or run.state not in FINAL
+
+
+async def _sent_across(
+    store: Store, job: Job, versions: Sequence[JobVersion], at_us: int
+) -> Run | None:
+    """Return a successful or unfinished run after a time whose period begins before it."""
+    # Of each schedule, only the next slot reaches back.
+    schedules = filter(None, (schedule_of(job, version) for version in versions))
+    next_slots = filter(None, (schedule.next_us(at_us) for schedule in schedules))
+    runs = await store.runs_at_slots([RunKey(slot_us, job.id) for slot_us in next_slots])
+    # So may a run that has caught up the slots that an edit skipped.
+    later = RunFilter(
+        job_id=job.id, from_us=at_us + 1, states=("succeeded",), future=None, oldest_first=True
+    )
+    runs += await store.list_runs(later, 1)
+    for run in runs:
+        is_candidate = is_of_slot(run.key) and _is_sent(run)
+        if is_candidate and await _start_us(store, job, versions, run, run.key.slot_us) < at_us:
+            return run
+    return None
+
+
+async def _start_us(
+    store: Store, job: Job, versions: Sequence[JobVersion], run: Run, slot_us: int
+) -> int:
+    """Return where the period of a slot's run begins; the slot itself if that is unknown."""
+    period = await read_period(store, job, versions, run, RunKey(slot_us, job.id))
+    return slot_us if period is None or period.start_us is None else period.start_us
+
+
+async def _overlap_error(store: Store, job: Job, sent: Run, since_us: int) -> ConflictError:
+    project = await read_hint_project(store, job.project_id)
+    repair = repair_command(project, job.name, since_us=since_us, never_ran=True)
+    state = "has succeeded" if sent.state == "succeeded" else "hasn't ended yet"
+    return ConflictError(
+        "the schedule has changed, so these periods would overlap that of the run of"
+        f" {time_text(sent.key.slot_us)}, which {state}",
+        hint=f"choose a shorter range, or run the undone slots as they were planned: `{repair}`",
+    )
