@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from everbell.cli.advice import as_typed
+from everbell.domain import start_advice
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
 from everbell.domain.hidden import HIDDEN
 
@@ -185,6 +186,9 @@ def show_error(error: EverbellError | ApiError) -> int:
         else:
             message, details, advice = _from_api(error)
         suggestions = error.suggestions
+    if not _is_about_a_file(error):
+        advice = start_advice.reworded(advice, start_advice.IN_OPTION)
+        details = [start_advice.reworded(line, start_advice.IN_OPTION) for line in details]
     say(f"{_styled('error:', 'red')} {message}")
     for line in details:
         say(f"  {line}")
@@ -195,6 +199,13 @@ def show_error(error: EverbellError | ApiError) -> int:
     if hint:
         say(f"{_styled('hint:', 'cyan')} {hint}")
     return exit_code(error)
+
+
+def _is_about_a_file(error: EverbellError | ApiError) -> bool:
+    """Return whether the pointers of an error begin with a place in a file, as with ``apply``."""
+    if isinstance(error, EverbellError):
+        return False
+    return any(": " in field_error.pointer for field_error in error.fields)
 
 
 def exit_code(error: EverbellError | ApiError | type[EverbellError]) -> int:

@@ -39,6 +39,7 @@ from everbell.django.failed_work import Retried, retry_jobs
 from everbell.django.job_facts import argument_problem, next_run_of, task_of
 from everbell.django.job_list import NOT_SKIPPED, JobList, as_model
 from everbell.django.models import Job
+from everbell.domain import start_advice
 from everbell.domain.errors import DatabaseMissing, EverbellError, NotFoundError
 
 RUNS_ON_PAGE = 50
@@ -471,7 +472,8 @@ class JobPages(admin.ModelAdmin):
         self, request: HttpRequest, error: ClientError | EverbellError
     ) -> HttpResponse:
         """Show an error of Everbell, such as a missing database."""
-        hint = error.hint
+        # The admin has no field for a start, which an override may need.
+        hint = start_advice.reworded(error.hint, start_advice.IN_PYTHON)
         title = "The jobs are unavailable"
         status = 503
         if isinstance(error, DatabaseMissing):

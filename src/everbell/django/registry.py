@@ -35,6 +35,7 @@ from everbell.core.attempts.routes import is_inside
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED, HOOKS
 from everbell.django.sharing import Sharing, read_sharing, record_sharing
+from everbell.domain import start_advice
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
@@ -79,6 +80,8 @@ class Source(NamedTuple):
     place: str
     job: str | None
     declare: Callable[[ProjectJobs], object]
+    how_to_start: str = start_advice.IN_PYTHON
+    """The advice for a schedule that lacks its start."""
 
 
 class Problem(Record, frozen=True):
@@ -161,7 +164,7 @@ class ProjectJobs(Everbell):
             source.declare(self)
         except EverbellError as error:
             message = error.message
-            hint = error.hint
+            hint = start_advice.reworded(error.hint, source.how_to_start)
         except (Exception, SystemExit) as error:  # noqa: BLE001  (the project's own code)
             message = f"{type(error).__name__}: {error}"
             hint = ""
@@ -337,7 +340,8 @@ def commands() -> Iterator[tuple[str, str]]:
 
 def _commands() -> Iterator[Source]:
     for app, name in commands():
-        yield Source(f"{app}.{name}", name, functools.partial(_add_command, app, name))
+        add = functools.partial(_add_command, app, name)
+        yield Source(f"{app}.{name}", name, add, start_advice.IN_COMMAND_CLASS)
 
 
 def _add_command(app: str, name: str, project: ProjectJobs) -> None:
@@ -513,9 +517,8 @@ def _takes_task_context(function: Callable[..., Any]) -> bool:
 def _settings() -> Iterator[Source]:
     for name, options in conf.read_dict("SCHEDULED_JOBS").items():
         job = options.get("name", name) if isinstance(options, dict) else name
-        yield Source(
-            f"SCHEDULED_JOBS[{name!r}]", job, functools.partial(_add_setting, name, options)
-        )
+        add = functools.partial(_add_setting, name, options)
+        yield Source(f"SCHEDULED_JOBS[{name!r}]", job, add, start_advice.IN_SETTINGS)
 
 
 def _add_setting(name: str, options: Any, project: ProjectJobs) -> None:

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from everbell.core.attempts.functions import Function, is_child_of_run, missing_arguments
+from everbell.domain import start_advice
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.finite import non_finite_places
@@ -218,16 +219,17 @@ def _with_sorted_sets(value: Any) -> Any:
     return value
 
 
-def check(draft: Draft) -> None:
+def check(draft: Draft, how_to_start: str = start_advice.IN_PYTHON) -> None:
     """Check a job before it is stored. Raises ScheduleError, ValidationError.
 
     The node checks the rest when it starts: whether an ``@at`` is in the past, and whether jobs
-    form a cycle by ``then`` or ``needs``.
+    form a cycle by ``then`` or ``needs``. ``how_to_start`` is the advice for a missing start.
     """
     problems = [draft.at(problem) for problem in own_problems(draft.definition)]
     # The job has no UUID or time of creation yet. Only the schedule's problem is needed here.
     _, invalid = read_schedule(draft.definition, uuid="", created_us=0)
     if isinstance(invalid, ScheduleError):
+        start_advice.reword_error(invalid, how_to_start)
         if not problems:
             raise invalid
         problems.append(draft.at(schedule_field(invalid)))

@@ -2,6 +2,8 @@
 
 import asyncio
 import importlib
+import json
+import re
 import sys
 from datetime import UTC, datetime
 
@@ -176,3 +178,39 @@ def test_a_start_logs_a_new_or_changed_schedule_only_once(caplog):
 
     schedules = ("* 3 * * *", "* 3 * * *", "* 4 * * *")
     assert [asyncio.run(start(schedule)) for schedule in schedules] == [1, 0, 1]
+
+
+COUNTED = {"command": "report", "schedule": "every 3 days at 03:00"}
+
+
+def advised_keys(problem):
+    assert "SCHEDULED_JOBS" in problem.hint
+    return json.loads("{" + re.search("`(.+)`", problem.hint)[1] + "}")
+
+
+def test_an_entry_takes_the_advised_start():
+    [problem] = project(counted=COUNTED).problems
+
+    assert "counted" in project(counted=COUNTED | advised_keys(problem)).jobs
+
+
+def test_a_command_class_is_advised_an_entry_because_it_has_no_start(monkeypatch):
+    from support.shop.management.commands.report import Command
+
+    monkeypatch.setattr(Command.ScheduledJob, "schedule", COUNTED["schedule"], raising=False)
+    [problem] = [problem for problem in project().problems if "start_at" in problem.message]
+
+    monkeypatch.delattr(Command, "ScheduledJob")
+    fixed = project(report=COUNTED | advised_keys(problem))
+
+    assert fixed.problems == []
+    assert "report" in fixed.jobs
+
+
+def test_a_deployment_that_moves_counted_days_names_the_job(caplog):
+    async def deploy(start):
+        async with project(counted=COUNTED | {"start": start}).running():
+            return "job `counted` has a changed start" in caplog.text
+
+    assert not asyncio.run(deploy("2090-01-01"))
+    assert asyncio.run(deploy("2090-01-02"))

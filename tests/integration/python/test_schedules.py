@@ -1,13 +1,14 @@
 """Schedules that a program adds at run time."""
 
 import asyncio
+import re
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from everbell import Everbell, EverbellError, every, on
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import NotFoundError, ScheduleError
 from everbell.testing.kit import freeze
 from everbell.usecases.jobs import jobs
 from support.eventually import eventually
@@ -128,3 +129,33 @@ def test_a_job_that_is_added_after_the_start_is_stored(program):
         assert asyncio.run(late.stored()).next_slot_us
     finally:
         app.stop_background()
+
+
+COUNTED = every(3).days.at("03:00")
+
+
+def advised_start(error):
+    return re.search('declare the job with `start="(.+)"`', error.hint)[1]
+
+
+def test_a_job_with_counted_days_runs_with_the_advised_start():
+    app = Everbell("shop")
+    with pytest.raises(ScheduleError) as refused:
+        app.add(digest, COUNTED)
+
+    job = app.add(digest, COUNTED, start=advised_start(refused.value))
+
+    with freeze(app, "2026-01-07T00:00:00Z") as time:
+        time.advance(days=5)
+        time.assert_succeeded(job, at=["2026-01-08T03:00:00Z", "2026-01-11T03:00:00Z"])
+
+
+def test_a_schedule_with_counted_days_is_advised_a_start_on_its_parent():
+    with pytest.raises(ScheduleError, match="not in the call of `set`") as refused:
+        Everbell("shop").add(digest).schedules.check(1, COUNTED)
+
+    app = Everbell("shop")
+    parent = app.add(digest, start=advised_start(refused.value))
+
+    with freeze(app, "2026-01-07T00:00:00Z"):
+        assert parent.schedules.set_sync(1, COUNTED).next_run == datetime(2026, 1, 8, 3, tzinfo=UTC)

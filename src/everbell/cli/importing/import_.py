@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, get_args
@@ -297,7 +298,24 @@ def _show_import(
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
         if file:
-            say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
+            say(f"`{_dry_run_command(file)}` lists the differences from cron")
+
+
+def _dry_run_command(file: str) -> str:
+    """Return the current import as a dry run. Its options decide how the file is read."""
+    values = click.get_current_context().params
+    words = ["everbell", "import", "crontab", file]
+    for option in crontab.params:
+        value = values.get(option.name or "")
+        if not isinstance(option, click.Option) or value is None or value == option.default:
+            continue
+        if not option.is_flag:
+            words += [option.opts[0], str(value)]
+        elif value:
+            words.append(option.opts[0])
+        else:
+            words += option.secondary_opts
+    return shlex.join([*words, "--dry-run"])
 
 
 @import_.command("keiji")

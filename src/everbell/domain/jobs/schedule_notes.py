@@ -9,12 +9,16 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Definition, compile_schedule
+from everbell.domain.job import US, Definition, Job, compile_schedule
+from everbell.domain.jobs.carry_over import kept_first_day
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import DAY_S, MAX_US, aware
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.joined import wall_parts
-from everbell.domain.times import iso
+from everbell.domain.schedule.phrases import counts_from_start
+from everbell.domain.schedule.words import clock_words
+from everbell.domain.schedule.working_days import DAYS_MAX
+from everbell.domain.times import DAY_US, iso, local_text
 
 _PLACES = {"EST": "America/New_York", "MST": "America/Denver"}
 """Zones with a fixed offset, and the places with summer time that people usually mean by them."""
@@ -52,11 +56,60 @@ def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[st
     anchor_us = _missing_anchor_us(new, now_us)
     if anchor_us is None or (old is not None and anchor_us == _missing_anchor_us(old, now_us)):
         return []
-    note = (
-        f"job `{new.name:.80}` first runs one interval after its start; for a run at the start,"
-        f" count intervals from an earlier anchor: `--anchor-at {iso(anchor_us)}`"
-    )
-    return [note]
+    advice = f"count intervals from an earlier anchor: `--anchor-at {iso(anchor_us)}`"
+    if phrase := _as_days_at_a_time(new):
+        advice = f"and at the same local time all year, use the schedule `{phrase}`"
+    problem = f"job `{new.name:.80}` first runs one interval after its start"
+    return [f"{problem}; for a run at the start, {advice}"]
+
+
+def _as_days_at_a_time(job: Definition) -> str:
+    """Return an interval of whole days as a phrase with the time of its start; "" = it has none."""
+    core = _core(job)
+    if not isinstance(core, EverySchedule) or job.start_us is None or job.start_us >= MAX_US:
+        return ""
+    days, rest_us = divmod(core.interval_us, DAY_US)
+    start = aware(job.start_us, ZoneInfo(core.tz))
+    # A phrase has whole seconds, and it would lose a zone that only the interval's text names.
+    if rest_us or days > DAYS_MAX or start.microsecond or core.tz != job.timezone:
+        return ""
+    clock = clock_words(start.hour * 3600 + start.minute * 60 + start.second)
+    return f"every day at {clock}" if days == 1 else f"every {days} days at {clock}"
+
+
+def moved_start_notes(old: Job, new: Job, now_us: int) -> list[str]:
+    """Return a warning if a changed start moves the next run of counted days or weeks.
+
+    With ``start=datetime.now()``, each deployment does that, and the job may never run.
+    """
+    before = old.definition
+    after = new.definition
+    texts = (job.override or job.schedule or "" for job in (before, after))
+    if before.start_us == after.start_us or not all(map(counts_from_start, texts)):
+        return []
+    # The same edit may change the time or the zone, which moves the run with either start.
+    with_old_start = replace(after, start_us=before.start_us)
+    with_old_start = replace(with_old_start, first_day=kept_first_day(old, with_old_start))
+    planned = _next_run_text(with_old_start, new, now_us)
+    moved = _next_run_text(after, new, now_us)
+    if not planned or moved == planned:
+        return []
+    effect = f"moves its next run from {planned} to {moved}" if moved else "leaves it no next run"
+    advice = "its days count from the start, so keep that a constant date"
+    return [f"job `{new.name:.80}` has a changed start, which {effect}; {advice}"]
+
+
+def _next_run_text(definition: Definition, job: Job, now_us: int) -> str:
+    """Return the next slot that a definition gives a job or its copies; "" = there is none."""
+    plain = replace(definition, run_on="", pins=())
+    try:
+        schedule = compile_schedule(plain, job.uuid, job.created_us)
+    except ScheduleError:
+        return ""
+    if schedule is None:
+        return ""
+    next_us = schedule.next_us(now_us)
+    return "" if next_us is None else local_text(next_us, ZoneInfo(schedule.tz))
 
 
 def _missing_anchor_us(job: Definition, now_us: int) -> int | None:

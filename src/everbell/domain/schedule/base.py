@@ -198,9 +198,9 @@ class BoundedSchedule(Schedule):
         if self._shift:
             words += f", {self._shift / SECOND_US:g} seconds late (jitter)"
         if self._start is not None:
-            words += f", from {_utc(self._start)}"
+            words += f", from {bound_text(self._start, self._tz)}"
         if self._end is not None:
-            words += f", until {_utc(self._end)}"
+            words += f", until {bound_text(self._end, self._tz)}"
         return words
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
@@ -211,8 +211,9 @@ class BoundedSchedule(Schedule):
         return warnings
 
 
-def _utc(at_us: int) -> str:
+def bound_text(at_us: int, tz: str) -> str:
+    """Format a start or an end in the schedule's zone, because days count from its local date."""
     try:
-        return (EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M:%S UTC")
+        return aware(at_us, ZoneInfo(tz)).strftime("%Y-%m-%d %H:%M:%S %Z")
     except OverflowError:
         return f"{at_us} us"

@@ -11,7 +11,7 @@ from everbell.domain.jobs.gap_warning import GapWarning
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.jobs.job_rules import actions_of, read_schedule
 from everbell.domain.jobs.redirection_notes import redirection_notes
-from everbell.domain.jobs.schedule_notes import schedule_notes, start_notes
+from everbell.domain.jobs.schedule_notes import moved_start_notes, schedule_notes, start_notes
 from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.pipelines.chain import FAILED
@@ -87,6 +87,7 @@ async def account_for(
             notes += removed_exclusion_notes(old.definition, job.definition, day_of(now_us))
             notes += await services.offload.run(schedule_notes, old.definition, job.definition)
             notes += await services.offload.run(start_notes, old.definition, job.definition, now_us)
+            notes += await services.offload.run(moved_start_notes, old, job, now_us)
     return ChangeAccount(
         old=old,
         job=job,

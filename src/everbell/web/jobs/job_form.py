@@ -12,6 +12,7 @@ from starlette.datastructures import MultiDict
 from starlette.responses import HTMLResponse, Response
 
 from everbell.core.defaults import job_defaults
+from everbell.domain import start_advice
 from everbell.domain.errors import NameTaken, SecretRefused, UserError
 from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.jobs.action_rules import SECRET_REFERENCE
@@ -253,6 +254,7 @@ async def _refuse(visit: Visit, error: UserError) -> None:
             return pointer[1:]
         return job_fields.field_of(pointer, visit.text("kind"))
 
+    start_advice.reword_error(error, start_advice.IN_FORM)
     visit.refuse(error, field_of)
 
 
@@ -436,6 +438,7 @@ async def _preview(visit: Visit, job: Job | None) -> dict[str, Any]:
         seen = await services.offload.run(preview.preview, services, request)
         effects = await _effects_of_saving(visit, job, wanted, seen.explained.warnings)
     except UserError as error:
+        start_advice.reword_error(error, start_advice.IN_FORM)
         return blank | {"problem": error.problems[0] if error.problems else error}
     slots = seen.explained.slots
     zoned = Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us)

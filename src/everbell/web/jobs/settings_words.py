@@ -9,7 +9,9 @@ from everbell.domain.attempts.expect import in_words
 from everbell.domain.attempts.retry_words import waits_in_words
 from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.domain.job import Action, Definition, Then, Tls, needed_names
-from everbell.domain.times import time_text
+from everbell.domain.schedule.base import bound_text
+from everbell.domain.schedule.parse import zone_of_start
+from everbell.shapes.times import zone_of
 from everbell.web.jobs.job_fields import command_text
 from everbell.web.words import count, span
 
@@ -141,8 +143,8 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
         ("Schedule", definition.schedule or "", ""),
         ("Override", definition.override or "", ""),
-        ("Not before", time_text(definition.start_us) if definition.start_us else "", ""),
-        ("Not after", time_text(definition.end_us) if definition.end_us else "", ""),
+        ("Not before", _bound(definition.start_us, definition), ""),
+        ("Not after", _bound(definition.end_us, definition), ""),
         ("Starts later by up to", "", span(definition.jitter_s) if definition.jitter_s else ""),
         ("Holidays", ", ".join(definition.exclude)[:SHOWN], ""),
         ("On a day off", "", ON_DAY_OFF[definition.on_day_off] if definition.on_day_off else ""),
@@ -166,3 +168,12 @@ def of(definition: Definition, defaults: Defaults) -> list[tuple[str, str, str]]
         ("From the file", definition.owner, ""),
     ]
     return [(label, code, words) for label, code, words in rows if code or words]
+
+
+def _bound(at_us: int | None, definition: Definition) -> str:
+    """Return a job's start or end in the zone in which it is typed; "" = it has none."""
+    if not at_us:
+        return ""
+    zone = zone_of_start(definition.schedule or "") or definition.timezone
+    # A stored job may have a zone that this node doesn't know.
+    return bound_text(at_us, zone if zone_of(zone) else "UTC")

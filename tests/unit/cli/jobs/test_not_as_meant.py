@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import subprocess
+from datetime import date, timedelta
 from pathlib import Path
 
 import pytest
@@ -69,12 +70,50 @@ def test_similar_jobs_get_no_note(ready, options):
 
 
 def test_the_advised_anchor_gives_a_run_at_the_start(ready):
-    [note] = notes(ready, f"job create a --every 1w --start-at {START} -- true", "anchor")
-    assert stored(ready)["next_run"] == "2090-01-16T09:00:00Z"
+    [note] = notes(ready, f"job create a --every 36h --start-at {START} -- true", "anchor")
+    assert stored(ready)["next_run"] == "2090-01-10T21:00:00Z"
 
     assert notes(ready, f"job edit a {quoted(note)[-1]}", "one interval after") == []
 
     assert stored(ready)["next_run"] == START
+
+
+@pytest.mark.parametrize(("interval", "days"), [("every day", 1), ("@every 168h", 7)])
+def test_the_advice_for_whole_days_runs_at_the_start_and_keeps_its_time(ready, interval, days):
+    options = f"--schedule '{interval}' --tz Europe/Berlin --start-at 2090-03-25T12:00"
+    [note] = notes(ready, f"job create a {options} -- true", "one interval after")
+
+    assert notes(ready, f"job edit a --schedule '{quoted(note)[-1]}'", "one interval after") == []
+
+    assert stored(ready)["next_run"] == "2090-03-25T11:00:00Z"
+    assert ready("job", "next", "a", "-o", "json") == 0
+    in_summer = date(2090, 3, 25) + timedelta(days=days)
+    assert f"{in_summer}T10:00:00Z" in ready.out
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [("abc\n\n", 1), ("abc\r\n\r\n", 1), ("\nabc", 1), ("abc\r\n", 0), ("abc\ndef\n\n", 0)],
+)
+def test_a_token_with_a_blank_line_gets_a_warning(ready, text, count):
+    Path("token").write_bytes(text.encode())
+
+    assert len(notes(ready, "secret set T --file token", "blank line")) == count
+    assert len(notes(ready, "secret rotate T --file token", "blank line")) == count
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["", "--prefix p --timeout 1h --delivery at-least-once --no-take-over"],
+)
+def test_the_advised_dry_run_reads_the_crontab_as_the_import_did(ready, options):
+    Path("my tab").write_text("0 3 * * * root true\n")
+    command = f"import crontab 'my tab' --system --as-node {options}"
+    [advice] = notes(ready, command, "lists the differences")
+
+    assert ready(*shlex.split(quoted(advice)[0])[1:]) == 0
+
+    assert "1 unchanged" in ready.out + ready.err
 
 
 def test_the_advised_zone_has_summer_time(ready):
