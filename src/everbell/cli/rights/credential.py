@@ -14,7 +14,7 @@ from everbell.bootstrap import left_behind
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
 from everbell.cli.input_files import SECRET, encoding_of, reading
-from everbell.cli.messages import UsageError, can_ask, confirm, note, say, show_notes
+from everbell.cli.messages import UsageError, can_ask, confirm, note, say, show_notes, warn
 from everbell.cli.output import Column, cell, count, print_answer, print_record
 from everbell.cli.values import DURATION, TIME
 from everbell.client.errors import Conflict
@@ -459,6 +459,12 @@ def _value(file: str | None) -> str:
     if not value.strip():
         hint = "is it an empty shell variable? nothing was changed"
         raise UsageError(f"{source} is empty", hint=hint)
+    # A value with several lines, such as a certificate, is not meant for a header.
+    if "\n" in value and "\n" not in value.strip():
+        warn(
+            f"{source} has a blank line, which stays in the value, so a header can't contain it;"
+            " for a token, remove that line and repeat the command"
+        )
     return value
 
 
