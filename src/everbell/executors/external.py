@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Action, ExternalAction
 from everbell.domain.remembered import Topic
-from everbell.domain.run import Outcome, Run
+from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.times import duration_text
 from everbell.domain.urls.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.executors.deadline import Deadline
-from everbell.executors.held_pings import release_of, wait_for_earlier_runs
+from everbell.executors.held_pings import has_later_success, release_of, wait_for_earlier_runs
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import Store
@@ -63,9 +63,10 @@ class ExternalExecutor:
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Wait for the end of the job, for as long as the action allows."""
         assert isinstance(work.action, ExternalAction)
+        key = work.run.key
         grace_s = work.action.grace_s
         released_us = await self._wait_after_hold(work.run, cancel, grace_s)
-        scope = scope_of(work.run.key)
+        scope = scope_of(key)
         inbox = _Inbox()
         self._inboxes[scope] = inbox
         if self._poller is None or self._poller.done():
@@ -76,7 +77,7 @@ class ExternalExecutor:
         is_only_held = bool(released_us) and work.run.attempt == 1
         if not is_only_held:
             late_us += int(min(grace_s, LATE_START_S) * US)
-        until_us = work.run.key.slot_us + int(grace_s * US)
+        until_us = key.slot_us + int(grace_s * US)
         started_us: int | None = None
         handled_count = 0
         try:
@@ -87,7 +88,9 @@ class ExternalExecutor:
                 for ping in new_pings:
                     if ping.text:
                         sink.write("out", ping.text)
-                    if ping.kind == "none" and until_us <= released_us:
+                    if ping.kind == "none" and await self._is_excused(
+                        key, until_us, released_us, is_silent=started_us is None
+                    ):
                         return Outcome(state="skipped", reason="held")
                     if ping.kind in ENDS:
                         took_s = _took_s(inbox.pings, ping)
@@ -97,7 +100,7 @@ class ExternalExecutor:
                         outcome = _outcome(work, ping, started_us, is_only_held=is_only_held)
                         return replace(outcome, took_s=took_s)
                     if started_us is None:
-                        started_us = max(ping.at_us, work.run.key.slot_us)
+                        started_us = max(ping.at_us, key.slot_us)
                         until_us = started_us + int((work.timeout_s - grace_s) * US)
                 left_s = (max(until_us, late_us) - self._clock.now_us()) / US
                 if left_s > 0:
@@ -111,6 +114,16 @@ class ExternalExecutor:
         finally:
             del self._inboxes[scope]
         return Outcome(state="cancelled")
+
+    async def _is_excused(
+        self, key: RunKey, deadline_us: int, released_us: int, *, is_silent: bool
+    ) -> bool:
+        """Return whether a hold explains a missing end. ``released_us`` 0 = there was no hold."""
+        assert self._store is not None
+        if deadline_us <= released_us:
+            return True
+        # A job that works again was only silent because of the maintenance.
+        return bool(released_us) and is_silent and await has_later_success(self._store, key)
 
     async def _wait_after_hold(self, run: Run, cancel: asyncio.Event, grace_s: float) -> int:
         """Wait for a held run's turn, and return the end of its hold; 0 = it wasn't held."""

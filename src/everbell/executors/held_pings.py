@@ -1,4 +1,4 @@
-"""Orders the runs of an external job that a hold has kept back.
+"""Orders and excuses the runs of an external job that a hold has kept back.
 
 Their pings have already arrived, so they would all end at the release, in any order. But a job's
 count of failures, its parking and its alerts depend on the order of its results.
@@ -40,6 +40,25 @@ async def release_of(store: Store, run: Run, now_us: int) -> Release | None:
     if release is not None and run.trigger not in PLANNED and run.due_us >= release.until_us:
         return None  # it has a held slot, as a retry does, but was requested after the release
     return release
+
+
+async def has_later_success(store: Store, key: RunKey) -> bool:
+    """Return whether a later slot of a run's job has reported its success."""
+    later_slots = RunFilter(
+        job_id=key.job_id,
+        triggers=tuple(sorted(PLANNED)),
+        from_us=key.slot_us + 1,
+        future=None,
+    )
+    try:
+        if await store.list_runs(replace(later_slots, states=("succeeded",)), 1):
+            return True
+        # Unless runs may overlap, a reported slot is still queued behind this one.
+        scopes = [scope_of(run.key) for run in await store.list_runs(later_slots, QUEUE_MAX)]
+        pings_by_scope = decode_pings(await store.recall(scopes)) if scopes else {}
+    except StoreError:
+        return False  # at worst, a missing ping raises an alarm
+    return any(ping.kind == "success" for pings in pings_by_scope.values() for ping in pings)
 
 
 async def wait_for_earlier_runs(

@@ -137,8 +137,9 @@ async def test_a_slot_takes_reports_until_both_its_deadline_and_its_hold_have_pa
 
 @pytest.mark.parametrize("overlap", OVERLAPS)
 @pytest.mark.parametrize("choice", CHOICES)
+@pytest.mark.parametrize("kind", ["success", "fail"])
 @on_small_cluster()
-async def test_every_slot_with_a_deadline_after_the_hold_waits(small, choice, overlap):
+async def test_every_slot_with_a_deadline_after_the_hold_waits(small, kind, choice, overlap):
     job = await make(small, schedule="10,14,18,22 0 8 * * *", grace_s=13, overlap=overlap)
     hold = await holds.add(small.services, LOCAL, "job", job.id)
     await wait_until(small, job.next_slot_us + 14 * US)
@@ -146,11 +147,32 @@ async def test_every_slot_with_a_deadline_after_the_hold_waits(small, choice, ov
 
     await holds.release(small.services, LOCAL, hold.id, choice)
     await passes(2)
-    await ping(small, job)
+    await ping(small, job, kind)
     await passes(12)
 
     states = [row.state for row in await small.rows(job)]
-    assert states == ["skipped", "failed", "failed", "succeeded"]
+    if kind == "success":
+        assert states == ["skipped", "skipped", "skipped", "succeeded"]
+    else:
+        assert states == ["skipped", "failed", "failed", "failed"]
+
+
+@pytest.mark.parametrize("overlap", ["allow", "queue"])
+@on_small_cluster()
+async def test_a_job_that_works_after_a_hold_starts_no_follower_on_failure(small, overlap):
+    cleanup = await small.job("cleanup")
+    job = await make(small, grace_s=100, overlap=overlap, then=(Then(job="cleanup", on="failure"),))
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await wait_until(small, job.next_slot_us + (SLOT_S + 2) * US)
+
+    await holds.release(small.services, LOCAL, hold.id, "skip")
+    for _ in range(4):
+        await passes(SLOT_S)
+        await ping(small, job)
+    await passes(5)
+
+    assert [row.state for row in await small.rows(job)] == ["skipped"] * 2 + ["succeeded"] * 4
+    assert await small.rows(cleanup) == []
 
 
 @pytest.mark.parametrize(("late_s", "slot_index"), [(10, 0), (20, 1)])

@@ -222,10 +222,15 @@ class Account:
                 hold for hold in self.record.holds_of(job) if row.slot <= hold.end <= row.closed
             )
             action = job.at(row.closed)["action"]
-            if action["kind"] == "external":  # under every choice, only its deadline counts
+            if action["kind"] == "external":  # under every choice, the same rules apply
                 # A reported start has its own deadline, and the record has no pings.
                 deadline = row.slot if row.started else row.until + action["grace"]
-                return any(deadline <= hold.end + 1 for hold in holds)
+                works_again = any(
+                    later.is_planned and later.last.state == "succeeded"
+                    for later in job.rows.values()
+                    if row.until < later.slot <= row.closed
+                )
+                return any(works_again or deadline <= hold.end + 1 for hold in holds)
             return any(
                 hold.choice == "skip" or (hold.choice == "once" and not is_latest) for hold in holds
             )
