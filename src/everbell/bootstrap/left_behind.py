@@ -7,6 +7,7 @@ warning. Two are refused: founding a cluster, and a command on a file that the n
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
@@ -205,8 +206,11 @@ def refuse_founding(loaded: Loaded, secrets: Secrets) -> None:
         raise ConfigError("the new cluster would have none of this node's jobs", hint=hint)
 
 
-def refuse_unused_default(loaded: Loaded) -> None:
-    """Raise ConfigError if a command would use the default file, but the node here doesn't."""
+def refuse_unused_default(loaded: Loaded, on_warning: Callable[[str], None]) -> None:
+    """Raise ConfigError if a command would use the default file, but the node here doesn't.
+
+    If the node's file no longer exists, only warn: it may be on a volume that isn't mounted.
+    """
     if loaded.origins["database.url"] != "default":
         return
     last = read_last_database(loaded.directory)
@@ -220,10 +224,24 @@ def refuse_unused_default(loaded: Loaded) -> None:
     facts = read_file_facts(file)
     if facts is not None and facts.is_moved:
         return  # opening the file fails, and that error says where the data went
-    hint = _NAME_IT
+    forget = f"if that database is obsolete, delete {Path(loaded.directory, LAST_DATABASE)}"
+    last_file = _file(loaded, last.url)
+    if last_file is not None and _is_gone(last_file):
+        on_warning(f"the node here last used {last.url}, which no longer exists; {forget}")
+        return
+    hint = f"{_NAME_IT}; {forget}"
     if facts is not None:
         hint += f"; to use the file anyway, set that variable to sqlite:///{DEFAULT_FILE}"
     raise ConfigError(f"no database is named, but the node here last used {last.url}", hint=hint)
+
+
+def _is_gone(file: Path) -> bool:
+    try:
+        file.stat()
+    except OSError as error:
+        # A file in another user's directory may well exist.
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
 
 
 def of_directory(loaded: Loaded) -> LeftBehind | None:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from everbell import __version__
 from everbell.bootstrap import left_behind
 from everbell.cli.base import State
-from everbell.cli.messages import UNSET, UsageError, keep_trace, note
+from everbell.cli.messages import UNSET, UsageError, keep_trace, note, warn
 from everbell.client import wire
 from everbell.client.base import Output, Page
 from everbell.client.errors import AnswerLost, AnswerUnreadable, Unauthenticated, Unreachable
@@ -222,7 +222,7 @@ def _local(
     state: State, timeout: float | None, *, create: bool, reads: bool, changes: bool
 ) -> Transport:
     loaded = state.load(notes=False)
-    left_behind.refuse_unused_default(loaded)
+    left_behind.refuse_unused_default(loaded, warn)
     url = loaded.settings.database.url
     file = None
     if "sqlite:" in url:

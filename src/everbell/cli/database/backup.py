@@ -75,7 +75,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     from everbell.core.secrets.answers import sealed
 
     loaded = state().load_here("backup")
-    left_behind.refuse_unused_default(loaded)
+    left_behind.refuse_unused_default(loaded, warn)
     target = Path(file).expanduser().absolute()
     if target.is_dir():
         raise UsageError(f"{file} is a directory", hint="name a file in it")

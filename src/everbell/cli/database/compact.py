@@ -9,6 +9,7 @@ import click
 
 from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, state
+from everbell.cli.messages import warn
 from everbell.cli.output import print_record
 from everbell.cli.progress import progress
 from everbell.cli.server.config import open_api
@@ -24,7 +25,7 @@ def compact() -> None:
     from everbell.bootstrap.storage import compact_database, database_file
 
     loaded = state().load_here("compact")
-    left_behind.refuse_unused_default(loaded)
+    left_behind.refuse_unused_default(loaded, warn)
     path = database_file(loaded)
     secrets = require_secrets(loaded.directory, os.environ, path)
     with closing(open_api(loaded, secrets)) as api:

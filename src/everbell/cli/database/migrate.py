@@ -13,7 +13,7 @@ import click
 
 from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, state
-from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say
+from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say, warn
 from everbell.cli.output import Column, count, print_record
 from everbell.cli.progress import progress
 from everbell.config.addresses import check_postgres_address, rqlite_address
@@ -64,7 +64,7 @@ def migrate(source: str | None, target: str | None, *, plans: bool) -> int:
     if not source and not target:
         raise UsageError("--from or --to is missing", hint=_FORMS)
     if not source:
-        left_behind.refuse_unused_default(loaded)
+        left_behind.refuse_unused_default(loaded, warn)
     configured_url = loaded.settings.database.url
     source = _checked("--from", source or configured_url)
     target = _checked("--to", target or configured_url)

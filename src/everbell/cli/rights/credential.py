@@ -363,7 +363,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     from everbell.cli.rights import leaked_key
 
     loaded = state().load_here("secret rekey")
-    left_behind.refuse_unused_default(loaded)
+    left_behind.refuse_unused_default(loaded, warn)
     if leaked:
         leaked_key.refuse_variables()
         changed = "all ping URLs, start URLs and signing secrets"

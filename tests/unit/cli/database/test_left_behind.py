@@ -139,3 +139,25 @@ def test_a_copy_that_is_named_in_code_replaces_the_default_file(used):
 
     assert used("backup", "copy") != 0
     assert f"last used {OTHER}" in used.err
+
+
+@pytest.mark.parametrize("line", ["job disable invoice", "backup copy", "compact"])
+def test_the_record_of_a_deleted_file_only_warns(used, line):
+    start_node(OTHER)
+    Path("other.db").unlink()
+
+    assert used(*line.split()) == 0
+    assert used.err.count(f"warning: the node here last used {OTHER}") == 1
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_deleting_the_named_record_ends_the_refusal_or_warning(used, is_deleted):
+    start_node(OTHER)
+    if is_deleted:
+        Path("other.db").unlink()
+    used("job", "list")
+
+    Path(re.search(r"delete (\S*\.everbell-database)", used.err)[1]).unlink()
+
+    assert used("job", "list") == 0
+    assert "last used" not in used.err
