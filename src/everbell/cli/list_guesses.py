@@ -6,6 +6,7 @@ only get a warning.
 
 from __future__ import annotations
 
+import sys
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -60,7 +61,8 @@ def check_for_list_guess(ctx: click.Context, command: click.Command, args: list[
         return
     message = f"`everbell {guess.typed}` looks like a request for a list, but it makes a change"
     hint = f"{_list_hint(ctx, command)}; to make the change, use `everbell {guess.explicit}`"
-    if can_ask():
+    # A script that a person starts inherits the terminal's input, even with `> log`.
+    if can_ask() and sys.stdout.isatty():
         raise UsageError(f"{message}, so it was not run", hint=hint)
     warn(f"{message}; {hint}")
 

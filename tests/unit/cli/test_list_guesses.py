@@ -1,6 +1,7 @@
 """A guess for a list changes nothing on a terminal, and keeps working in scripts."""
 
 import re
+import sys
 from pathlib import Path
 
 import click
@@ -35,8 +36,9 @@ GUESSES = [
 
 
 @pytest.fixture
-def terminal(monkeypatch):
+def terminal(cli, monkeypatch):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)
 
 
 @pytest.fixture
@@ -90,7 +92,11 @@ def test_a_guess_is_refused_on_a_terminal(cli, invoked, terminal, line):
 
 
 @pytest.mark.parametrize("line", GUESSES)
-def test_a_guess_works_in_a_script_with_one_warning(cli, invoked, line):
+@pytest.mark.parametrize("on_terminal", [None, "stdin", "stdout"])
+def test_a_guess_works_in_a_script_with_one_warning(cli, invoked, monkeypatch, on_terminal, line):
+    if on_terminal:
+        monkeypatch.setattr(f"sys.{on_terminal}.isatty", lambda: True)
+
     assert cli(*line.split()) == 0
 
     assert invoked
