@@ -1,7 +1,7 @@
 """Words the command that adds libraries to the Python that is running.
 
 Everbell isn't on PyPI, and its clone may be gone. So a command names the libraries of an extra,
-and never Everbell itself.
+and not Everbell itself. A tool of uv is the exception: its next upgrade would remove them.
 """
 
 from __future__ import annotations
@@ -9,12 +9,17 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+import tomllib
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 
 def extra_hint(extra: str) -> str:
     """Return the hint for an extra that isn't installed."""
+    receipt = Path(sys.prefix, "uv-receipt.toml")
+    if receipt.exists():
+        return _uv_tool_hint(extra, receipt)
     requirements = _requirements(extra)
     if not requirements:
         return f"add the extra `{extra}`; see docs/how-to/install.md"
@@ -33,6 +38,41 @@ def install_command(*requirements: str) -> str:
         words = [sys.executable, "-m", "pip", "install"]
     needs_root = "SUDO_USER" in os.environ or not os.access(environment, os.W_OK)
     return shlex.join([*(["sudo"] if needs_root else []), *words, *requirements])
+
+
+def _uv_tool_hint(extra: str, receipt: Path) -> str:
+    """Repeat all that a tool was installed with, because uv removes whatever isn't named."""
+    tool, *others = tomllib.loads(receipt.read_text("utf-8"))["tool"]["requirements"]
+    own = next((entry for entry in others if entry["name"] == "everbell"), tool)
+    own["extras"] = list(dict.fromkeys([*own.get("extras", ()), extra]))
+    source = _local_source(own)
+    place = ""
+    if not source or not os.access(source, os.R_OK):
+        own["directory"] = "."
+        place = " in a clone of Everbell"
+
+    words = ["uv", "tool", "install"]
+    if "editable" in tool:
+        words.append("--editable")
+    words.append(_uv_argument(tool))
+    for other in others:
+        words += ["--with-editable" if "editable" in other else "--with", _uv_argument(other)]
+    return f"add the extra `{extra}` with `{shlex.join(words)}`{place}"
+
+
+def _local_source(entry: dict[str, Any]) -> str:
+    return str(entry.get("directory") or entry.get("editable") or entry.get("path", ""))
+
+
+def _uv_argument(entry: dict[str, Any]) -> str:
+    """Return a requirement of uv's receipt as it is typed."""
+    extras = f"[{','.join(entry['extras'])}]" if entry.get("extras") else ""
+    if source := _local_source(entry):
+        return source + extras
+    if "git" in entry or "url" in entry:
+        # The URL may hold a token, and the name alone would install another package from PyPI.
+        return f"{entry['name']}{extras} @ <URL>"
+    return f"{entry['name']}{extras}{entry.get('specifier', '')}"
 
 
 def _requirements(extra: str) -> list[str]:

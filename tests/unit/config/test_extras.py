@@ -31,3 +31,27 @@ def test_the_command_names_this_environment_and_only_libraries(
     libraries = words[len(beginning) :]
     assert libraries
     assert all(">=" in library and "everbell" not in library for library in libraries)
+
+
+@pytest.mark.parametrize("has_clone", [True, False])
+def test_a_tool_of_uv_is_installed_again_with_all_that_it_has(tmp_path, monkeypatch, has_clone):
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    clone = tmp_path / "my clone"
+    if has_clone:
+        clone.mkdir()
+    (tmp_path / "uv-receipt.toml").write_text(f"""
+        [tool]
+        requirements = [
+            {{ name = "everbell", extras = ["redis"], directory = "{clone}" }},
+            {{ name = "six", specifier = ">=1" }},
+            {{ name = "shop", editable = "/srv/shop" }},
+        ]
+    """)
+
+    hint = extras.extra_hint("chat")
+
+    assert shlex.split(hint.split("`")[3]) == [
+        *("uv", "tool", "install", f"{clone if has_clone else '.'}[redis,chat]"),
+        *("--with", "six>=1", "--with-editable", "/srv/shop"),
+    ]
+    assert ("in a clone" in hint) != has_clone
