@@ -75,6 +75,10 @@ class _Raft(msgspec.Struct):
     commit_index: int
 
 
+class _StoreStatus(msgspec.Struct):
+    open: bool = True
+
+
 class _LogStatus(msgspec.Struct):
     raft: _Raft
     fsm_index: int
@@ -225,7 +229,11 @@ class Client:
 
     async def _log_status(self) -> _LogStatus:
         async with self._call("GET", "/status?key=store") as reply:
-            return msgspec.json.decode(await reply.read(), type=_LogStatus, strict=False)
+            body = await reply.read()
+        # While a member starts or stops, its status has no other field.
+        if not msgspec.json.decode(body, type=_StoreStatus).open:
+            raise StoreUnavailable("rqlite's database isn't open", hint="try again")
+        return msgspec.json.decode(body, type=_LogStatus, strict=False)
 
     async def leader(self) -> str:
         """Return the address of the last leader that a node reported; "" = none so far.
