@@ -1,4 +1,4 @@
-"""Prints the slots of each text in the JSON on standard input. It also runs in release 1.7."""
+"""Prints the slots of each text in the JSON on standard input. It also runs in each release."""
 
 import json
 import sys

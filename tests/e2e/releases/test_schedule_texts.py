@@ -1,4 +1,4 @@
-"""The schedules of version 1.7 keep their times, and the version gate knows all others."""
+"""The schedules of each release keep their times, and the version gate knows all others."""
 
 import json
 import random
@@ -7,10 +7,11 @@ import sys
 
 import pytest
 
+from everbell.domain.schedule.ordinals import as_stored
 from everbell.domain.schedule.parse import added_syntax
-from support import schedule_times
+from support import schedule_grammar, schedule_times
 from support.effort import EFFORT
-from support.releases import RELEASES, environment
+from support.releases import RELEASES, ROOT, environment
 from support.schedule_texts import random_text
 
 pytestmark = pytest.mark.e2e
@@ -34,3 +35,17 @@ def test_a_text_keeps_its_times_or_is_reported_as_added_syntax():
         assert new is None or bool(added_syntax(text)) == (old is None), text
     assert sum(map(bool, old_slots)) > 2000
     assert len({syntax for text in texts for syntax in added_syntax(text)}) >= 4
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_texts_from_the_words_of_a_release_keep_their_times(release):
+    command = [sys.executable, "-m", schedule_grammar.__name__, str(2 * EFFORT)]
+    tests = ROOT / "tests"
+
+    old_slots = json.loads(subprocess.check_output(command, cwd=tests, env=environment(release)))
+
+    for text, old in old_slots.items():
+        # Before format 6, `first and last weekday` was stored as typed, and meant the first day.
+        read = as_stored(text) if release.format < 6 else text
+        assert schedule_times.slots_of(read) == old, text
+    assert len(old_slots) > 300
