@@ -32,7 +32,7 @@ def type_twice(installation, checker, command):
     installation.type(command)
     calls = installation.take_calls()
     print(command, pformat(left_out), pformat(calls), sep="\n")
-    checker.check_calls(calls)
+    checker.check_calls(calls, names_one_slot="--until" in command)
     return left_out
 
 

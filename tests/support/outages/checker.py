@@ -85,15 +85,19 @@ class Checker:
     def _is_unsafe(self, work):
         return self._jobs[work.caller].delivery == "at_most_once" and work in self._first_calls
 
-    def check_calls(self, calls):
-        """Check the calls that one command caused, and count them as done."""
+    def check_calls(self, calls, *, names_one_slot=False):
+        """Check the calls that one command caused, and count them as done.
+
+        A command that names one slot may repeat one refused call of an `at_most_once` job.
+        """
+        unsafe = [call for call in calls if self._is_unsafe(Work(call.caller, call.slot))]
+        assert len(unsafe) <= (1 if names_one_slot else 0), f"{unsafe} may run at most once"
         allowed = self._may_run()
         self._check_order(calls)
         for call in calls:
             work = Work(call.caller, call.slot)
             assert work not in self._done, f"{work} arrived twice"
             assert work in allowed, f"{work} wasn't owed"
-            assert not self._is_unsafe(work), f"{work} may run at most once"
             assert not self._unmet_needs(work), f"{work} ran before its needs"
             self._check_period(call)
             self._done.add(work)

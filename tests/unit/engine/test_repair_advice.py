@@ -9,6 +9,7 @@ import pytest
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import repair_of
 from everbell.domain.job import US, Misfire, Needs, OnFailure, Then
+from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
 from everbell.executors.notify import reader
 from everbell.usecases.context import LOCAL
@@ -23,6 +24,8 @@ from support.small_cluster import FAILED, on_small_cluster
 
 LATEST = {"schedule": "* * * * *"}
 EACH = {**LATEST, "misfire": Misfire(policy="all", window_s=100.0)}
+IMPORTED = {**LATEST, "delivery": "at_most_once"}
+TIMED_OUT = Outcome(state="timed_out")
 
 
 async def alerted(small, **options):
@@ -50,7 +53,9 @@ async def type_twice(small, text):
     options = dict(re.findall(r"--(\w+) (\S+)", command))
     since = options.get("since")
     from_us = since and int(datetime.fromisoformat(since).timestamp()) * US
-    selection = WorkSelection(job=options.get("job"), from_us=from_us)
+    until = options.get("until")
+    to_us = until and int(datetime.fromisoformat(until).timestamp()) * US
+    selection = WorkSelection(job=options.get("job"), from_us=from_us, to_us=to_us)
     include = re.findall(r"--include (\S+)", command)
     small.given.clear()
     for _ in range(2):
@@ -276,3 +281,77 @@ async def test_the_advice_about_a_missed_slot_runs_that_slot(small, source):
     texts = {"alert": receivers.texts(A)[0], "why": answer.hint, "health": problem.hint}
 
     assert await type_twice(small, texts[source]) == {"invoice": [1]}
+
+
+async def advice_from(source, small, receivers, job):
+    if source == "alert":
+        text = receivers.texts(A)[0]
+    else:
+        answer = await why(small.services, job)
+        text = "\n".join([*answer.facts, answer.hint])
+    return re.search("everbell failed retry.*", text)[0]
+
+
+@pytest.mark.parametrize("source", ["alert", "why"])
+@pytest.mark.parametrize("name", ["backup", "upload"])
+@pytest.mark.parametrize("outcome", [FAILED, TIMED_OUT], ids=lambda outcome: outcome.state)
+@on_small_cluster()
+async def test_an_imported_line_runs_again_only_if_it_surely_failed(small, source, name, outcome):
+    receivers = await alerted(small)
+    steps = {"upload": await small.job("upload", delivery="at_most_once")}
+    steps["backup"] = await small.job("backup", **IMPORTED, then=(Then(job="upload"),))
+    small.script = {(name, "work"): [(0, outcome)]}
+    await passes(75)
+    small.script = {}
+
+    received = await type_twice(small, await advice_from(source, small, receivers, steps[name]))
+
+    assert received == ({name: [1], "upload": [1]} if outcome is FAILED else {})
+
+
+@on_small_cluster()
+async def test_the_advice_about_a_sure_failure_repeats_no_doubtful_slot_beside_it(small):
+    receivers = await alerted(small, after=2)
+    await small.job("pay", **EACH, delivery="at_most_once")
+    await passes(15)
+    for outcome in (TIMED_OUT, FAILED, TIMED_OUT):
+        small.script = {("pay", "work"): [(0, outcome)]}
+        await passes(60)
+    small.script = {}
+
+    commands = re.findall("everbell failed retry.*", receivers.texts(A)[0])
+
+    assert [await type_twice(small, command) for command in commands] == [{"pay": [2]}, {}]
+
+
+@on_small_cluster()
+async def test_a_summary_runs_only_the_imported_lines_that_surely_failed(small):
+    receivers = await alerted(small, quiet="07:00-08:02")
+    for name in ("backup", "pay"):
+        await small.job(name, schedule="1 8 * * *", delivery="at_most_once")
+    small.script = {("backup", "work"): [(0, FAILED)], ("pay", "work"): [(0, TIMED_OUT)]}
+    await passes(135)
+    small.script = {}
+
+    commands = re.findall("everbell failed retry.*", receivers.texts(A)[0])
+
+    assert [await type_twice(small, command) for command in commands] == [{"backup": [1]}, {}]
+
+
+@pytest.mark.parametrize("source", ["alert", "why"])
+@on_small_cluster()
+async def test_the_advice_about_a_sure_failure_repeats_no_doubtful_job_of_its_pipeline(
+    small, source
+):
+    receivers = await alerted(small, jobs=("backup",))
+    job = await small.job("backup", **IMPORTED)
+    await small.job("pay", **IMPORTED)
+    await small.job("report", **LATEST, needs=Needs(("backup", "pay"), 5.0))
+    small.script = {("backup", "work"): [(0, FAILED)], ("pay", "work"): [(0, TIMED_OUT)]}
+    await passes(75)
+    small.script = {}
+
+    text = await advice_from(source, small, receivers, job)
+
+    assert "--include at_most_once" not in text
+    assert "pay" not in await type_twice(small, text)

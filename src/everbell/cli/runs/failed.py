@@ -137,7 +137,10 @@ def list_(limit: int, **options: Any) -> None:
 
 
 def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
-    return f"scheduled runs aren't included; to {verb} them: `{scheduled_command(verb, options)}`"
+    # The user has accepted a second run of the listed work, but not of any slot.
+    include = [included for included in options["include"] if included != "at_most_once"]
+    command = scheduled_command(verb, options | {"include": include})
+    return f"scheduled runs aren't included; to {verb} them: `{command}`"
 
 
 def _print_table(api: Api, answer: dict[str, Any], columns: list[Column]) -> None:

@@ -126,6 +126,11 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
     return search.repair
 
 
+async def is_in_pipeline(store: Store, job: Job) -> bool:
+    """Return whether `failed retry --job` can reach other jobs from this one. Raises StoreError."""
+    return job.definition.needs is not None or bool(await needing(store, job, SEARCHED_MAX))
+
+
 async def blocked_by(store: Store, job: Job) -> list[Blocked]:
     """Return the slots of other jobs that need a broken slot of this job. Raises StoreError."""
     slots: list[_Slot] = []

@@ -11,12 +11,13 @@ from shlex import quote
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
-from everbell.domain.job import Job
+from everbell.domain.job import US, Job
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
+from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
-from everbell.domain.runs.work import does_work, never_ran
+from everbell.domain.runs.work import does_work, has_surely_failed, never_ran, obstacles
 from everbell.domain.schedule.base import aware
 from everbell.domain.times import iso
 
@@ -45,6 +46,25 @@ class Selection(NamedTuple):
         )
 
 
+class SlotRetry(NamedTuple):
+    """One slot that has surely failed, and that needs ``--include at_most_once``.
+
+    This isn't a ``Selection``, because those are widened and merged, and other slots may be done.
+    """
+
+    job: str
+    slot_us: int
+
+    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> str:
+        """Return the command that repeats only this slot."""
+        # The end is rounded up, because a follower's time has a fraction of a second.
+        return (
+            "everbell failed retry --include scheduled --include at_most_once"
+            f" --job {quote(self.job)} --since {_whole_second(self.slot_us, zone)}"
+            f" --until {_whole_second(self.slot_us + US - 1, zone)}{project_flag(project)}"
+        )
+
+
 class Advice(NamedTuple):
     """A command that repeats work; "" = none helps. Only `failed retry` has a ``selection``."""
 
@@ -52,6 +72,8 @@ class Advice(NamedTuple):
     selection: Selection | None = None
     has_downstream: bool = False
     """Whether the command is a `run retry` with ``--downstream``."""
+    slot_retry: SlotRetry | None = None
+    """What the command repeats, if ``selection`` would leave the run out."""
 
 
 def advise(
@@ -82,7 +104,10 @@ def advise(
     if is_found and run is not None and is_undone(run):
         may_owe_older = origin == "slot" and owes_each_slot(job.definition)
         selection = Selection(job.name, since_us if may_owe_older else None, never_ran(run))
-        return Advice(selection.command(project), selection)
+        # In a pipeline, `--include at_most_once` would apply to the other jobs too.
+        slot_retry = _slot_retry(job, run) if origin == "slot" and needed_us is None else None
+        command = (slot_retry or selection).command(project)
+        return Advice(command, selection, slot_retry=slot_retry)
 
     if needed_us is not None and (run is None or _is_inside_range(needed_us, run)):
         slot_time = iso(needed_us)
@@ -91,6 +116,13 @@ def advise(
         option = " --downstream" if downstream else ""
         return Advice(f"everbell run retry {run.id}{option}", has_downstream=downstream)
     return run_now
+
+
+def _slot_retry(job: Job, run: Run) -> SlotRetry | None:
+    is_left_out = "at_most_once" in obstacles(run, job, has_old_input=False)
+    if is_left_out and has_surely_failed(run, job.definition):
+        return SlotRetry(job.name, slot_in_key(run.key) or run.key.slot_us)
+    return None
 
 
 def can_repeat(job: Job) -> bool:
@@ -123,7 +155,7 @@ def repair_command(
     """Return the command for one job, or with None for all jobs of the project.
 
     ``since_us`` is the earliest undone slot; earlier ones may have been repaired by hand.
-    ``never_ran`` adds missed slots. Only a person may add ``at_most_once``.
+    ``never_ran`` adds missed slots. Only ``SlotRetry`` adds ``at_most_once``.
     """
     words = ["everbell failed retry --include scheduled"]
     if never_ran:
@@ -132,6 +164,9 @@ def repair_command(
         words.append(f"--job {quote(job)}")
     if since_us is not None:
         # This cuts a fraction of a second off, so the slot stays included.
-        since = aware(since_us, zone or ZoneInfo("UTC"))
-        words.append(f"--since {since.isoformat(timespec='seconds')}")
+        words.append(f"--since {_whole_second(since_us, zone)}")
     return " ".join(words) + project_flag(project)
+
+
+def _whole_second(at_us: int, zone: ZoneInfo | None) -> str:
+    return aware(at_us, zone or ZoneInfo("UTC")).isoformat(timespec="seconds")

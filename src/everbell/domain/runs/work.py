@@ -26,6 +26,8 @@ from everbell.domain.runs.keys import (
 _RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
 _RETRY_NOTE = re.compile(f"{RETRY_OF} {_RUN_ID}$")
 _MOVED_NOTE = re.compile(f"{_RUN_ID} {RUNS_INSTEAD}")
+_NO_RESPONSE = (None, 502, 504)
+"""A proxy sends these statuses if the application behind it hasn't responded."""
 
 PASSED_OVER = ("held", "overlap", "backlog", "queue_full")
 """Reasons of skipped slots whose work no person has called off."""
@@ -88,6 +90,15 @@ class FailedCount(Record, frozen=True):
 def is_done(run: Run) -> bool:
     """Return whether a run did its work, or started and found that there was nothing to do."""
     return run.state == "succeeded" or (run.state == "skipped" and run.started_us is not None)
+
+
+def has_surely_failed(run: Run, definition: Definition) -> bool:
+    """Return whether a run has reported a failure.
+
+    After a timeout, a lost node or a call without a response, the work may be done.
+    """
+    lacks_response = kind_of(definition.action).has_status and run.code in _NO_RESPONSE
+    return run.state == "failed" and not lacks_response
 
 
 def never_ran(run: Run) -> bool:

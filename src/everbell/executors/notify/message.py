@@ -19,7 +19,7 @@ from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.repair_advice import Selection
+from everbell.domain.runs.repair_advice import Selection, SlotRetry
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
 from everbell.executors.notify.action_text import action_text
@@ -99,6 +99,8 @@ class Report(NamedTuple):
     was_taken_over: bool = False
     repair: Repair = Repair()
     """What repeats the undone work of the spell, and lets its pipeline continue."""
+    slot_retry: SlotRetry | None = None
+    """The slot that ``repair`` leaves out because its job runs at most once."""
     rerun: str = ""
     """The command for a run that ``repair`` can't repeat, such as a manual one."""
     is_parked: bool = False
@@ -363,8 +365,11 @@ def _repairs(
     ]
     repairs = [report.repair._replace(selection=None) for report in reports]
     commands += [("To continue", repair.line()) for repair in repairs if repair.commands]
+    latest_by_job = {report.event.job_id: report.slot_retry for report in reports}
+    commands += [("Retry", slot.command(project, zone)) for slot in latest_by_job.values() if slot]
     if selection is not None:
-        commands.append(("Retry", selection.command(project, zone)))
+        label = "Other slots" if any(latest_by_job.values()) else "Retry"
+        commands.append((label, selection.command(project, zone)))
     commands += [
         ("The cause", f"everbell why {repair.obstacle}") for repair in repairs if repair.obstacle
     ]

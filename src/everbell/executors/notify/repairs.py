@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.core.owed import Debtors, origin_of, spell_start_us
-from everbell.core.pipelines.repair import Repair, repair_after
+from everbell.core.pipelines.repair import Repair, is_in_pipeline, repair_after
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
@@ -76,6 +76,10 @@ class Adviser:
         advice = advise(job, run, origin, self._project)
         if advice.selection is None:
             return report._replace(repair=pipeline, rerun="" if pipeline.hint else advice.command)
+
+        # The selection stays too: it names the slots that fail after this message.
+        if advice.slot_retry is not None and not await is_in_pipeline(self._store, job):
+            report = report._replace(slot_retry=advice.slot_retry)
 
         needs_missed = pipeline.selection is not None and pipeline.selection.never_ran
         owes_missed = owes_each and any(map(never_ran, spell.undone))

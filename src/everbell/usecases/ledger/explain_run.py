@@ -12,7 +12,7 @@ from everbell.core.health.failures import Comparison, compare, last_line, respon
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
 from everbell.core.owed import origin_of, spell_start_us
-from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
+from everbell.core.pipelines.repair import blocked_by, is_in_pipeline, repair_for, repair_of
 from everbell.core.projects import read_hint_project
 from everbell.core.results import recent_results
 from everbell.core.runs import read_work
@@ -549,7 +549,11 @@ class _Explainer:
         elif origin == "slot" and has_later_slot:
             return Advice()  # the later slot does the same work
         project = await read_hint_project(self._store, self._job.project_id)
-        return advise(self._job, run, origin, project, since_us=since_us)
+        advice = advise(self._job, run, origin, project, since_us=since_us)
+        if advice.slot_retry is None or not await is_in_pipeline(self._store, self._job):
+            return advice
+        needed_us = advice.slot_retry.slot_us
+        return advise(self._job, run, origin, project, needed_us=needed_us, since_us=since_us)
 
     async def _hint(
         self, state: str, run: Run | None, retry: Run | None, repeat: Advice, *, is_blocked: bool

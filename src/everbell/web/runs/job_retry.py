@@ -9,18 +9,15 @@ from starlette.responses import Response
 
 from everbell.domain.health.health import Problem
 from everbell.domain.job import Job
-from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import SCHEDULED
+from everbell.domain.runs.work import has_surely_failed
 from everbell.usecases.health import job_health
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from everbell.web.jobs.job_actions import request_run
 from everbell.web.runs.failed_work import some_pages
 from everbell.web.visit import Needs, Route, Visit
-
-_NO_RESPONSE = (None, 502, 504)
-"""A proxy sends these statuses if the application behind it hasn't responded."""
 
 
 @Route("POST", "jobs/{id}/retry", Needs("retry runs", "run"))
@@ -35,14 +32,9 @@ async def retry_job(visit: Visit) -> Response:
 
 
 async def _has_surely_failed(visit: Visit, job: Job, run: Run) -> bool:
-    """Return whether the last try of a run's work has reported a failure.
-
-    After a timeout, a lost node or a call without a response, the work may be done.
-    """
+    """Return whether the last try of a run's work has reported a failure."""
     works = await runs.works_of(visit.services, visit.actor, [run])
-    last_try = works[run.key].deciding
-    lacks_response = kind_of(job.definition.action).has_status and last_try.code in _NO_RESPONSE
-    return last_try.state == "failed" and not lacks_response
+    return has_surely_failed(works[run.key].deciding, job.definition)
 
 
 async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:

@@ -149,3 +149,9 @@ def test_a_command_without_backticks_keeps_its_time():
     hint = "to continue: everbell failed retry --since 2026-03-01T02:00:00+00:00"
 
     assert with_short_times(hint, "Asia/Tokyo") == hint
+
+
+def test_the_pointer_to_slots_does_not_extend_at_most_once_to_them(ready):
+    assert ready("failed", "retry", "--include", "at_most_once", "--yes") == 0
+
+    assert "`everbell failed retry --include scheduled`" in ready.err
