@@ -56,8 +56,10 @@ class Export:
             from_us=BASE_US + first * US, to_us=BASE_US + last * US, **options
         )
         job = await self.small.store.get_job(self.job.id)
-        await backfill(self.small.services, LOCAL, job, request)
+        warnings = []
+        await backfill(replace(self.small.services, warn=warnings.append), LOCAL, job, request)
         await passes(10)
+        return " ".join(warnings)
 
     async def retry_failed(self):
         cursor = Cursor(self.small.clock.now_us())
@@ -146,7 +148,7 @@ async def test_a_backfill_sends_a_failed_period_in_the_new_pieces(small, step, n
     small.given.clear()
 
     for _ in range(3):
-        await export.backfill(60, 120, most=most)
+        assert "leaves out" not in await export.backfill(60, 120, most=most)
 
     assert export.take_periods(180) == pieces(60, 120, new_step)
 
@@ -206,3 +208,18 @@ async def test_a_longer_period_is_refused_for_a_success_before_the_range(small):
 
     with pytest.raises(ConflictError, match="which has succeeded"):
         await export.backfill(30, 60)
+
+
+@on_small_cluster()
+async def test_a_backfill_of_the_last_pieces_names_the_time_that_it_leaves_out(small):
+    export = await with_failed_minute(small, 60, 10)
+
+    assert "leaves out" in await export.backfill(100, 120)
+
+
+@on_small_cluster()
+async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
+    export = await with_failed_minute(small, 60, 10)
+    await export.backfill(60, 110)
+
+    assert "repeats what an earlier backfill has sent" in await export.backfill(60, 120)

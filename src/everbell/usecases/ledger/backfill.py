@@ -37,7 +37,7 @@ from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger import backfill_checks
-from everbell.usecases.ledger.backfill_periods import check_periods, spans_of
+from everbell.usecases.ledger.backfill_periods import check_periods, spans_of, warn_of_sent_pieces
 from everbell.usecases.runs.runs import with_wait
 
 NAME = "backfill"
@@ -116,6 +116,10 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     chosen = unplanned[: request.most]
     if is_mixed and chosen:
         chosen = await _with_current_periods(services, actor, job, request, chosen)
+    elif has_periods(job.definition):
+        await warn_of_sent_pieces(
+            services, job, [chosen_slot.slot.slot_us for chosen_slot in chosen], rows
+        )
     if request.dry_run:
         filled = [open_slot.slot for open_slot in chosen]
     else:
@@ -231,7 +235,7 @@ async def _with_current_periods(
     await require_format(services, actor, what, Since.PERIOD_VERSIONS)
     slots = [open_slot.slot.slot_us for open_slot in chosen]
     spans = await services.offload.run(spans_of, _checked_schedule(job, request), slots)
-    covered = replace(request, from_us=spans[0].start_us + 1, to_us=spans[-1].end_us)
+    covered = replace(request, from_us=spans[0].start_us, to_us=spans[-1].end_us)
     await check_periods(services, job, slots, spans, await _rows(services, job, covered))
     return [replace(open_slot, period_version=job.version) for open_slot in chosen]
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from everbell.core.attempts.periods import read_period
@@ -81,13 +82,36 @@ async def check_periods(
         )
     # A slot of both schedules counts as done after its piece, even if its period was longer.
     shared_us = next((slot_us for slot_us in undone if slot_us in backfilled), None)
-    if shared_us is not None:
+    previous = decided.get(spans[0].start_us)
+    if shared_us is not None and not (previous and _is_sent(previous)):
         start_us = await _start_us(store, job, versions, decided[shared_us], shared_us)
         if start_us < spans[0].start_us:
             services.warn(
                 f"the run of {time_text(shared_us)} also covered the time from"
                 f" {time_text(start_us)} to {time_text(spans[0].start_us)}, which this backfill"
                 " leaves out; unless that is done, backfill it too"
+            )
+
+
+async def warn_of_sent_pieces(
+    services: Services, job: Job, slots_us: Sequence[int], rows: Mapping[int, Mapping[str, Run]]
+) -> None:
+    """Warn if the planned period of a slot includes pieces that an earlier backfill has sent."""
+    pieces_us = {
+        slot_us
+        for slot_us, runs in rows.items()
+        if "" not in runs and any(map(_is_sent, runs.values()))
+    }
+    versions = await services.store.job_versions(job.id) if pieces_us else []
+    for piece_us, slot_us in pairwise(sorted(rows)):
+        planned = rows[slot_us].get("")
+        if planned is None or piece_us not in pieces_us or slot_us not in slots_us:
+            continue
+        start_us = await _start_us(services.store, job, versions, planned, slot_us)
+        if start_us < piece_us:
+            services.warn(
+                f"the run of {time_text(slot_us)} keeps its planned period from"
+                f" {time_text(start_us)}, so it repeats what an earlier backfill has sent"
             )
 
 
