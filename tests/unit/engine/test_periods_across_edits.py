@@ -1,5 +1,6 @@
 """Whole nodes on virtual time: which seconds a receiver gets when the schedule is edited."""
 
+import dataclasses
 import random
 from urllib.parse import parse_qs, urlsplit
 
@@ -57,7 +58,8 @@ class Export:
         )
         job = await self.small.store.get_job(self.job.id)
         warnings = []
-        await backfill(replace(self.small.services, warn=warnings.append), LOCAL, job, request)
+        services = dataclasses.replace(self.small.services, warn=warnings.append)
+        await backfill(services, LOCAL, job, request)
         await passes(10)
         return " ".join(warnings)
 
