@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from everbell.cli.advice import as_typed
-from everbell.domain import start_advice
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
 from everbell.domain.hidden import HIDDEN
 
@@ -187,6 +186,8 @@ def show_error(error: EverbellError | ApiError) -> int:
             message, details, advice = _from_api(error)
         suggestions = error.suggestions
     if not _is_about_a_file(error):
+        from everbell.domain import start_advice  # `--help` loads this module, and stays light
+
         advice = start_advice.reworded(advice, start_advice.IN_OPTION)
         details = [start_advice.reworded(line, start_advice.IN_OPTION) for line in details]
     say(f"{_styled('error:', 'red')} {message}")

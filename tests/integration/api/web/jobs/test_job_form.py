@@ -209,7 +209,7 @@ async def test_the_page_of_a_job_shows_the_settings_that_decide_when_it_runs(wor
     then = [{"job": "mail", "delay": "5m"}]
     await world.job(end_at="2090-01-01T00:00:00Z", jitter="1m", max_running=3, then=then)
     text = (await admin.open("jobs/2")).text
-    assert "Not after 2090-01-01T00:00:00Z Starts later by up to 1 min" in text
+    assert "Not after 2090-01-01 00:00:00 UTC Starts later by up to 1 min" in text
     assert "Runs that may be active 3" in text
     assert "mail if it succeeded, after 5 min" in text
 
