@@ -33,7 +33,7 @@ import os
 import threading
 import weakref
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import Any, Literal
 
 from everbell.bootstrap.loops import run_in_new_loop
@@ -130,6 +130,7 @@ class Background:
     def _start_thread(self) -> None:
         # Import it now: after a fork during an import, the child would have half a module.
         importlib.import_module("everbell.bootstrap.embedded")
+        _register_before_fork()
         self.state = "pending"
         self._thread = threading.Thread(target=self._serve, name="everbell", daemon=True)
         self._thread.start()
@@ -316,7 +317,14 @@ def _for_all(method: Callable[[Background], None]) -> None:
         method(background)
 
 
-os.register_at_fork(
-    before=partial(_for_all, Background.before_fork),
-    after_in_child=partial(_for_all, Background.after_fork),
-)
+@cache
+def _register_before_fork() -> None:
+    """Call this after the stores are imported: the hook that was registered last runs first.
+
+    A master stops its node in this hook, which it couldn't once the SQLite store's hook has paused
+    the connections.
+    """
+    os.register_at_fork(before=partial(_for_all, Background.before_fork))
+
+
+os.register_at_fork(after_in_child=partial(_for_all, Background.after_fork))

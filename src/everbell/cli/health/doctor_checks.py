@@ -13,6 +13,7 @@ from pathlib import Path
 
 import psutil
 
+from everbell.config.file_systems import NETWORK_FILE_SYSTEMS
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.service import HOME, UNIT, restart_stops_jobs
@@ -23,9 +24,6 @@ from everbell.telemetry.clock import SystemClock, ntp_state
 from everbell.telemetry.zone_rules import package_version, system_version
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
 
-REMOTE = frozenset(
-    {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "fuse.sshfs", "ceph", "glusterfs"}
-)
 SOON_DAYS = 14
 """Certificates are usually renewed 30 days before they expire."""
 
@@ -48,7 +46,7 @@ def disk(path: Path) -> Iterable[Finding]:
     else:
         yield Finding(OK, "disk", text)
     kind = _file_system(home)
-    if kind in REMOTE:
+    if kind in NETWORK_FILE_SYSTEMS:
         text = f"the database is on a network file system ({kind})"
         hint = "move it to a local disk: SQLite loses data if file locks don't work"
         yield Finding(BAD, "disk", text, hint)

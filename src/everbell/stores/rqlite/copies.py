@@ -20,6 +20,7 @@ from everbell.stores.rqlite.statements import Result
 from everbell.stores.sqlite.backup import DATABASE_ID, LAST_IDS, Marks, continue_after
 from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.file_locks import Connection
 
 _COUNTERS = """
     SELECT
@@ -71,7 +72,7 @@ async def download(client: Client, target: Path) -> int:
     return last_batch
 
 
-async def temporary_copy(client: Client) -> apsw.Connection:
+async def temporary_copy(client: Client) -> Connection:
     """Return a read-only copy with this version's tables; close the client. Raises StoreError."""
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(client.close)

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,9 @@ from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailab
 from everbell.stores import conditions
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
+from everbell.stores.sqlite.file_locks import DISTURBED_READ, Connection
 from everbell.stores.sqlite.presence import Presence
+from everbell.stores.sqlite.waiting import BusyHandler
 
 APPLICATION_ID = 0x45564231
 """``EVB1`` in the file's header, to recognize databases of other programs."""
@@ -54,14 +56,14 @@ def migrations() -> tuple[tuple[int, str], ...]:
     return tuple(sorted(scripts))
 
 
-def connect(path: str, flags: int = _READ_WRITE_CREATE) -> apsw.Connection:
+def connect(path: str, flags: int = _READ_WRITE_CREATE) -> Connection:
     """Open a connection that plans a cached statement once, not again for each new value.
 
     SQLite would plan again because tables have partial indexes, which takes four times as long as
     finding a job. So a statement that needs a partial index must repeat the index's condition with
     literals, not parameters. Raises apsw.Error.
     """
-    db = apsw.Connection(path, flags=flags, statementcachesize=200)
+    db = Connection(path, flags)
     db.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
     return db
 
@@ -73,7 +75,7 @@ def open_writer(
     busy_timeout_s: float,
     create: bool = True,
     upgrade: Announce | None = unannounced,
-) -> apsw.Connection:
+) -> Connection:
     """Open, check and migrate the database; with ``create``, create it if it is missing.
 
     Raises StoreUnavailable (no such directory, no right, locked), StoreCorrupt (damaged, another
@@ -86,19 +88,25 @@ def open_writer(
     _keep_private(path, create=create)
     with translated(path):
         db = connect(path, _READ_WRITE_CREATE if create else apsw.SQLITE_OPEN_READWRITE)
-        db.set_busy_timeout(int(busy_timeout_s * 1000))
-        if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
-            db.close()
-            raise _missing(path)
-        try:
-            _prepare(db, path, synchronous, busy_timeout_s, upgrade)
-        except BaseException:
-            db.close()
-            raise
+        with _closed_on_error(db):
+            db.keep_locks(int(busy_timeout_s * 1000))
+            with db.in_use:
+                if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
+                    raise _missing(path)
+                _prepare(db, path, synchronous, busy_timeout_s, upgrade)
     return db
 
 
-def open_memory() -> apsw.Connection:
+@contextlib.contextmanager
+def _closed_on_error(db: Connection) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        db.close()
+        raise
+
+
+def open_memory() -> Connection:
     """Open an empty database that only exists in this process."""
     db = connect(":memory:")
     with contextlib.closing(connect(":memory:")) as empty:
@@ -141,17 +149,19 @@ def _missing(path: str) -> DatabaseMissing:
     return DatabaseMissing(f"no database at {path}", hint=hint)
 
 
-def open_reader(path: str, *, busy_timeout_s: float) -> apsw.Connection:
+def open_reader(path: str, *, busy_timeout_s: float) -> Connection:
     """Open a second connection that only reads."""
     with translated(path):
         db = connect(path, apsw.SQLITE_OPEN_READWRITE)
-        db.set_busy_timeout(int(busy_timeout_s * 1000))
-        db.execute("PRAGMA query_only = ON")
-        db.execute("PRAGMA cache_size = -16000")
+        with _closed_on_error(db):
+            db.keep_locks(int(busy_timeout_s * 1000))
+            with db.in_use:
+                db.execute("PRAGMA query_only = ON")
+                db.execute("PRAGMA cache_size = -16000")
     return db
 
 
-def open_read_only_file(path: str) -> apsw.Connection:
+def open_read_only_file(path: str) -> Connection:
     """Open a file read-only, such as a backup. No other file is created or changed.
 
     An older schema is updated in a temporary copy. Raises StoreUnavailable and
@@ -181,7 +191,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
     return db
 
 
-def _newer_copy(old: apsw.Connection) -> apsw.Connection:
+def _newer_copy(old: apsw.Connection) -> Connection:
     new = connect("")  # a private file that SQLite deletes; it may not fit into memory
     with new.backup("main", old, "main") as copying:
         copying.step()
@@ -210,15 +220,20 @@ def _check_directory(path: str) -> None:
 
 
 def _prepare(
-    db: apsw.Connection,
+    db: Connection,
     path: str,
     synchronous: str,
     busy_timeout_s: float,
     upgrade: Announce | None,
 ) -> None:
     _check_header(db, path)
+    waiting = BusyHandler(path, int(busy_timeout_s * 1000))
     if not _is_checked(db, path):
-        _check_pages(db, path)
+        try:
+            _check_pages(db, path)
+        except (StoreCorrupt, *DISTURBED_READ):
+            with db.write_lock(waiting):
+                _check_pages(db, path)
     moved.refuse(db, path)
     version = db.pragma("user_version")
     newest = migrations()[-1][0]
@@ -232,10 +247,13 @@ def _prepare(
     db.execute("PRAGMA cache_size = -24000")
     if path != ":memory:":
         _use_log(db, busy_timeout_s)
+        db.keep_locks(int(busy_timeout_s * 1000))  # a new or restored file had no log yet
         db.execute("PRAGMA wal_autocheckpoint = 4000").fetchall()
         db.execute("PRAGMA journal_size_limit = 67108864").fetchall()
     db.execute(f"PRAGMA synchronous = {_SYNCHRONOUS[synchronous]}")
-    migrate(db)
+    if version < newest:
+        with db.write_lock(waiting):
+            migrate(db)
 
 
 def _use_log(db: apsw.Connection, busy_timeout_s: float) -> None:

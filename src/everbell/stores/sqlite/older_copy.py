@@ -9,10 +9,11 @@ from typing import TypeVar
 import apsw
 
 from everbell.domain.errors import DatabaseOutdated, StoreUnavailable
+from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.worker import Inline, Operation, Transaction
 
 T = TypeVar("T")
-Load = Callable[[], Awaitable[apsw.Connection]]
+Load = Callable[[], Awaitable[Connection]]
 """Returns a read-only connection to a new copy."""
 
 MIN_AGE_S = 1.0

@@ -8,7 +8,7 @@ import copy
 from collections.abc import Callable, Collection, Hashable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, cast
 
 import apsw
 
@@ -33,10 +33,11 @@ from everbell.stores.sqlite.connection import (
     open_reader,
     open_writer,
 )
+from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.sql_store import SqlStore
-from everbell.stores.sqlite.worker import Inline, Transaction, Worker, file_identity
+from everbell.stores.sqlite.worker import Inline, Transaction, Worker
 
 if TYPE_CHECKING:
     from everbell.stores.sqlite.older_copy import OlderCopy
@@ -183,7 +184,8 @@ class SqliteStore(SqlStore):
         def fingerprint(sql: apsw.Cursor) -> Hashable:
             """Return a value that changes with each write, except this node's heartbeats."""
             own_changes = sql.connection.total_changes() - self._heartbeat_changes
-            return cluster.change_counter(sql), own_changes, file_identity(database)
+            replaced_file = cast("Connection", sql.connection).replaced_file()
+            return cluster.change_counter(sql), own_changes, replaced_file
 
         with contextlib.suppress(ImportError, OSError):
             from everbell.stores.sqlite.write_watch import WriteWatch

@@ -70,15 +70,18 @@ class BusyHandler:
 def _writer(path: str) -> str:
     """Return the process that holds the write lock, as listed by Linux; "" if it isn't visible."""
     try:
-        inode = Path(f"{path}-shm").stat().st_ino
+        index_inode = Path(f"{path}-shm").stat().st_ino
+        log_inode = Path(f"{path}-wal").stat().st_ino
         locks = Path("/proc/locks").read_text(encoding="ascii").splitlines()
     except OSError:
         return ""
     for line in locks:
         # 1: POSIX  ADVISORY  WRITE 4711 fd:00:131 120 120
         kind, pid, place, start = line.split()[-5:-1]
-        if kind == "WRITE" and place.endswith(f":{inode}") and start in _WRITING:
-            return _described(int(pid))
+        is_of_sqlite = place.endswith(f":{index_inode}") and start in _WRITING
+        is_ours = place.endswith(f":{log_inode}")  # see `file_locks`
+        if kind == "WRITE" and (is_of_sqlite or is_ours) and (process := _described(int(pid))):
+            return process
     return ""
 
 

@@ -8,7 +8,7 @@ password.
 from __future__ import annotations
 
 import asyncio
-import os
+import contextlib
 import queue
 import threading
 from collections.abc import Callable
@@ -25,6 +25,7 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
 )
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.file_locks import DISTURBED_READ, Connection
 from everbell.stores.sqlite.waiting import BusyHandler
 
 T = TypeVar("T")
@@ -43,68 +44,93 @@ GROUP_MAX = 64
 """How many waiting calls can share one transaction, and so one flush."""
 
 
-def file_identity(path: str) -> tuple[int, int] | None:
-    """Return device and inode of the file with this name; None = no such file."""
-    try:
-        status = os.stat(path)  # noqa: PTH116 - ten times a second, a Path costs more than the call
-    except FileNotFoundError:
-        return None
-    return status.st_dev, status.st_ino
-
-
 class Transaction:
     """Runs operations on one connection, each in its own transaction."""
 
-    def __init__(self, db: apsw.Connection, path: str, *, write: bool) -> None:
+    def __init__(self, db: Connection, path: str, *, write: bool) -> None:
         self.db = db
         self.path = path
-        self.waiting = BusyHandler(path, db.pragma("busy_timeout"))
-        if write:
-            db.set_busy_handler(self.waiting)
-        self._begin = "BEGIN IMMEDIATE" if write else "BEGIN"
-        self._file = file_identity(path)
+        self._writes = write
+        self._is_beginning = False
+        self._has_lost_file = False
+        with db.in_use:
+            self.waiting = BusyHandler(path, db.pragma("busy_timeout"))
+            if write:
+                db.set_busy_handler(self._on_busy)
+
+    def _on_busy(self, tries: int) -> bool:
+        # At the start of a write, `take_write_lock` waits instead.
+        return not self._is_beginning and self.waiting(tries)
 
     def run(self, operation: Operation[T]) -> T:
         """Run one operation in a transaction."""
-        with translated(self.path) as watch:
-            cursor = self.db.cursor()
+        with self.db.in_use, translated(self.path) as watch:
+            if not self._writes:
+                with contextlib.suppress(*DISTURBED_READ):
+                    return self._run(operation, watch)
+                with self.db.write_lock(self.waiting):
+                    return self._run(operation, watch)
             try:
-                cursor.execute(self._begin)
-                self.waiting.end()
-                answer = operation(cursor)
-                watch.committing = True
-                # The same cursor, because an unfinished statement would block the commit.
-                cursor.execute("COMMIT")
-            except BaseException:
-                if self.db.in_transaction:
-                    cursor.execute("ROLLBACK")
-                raise
+                answer = self._run(operation, watch)
             finally:
-                # Not left to the garbage collector, because a stored exception would keep it open.
-                cursor.close(force=True)
-            return answer
+                self.db.release_write_lock()
+        if self._has_lost_file:  # the node is stopping, and stores the results of its last runs
+            self.empty_log()
+        return answer
+
+    def _run(self, operation: Operation[T], watch: translated) -> T:
+        cursor = self.db.cursor()
+        try:
+            self._begin(cursor)
+            self.waiting.end()
+            answer = operation(cursor)
+            watch.committing = True
+            # The same cursor, because an unfinished statement would block the commit.
+            cursor.execute("COMMIT")
+        except BaseException:
+            if self.db.in_transaction:
+                cursor.execute("ROLLBACK")
+            raise
+        finally:
+            # Not left to the garbage collector, because a stored exception would keep it open.
+            cursor.close(force=True)
+        return answer
+
+    def _begin(self, cursor: apsw.Cursor) -> None:
+        if not self._writes:
+            cursor.execute("BEGIN")
+            return
+        self._is_beginning = True
+        try:
+            self.db.take_write_lock(self.waiting, lambda: cursor.execute("BEGIN IMMEDIATE"))
+        finally:
+            self._is_beginning = False
 
     def run_unflushed(self, operation: Operation[T]) -> T:
         """Like ``run``, but a power loss may undo it until a later transaction is flushed."""
-        with translated(self.path):
+        with self.db.in_use, translated(self.path):
             usual = self.db.pragma("synchronous")
             self.db.pragma("synchronous", min(usual, NORMAL))
-        try:
-            return self.run(operation)
-        finally:
-            self.db.pragma("synchronous", usual)
+            try:
+                return self.run(operation)
+            finally:
+                self.db.pragma("synchronous", usual)
 
     def run_plain(self, operation: Operation[T]) -> T:
         """Run a reading operation without a transaction.
 
-        Raises StoreCorrupt if the file was moved or replaced. Other processes, which open it by its
-        name, would not see later changes.
+        Raises StoreCorrupt if the file or its log was moved or replaced. Other processes, which
+        open them by their names, would not see later changes.
         """
-        if file_identity(self.path) != self._file:
-            message = f"{self.path} was moved, removed or replaced while it was in use"
+        if name := self.db.replaced_file():
+            self._has_lost_file = True
+            self.empty_log(LAST_WAIT_MS)
+            message = f"{name} was moved, removed or replaced while it was in use"
             hint = "stop every node before a backup is put in place, then start them again"
+            if name != self.path:
+                hint = "start the node again, and exclude that file from deployments and clean-ups"
             raise StoreCorrupt(message, hint=hint)
-        with translated(self.path):
+        with self.db.in_use, translated(self.path):
             return operation(self.db.cursor())
 
     def run_group(self, operations: list[Operation[Any]]) -> list[Any]:
@@ -138,14 +164,23 @@ class Transaction:
         Until then, deleted and replaced data can be read in the log. This doesn't wait long for
         readers in other processes that need the log.
         """
-        self.db.set_busy_timeout(wait_ms)
-        try:
-            [(is_blocked, _, _)] = self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        except apsw.Error:
-            return False
-        finally:
-            self.db.set_busy_handler(self.waiting)
-        return is_blocked == 0
+        with self.db.in_use:
+            self.db.set_busy_timeout(wait_ms)
+            try:
+                with self.db.write_lock(BusyHandler(self.path, wait_ms)):
+                    is_blocked, _, _ = self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").get
+            except apsw.Error:
+                return False
+            finally:
+                self.db.set_busy_handler(self._on_busy)
+        return not is_blocked
+
+    def close(self) -> None:
+        """Close the connection. First save the content of a log that no process can open again."""
+        with contextlib.suppress(OSError):  # its directory has become unreadable
+            if self._writes and self.db.replaced_file():
+                self.empty_log(LAST_WAIT_MS)
+        self.db.close()
 
 
 class _Call(NamedTuple):
@@ -223,7 +258,7 @@ class Worker:
                 self._answer(batch)
         if self.has_traces:
             self._transaction.empty_log(LAST_WAIT_MS)
-        self._transaction.db.close()
+        self._transaction.close()
 
     def _next(self) -> _Call | None:
         """Wait for the next call. If there is none, remove deleted data from the log."""
@@ -313,4 +348,4 @@ class Inline:
     async def close(self) -> None:
         """Close the connection."""
         self._closed = True
-        self._transaction.db.close()
+        self._transaction.close()
