@@ -48,6 +48,8 @@ class Checkup(Record, frozen=True):
     server: str = ""
     clock_offset_s: float = 0.0
     locked_by: tuple[int, ...] | None = None
+    foreign_tables: Names = Names()
+    """The tables that another program keeps in the file."""
     database_id: str = ""
     secret_check: str = ""
     nodes: tuple[Node, ...] = ()

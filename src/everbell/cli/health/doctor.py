@@ -396,6 +396,7 @@ def _file(path: Path, checkup: Checkup) -> Iterable[Finding]:
         text = f"other users can read {path}, with the data and output of all jobs"
         yield Finding(WARN, "database", text, f"chmod 600 {path}*")
     yield from _schema(checkup)
+    yield from _foreign_tables(path, checkup)
     yield from _library()
     if checkup.wal_bytes > MANY_WAL_BYTES:
         text = f"it has grown to {checkup.wal_bytes / 1e6:.0f} MB"
@@ -405,6 +406,15 @@ def _file(path: Path, checkup: Checkup) -> Iterable[Finding]:
         pids = ", ".join(str(pid) for pid in checkup.locked_by) or "unknown"
         text = f"the database was locked for a second; processes that have it open: {pids}"
         yield Finding(BAD, "lock", text, "stop the program that has a long transaction")
+
+
+def _foreign_tables(path: Path, checkup: Checkup) -> Iterable[Finding]:
+    tables = checkup.foreign_tables
+    if tables.count:
+        more = ", ..." if tables.count > len(tables.names) else ""
+        names = ", ".join(tables.names)
+        text = f"{path} has tables of another program, whose writes can damage it: {names}{more}"
+        yield Finding(WARN, "tables", text, "move those tables to a separate file for that program")
 
 
 def _library() -> Iterable[Finding]:

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import apsw
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreCorrupt
-from everbell.ports.checkup import Checkup
+from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.stores.checkup import examine
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.compact import spare_bytes
-from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
+from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations, open_memory
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.shared import run_shared
 
 CHECKED_BYTES = 2 * 1024**3
 """Larger files aren't checked completely, because that would take minutes."""
+_WAIT_MS = 1000
+"""Ordinary writes take a few milliseconds, so a longer wait means that the file is blocked."""
+_PAUSE_MS = 20
+_HARMLESS_PREFIXES = ("sqlite_", "_litestream_")
+"""Those of SQLite's own tables, and of the tables that Litestream needs to replicate a file."""
 
 
 def check_up(path: Path, now_us: int) -> Checkup:
@@ -56,17 +62,40 @@ def check_up(path: Path, now_us: int) -> Checkup:
             nodes=tuple(Presence(str(path)).as_seen(checkup.nodes)),
             spare_bytes=spare_bytes(db),
             locked_by=_lockers(db, path),
+            foreign_tables=_foreign_tables(db),
         )
 
 
-def _lockers(db: apsw.Connection, path: Path) -> tuple[int, ...] | None:
+def _foreign_tables(db: Connection) -> Names:
+    """Return the tables that a new database doesn't have, except harmless ones."""
+    with closing(open_memory()) as new:
+        added = _tables(db) - _tables(new)
+    names = sorted(name for name in added if not name.startswith(_HARMLESS_PREFIXES))
+    return Names(count=len(names), names=tuple(names[:NAMES]))
+
+
+def _tables(db: Connection) -> set[str]:
+    return {name for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
+
+
+def _lockers(db: Connection, path: Path) -> tuple[int, ...] | None:
     """Return the processes that block writing for a second; None = writing works."""
+    db.set_busy_timeout(0)  # SQLite must not wait under the write lock
     try:
-        db.execute("BEGIN IMMEDIATE")
+        db.take_write_lock(_wait, lambda: db.execute("BEGIN IMMEDIATE"))
+        db.execute("ROLLBACK")
     except apsw.BusyError:
         return tuple(processes_using(path))
-    db.execute("ROLLBACK")
+    finally:
+        db.release_write_lock()
+        db.set_busy_timeout(_WAIT_MS)
     return None
+
+
+def _wait(tries: int) -> bool:
+    """Pause, and return whether to try again. Unlike a store's busy handler, this logs nothing."""
+    apsw.sleep(_PAUSE_MS)
+    return tries * _PAUSE_MS < _WAIT_MS
 
 
 def processes_using(path: Path) -> Iterator[int]:
@@ -82,11 +111,12 @@ def processes_using(path: Path) -> Iterator[int]:
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[apsw.Connection]:
+def _reading(path: Path) -> Iterator[Connection]:
     with translated(str(path)):
         db = connect(str(path), apsw.SQLITE_OPEN_READWRITE)
     try:
-        db.set_busy_timeout(1000)
+        with translated(str(path)):
+            db.keep_locks(_WAIT_MS)
         yield db
     finally:
         db.close()

@@ -1,6 +1,7 @@
 """`doctor` over directories with one problem each."""
 
 import asyncio
+import fcntl
 import json
 import os
 import socket
@@ -106,6 +107,26 @@ def test_a_locked_database_is_reported(ready):
     with closing(apsw.Connection("everbell.db")) as db:
         db.execute("BEGIN IMMEDIATE")
         assert levels(ready, "lock", code=1) == ["bad"]
+
+
+def test_a_writer_that_holds_only_the_write_lock_is_reported(ready):
+    with closing(apsw.Connection("everbell.db")) as db:
+        db.pragma("user_version")  # opens the log
+        with Path("everbell.db-wal").open("rb") as log:
+            fcntl.flock(log, fcntl.LOCK_EX)
+
+            assert levels(ready, "lock", code=1) == ["bad"]
+
+
+def test_only_the_tables_of_another_program_get_a_warning(ready):
+    change("CREATE TABLE _litestream_seq (id)", "CREATE TABLE _litestream_lock (id)", "ANALYZE")
+    assert levels(ready, "tables") == []
+
+    change("CREATE TABLE apscheduler_jobs (id)")
+
+    [(level, _, text)] = [finding for finding in findings(ready) if finding[1] == "tables"]
+    assert level == "warn"
+    assert text.endswith(": apscheduler_jobs")
 
 
 def test_another_programs_database(ready):
