@@ -38,7 +38,6 @@ the header and the schema are checked; run ``PRAGMA integrity_check`` manually."
 
 LIVE_NODES = conditions.LIVE_NODES + "CAST(strftime('%s', 'now') AS integer) * 1000000"
 
-LOG_PAUSE_S = 0.02
 _READ_WRITE_CREATE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
 ROWS_PER_INSERT = (64, 8, 1)
 """Only a few sizes, so that their statements stay prepared."""
@@ -89,12 +88,19 @@ def open_writer(
     with translated(path):
         db = connect(path, _READ_WRITE_CREATE if create else apsw.SQLITE_OPEN_READWRITE)
         with _closed_on_error(db):
-            db.keep_locks(int(busy_timeout_s * 1000))
+            # A file with content must pass the checks before it is changed.
+            is_new = create and _is_empty(path)
+            db.keep_locks(int(busy_timeout_s * 1000), enable_wal=is_new)
             with db.in_use:
                 if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
                     raise _missing(path)
                 _prepare(db, path, synchronous, busy_timeout_s, upgrade)
     return db
+
+
+def _is_empty(path: str) -> bool:
+    file = Path(path)
+    return file.is_file() and file.stat().st_size == 0
 
 
 @contextlib.contextmanager
@@ -246,27 +252,13 @@ def _prepare(
     db.execute("PRAGMA secure_delete = ON").fetchall()
     db.execute("PRAGMA cache_size = -24000")
     if path != ":memory:":
-        _use_log(db, busy_timeout_s)
-        db.keep_locks(int(busy_timeout_s * 1000))  # a new or restored file had no log yet
+        db.keep_locks(int(busy_timeout_s * 1000), enable_wal=True)  # a restored file has no log yet
         db.execute("PRAGMA wal_autocheckpoint = 4000").fetchall()
         db.execute("PRAGMA journal_size_limit = 67108864").fetchall()
     db.execute(f"PRAGMA synchronous = {_SYNCHRONOUS[synchronous]}")
     if version < newest:
         with db.write_lock(waiting):
             migrate(db)
-
-
-def _use_log(db: apsw.Connection, busy_timeout_s: float) -> None:
-    """Enable the write-ahead log. SQLite doesn't wait for other processes that do the same."""
-    for tries_left in range(int(busy_timeout_s / LOG_PAUSE_S), -1, -1):
-        try:
-            db.execute("PRAGMA journal_mode = WAL").fetchall()
-        except apsw.BusyError:
-            if not tries_left:
-                raise
-            apsw.sleep(int(LOG_PAUSE_S * 1000))
-        else:
-            return
 
 
 def _check_header(db: apsw.Connection, path: str) -> None:

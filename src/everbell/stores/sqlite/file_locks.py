@@ -162,11 +162,11 @@ class Connection(apsw.Connection):
                 self._files[path] = database
                 self._locks.enable(self.filename)
 
-    def keep_locks(self, timeout_ms: int) -> None:
+    def keep_locks(self, timeout_ms: int, *, enable_wal: bool = False) -> None:
         """Repeat SQLite's locks until ``close``, if the database is in WAL mode.
 
-        Call it before the first statement, and again after a change to WAL mode. ``timeout_ms``
-        also becomes the connection's busy timeout.
+        Call it before the first statement. ``enable_wal`` changes to WAL mode, under the connect
+        lock. ``timeout_ms`` also becomes the connection's busy timeout.
         """
         if self._locks is None or self._has_wal:
             return
@@ -175,7 +175,7 @@ class Connection(apsw.Connection):
         try:
             for _ in _tries(timeout_ms):
                 with _process.mutex, contextlib.suppress(apsw.BusyError):
-                    self._open_wal(self._locks)
+                    self._open_wal(self._locks, enable=enable_wal)
                     return
             raise _busy()
         except OSError as error:
@@ -183,12 +183,14 @@ class Connection(apsw.Connection):
         finally:
             self.set_busy_timeout(timeout_ms)
 
-    def _open_wal(self, locks: _ProcessLocks) -> None:
+    def _open_wal(self, locks: _ProcessLocks, *, enable: bool) -> None:
         path = self.filename
         if not locks.keepers and not _set_lock(locks.descriptor, fcntl.F_WRLCK, _CONNECT):
             raise _busy()
         try:
             locks.refuse_second_wal(path)
+            if enable:
+                self.execute("PRAGMA journal_mode = WAL").fetchall()
             self.pragma("user_version")  # the first read opens the WAL, and recovers it
             if self.pragma("journal_mode") != "wal":
                 return
