@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -109,6 +110,7 @@ def test_a_locked_database_is_reported(ready):
         assert levels(ready, "lock", code=1) == ["bad"]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux gets additional locks")
 def test_a_writer_that_holds_only_the_write_lock_is_reported(ready):
     with closing(apsw.Connection("everbell.db")) as db:
         db.pragma("user_version")  # opens the log

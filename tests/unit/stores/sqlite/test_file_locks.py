@@ -21,6 +21,8 @@ from everbell.stores.sqlite.connection import open_reader, open_writer
 from everbell.stores.sqlite.worker import Transaction
 from support.contracts.making import project
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux gets additional locks")
+
 FORKING_WRITER = """
 import os, sys
 from everbell.stores.sqlite.connection import open_writer
