@@ -102,18 +102,27 @@ class Transaction:
             return
         self._is_beginning = True
         try:
-            self.db.take_write_lock(self.waiting, lambda: cursor.execute("BEGIN IMMEDIATE"))
+            self.db.take_write_lock(self._wait_idly, lambda: cursor.execute("BEGIN IMMEDIATE"))
         finally:
             self._is_beginning = False
+
+    def _wait_idly(self, tries: int) -> bool:
+        """Wait for another writer. No transaction has begun, so the process may fork meanwhile."""
+        self.db.in_use.release()
+        try:
+            return self.waiting(tries)
+        finally:
+            self.db.in_use.acquire()
 
     def run_unflushed(self, operation: Operation[T]) -> T:
         """Like ``run``, but a power loss may undo it until a later transaction is flushed."""
         with self.db.in_use, translated(self.path):
             usual = self.db.pragma("synchronous")
             self.db.pragma("synchronous", min(usual, NORMAL))
-            try:
-                return self.run(operation)
-            finally:
+        try:
+            return self.run(operation)
+        finally:
+            with self.db.in_use:
                 self.db.pragma("synchronous", usual)
 
     def run_plain(self, operation: Operation[T]) -> T:

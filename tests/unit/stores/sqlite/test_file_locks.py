@@ -6,6 +6,7 @@ import fcntl
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
@@ -213,3 +214,31 @@ def test_a_clean_close_leaves_one_complete_file_and_no_descriptor(sqlite_file):
     assert database_files(sqlite_file) == [sqlite_file]
     with closing(apsw.Connection(str(sqlite_file))) as db:
         assert db.execute("SELECT count(*) FROM projects").get == 2
+
+
+def test_a_waiting_writer_does_not_keep_the_process_from_forking(sqlite_file):
+    with writing(sqlite_file) as writer, closing(apsw.Connection(str(sqlite_file))) as blocker:
+        blocker.execute("BEGIN IMMEDIATE")
+
+        def pause_as_for_a_fork():
+            assert writer.db.in_use.acquire(blocking=False)
+            writer.db.in_use.release()
+
+        def wait(_tries):
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(pause_as_for_a_fork).result()
+            blocker.execute("ROLLBACK")
+            return True
+
+        writer.waiting = Mock(side_effect=wait)
+
+        assert writer.run_unflushed(notes) == set()
+
+
+def test_no_backup_is_made_without_the_log_that_a_writer_uses(sqlite_file, tmp_path):
+    with writing(sqlite_file) as writer:
+        add_note(writer, "only in the log")
+        Path(f"{sqlite_file}-wal").unlink()
+
+        with pytest.raises(StoreUnavailable, match="removed or replaced"):
+            back_up(sqlite_file, tmp_path / "backup.db")
