@@ -18,6 +18,7 @@ import pytest
 from everbell.config import file_systems
 from everbell.domain.errors import StoreCorrupt, StoreUnavailable
 from everbell.stores.sqlite import SqliteStore
+from everbell.stores.sqlite.backup import back_up
 from everbell.stores.sqlite.connection import open_reader, open_writer
 from everbell.stores.sqlite.worker import Transaction
 from support.contracts.making import project
