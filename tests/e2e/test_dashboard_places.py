@@ -4,13 +4,14 @@ import subprocess
 import sys
 import urllib.request
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 import pytest
 from playwright.sync_api import expect
 
 from support.browser import sign_in
 from support.free_ports import free_port
-from support.nodes import until
+from support.nodes import NodeProcess, until
 from support.pages import ROOT, blocks
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(480), pytest.mark.xdist_group("places")]
@@ -24,6 +25,18 @@ jobs = Everbell()
 web = FastAPI(lifespan=jobs.lifespan)
 web.mount("/tools/everbell", jobs.asgi)
 """
+WATCH_STREAMS = """
+window.streams = { opened: 0, errors: 0, lines: [] };
+window.EventSource = class extends EventSource {
+  constructor(url) {
+    super(url);
+    streams.lines = [];
+    this.addEventListener("open", () => streams.opened++);
+    this.addEventListener("error", () => streams.errors++);
+    this.addEventListener("lines", event => streams.lines.push(event.data));
+  }
+};
+"""
 
 
 @contextmanager
@@ -31,7 +44,7 @@ def serving(command, url, directory):
     with subprocess.Popen(command, cwd=directory) as process:
         try:
             until(lambda: urllib.request.urlopen(f"{url}readyz").close() or True, 30, url)
-            yield
+            yield process
         finally:
             process.terminate()
 
@@ -73,13 +86,87 @@ def test_behind_nginx_under_a_prefix(browser, new_node, tmp_path):
         use(browser, node, url)
 
 
-def test_mounted_in_a_fastapi_application(browser, new_node):
+@dataclass
+class Mounted:
+    node: NodeProcess
+    url: str
+    server: subprocess.Popen
+
+
+@pytest.fixture
+def mounted(new_node):
     node = new_node()
     (node.directory / "program.py").write_text(PROGRAM)
     url = f"http://127.0.0.1:{node.port}/tools/everbell/"
     command = [sys.executable, "-m", "uvicorn", "--port", str(node.port), "program:web"]
-    with serving(command, url, node.directory):
-        use(browser, node, url)
+    with serving(command, url, node.directory) as server:
+        yield Mounted(node, url, server)
+
+
+@pytest.fixture
+def tab(browser, mounted):
+    with browser.new_context() as context:
+        page = context.new_page()
+        sign_in(page, f"{mounted.url}ui/{mounted.node.cli('open').partition('/ui/')[2]}")
+        context.add_init_script(WATCH_STREAMS)
+        yield page
+
+
+def wait_for_next_stream(tab):
+    opened = tab.evaluate("streams.opened")
+    until(lambda: tab.evaluate("streams.opened") > max(opened, 1), 10, "the tab reconnects")
+
+
+def test_mounted_in_a_fastapi_application(browser, mounted):
+    use(browser, mounted.node, mounted.url)
+
+
+def test_a_mounted_list_reconnects_quietly_and_shows_a_change_between_streams(mounted, tab):
+    mounted.node.cli("job", "create", "first", "--", "true")
+    with tab.expect_response("**/events"):
+        tab.goto(f"{mounted.url}ui/jobs")
+    delayed = []
+    tab.route("**/events", lambda route: delayed.append(route))
+    search = tab.get_by_label("Name, command or #tag")
+    search.fill("half a wor")
+
+    until(lambda: tab.title() and delayed, 10, "the stream ends")  # a call lets Playwright route
+    mounted.node.cli("job", "create", "second", "--", "true")
+    delayed[0].continue_()
+
+    expect(tab.locator("#rows")).to_contain_text("second")
+    expect(search).to_be_focused()
+    expect(search).to_have_value("half a wor")
+    assert tab.evaluate("streams.errors") == 0
+
+
+def test_mounted_output_continues_in_the_next_stream_without_repetition(mounted, tab):
+    script = "printf 'one\\n.'; for n in 1 2; do sleep 1; printf .; done"
+    script += "; until test -e $0; do sleep 0.1; done; echo two; echo three"
+    gate = mounted.node.directory / "gate"
+    mounted.node.cli("job", "create", "follow", "--", "sh", "-c", script, str(gate))
+    tab.goto(f"{mounted.url}ui/jobs/follow")
+    tab.get_by_role("button", name="Run now").click()
+    lines = tab.locator(".log li")
+    expect(lines).to_have_text(["one", "..."])
+
+    wait_for_next_stream(tab)
+    first_event = until(lambda: tab.evaluate("streams.lines[0]"), 10, "the open line")
+    gate.touch()
+
+    assert "..." in first_event
+    expect(lines).to_have_text(["one", "...two", "three"])
+    assert tab.evaluate("streams.errors") == 0
+
+
+def test_an_open_tab_lets_the_application_stop_and_notices_it(mounted, tab):
+    with tab.expect_response("**/events"):
+        tab.reload()
+
+    mounted.server.terminate()
+
+    mounted.server.wait(60)
+    expect(tab.locator(".status")).to_contain_text("Not live since")
 
 
 def test_a_tab_says_when_its_node_is_gone_and_resumes_after_a_kill(browser, new_node):

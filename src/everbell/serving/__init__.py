@@ -2,3 +2,5 @@
 
 ENDLESS = "everbell.endless"
 """Key of the ASGI scope for a response without an end, which a shutdown doesn't wait for."""
+OWN_SERVER = "everbell.own_server"
+"""Key of the ASGI scope that Everbell's own server sets. No other server knows ``ENDLESS``."""

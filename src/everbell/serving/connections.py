@@ -10,7 +10,7 @@ from httptools import HttpParserError
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from everbell.config.schema import Settings
-from everbell.serving import ENDLESS
+from everbell.serving import ENDLESS, OWN_SERVER
 from everbell.serving.limits import connection_limit
 
 _BUSY = (
@@ -129,6 +129,7 @@ class BoundedConnection(HttpToolsProtocol):
         self._overhead = 0
         self._is_reading_head = False
         self._end_idle()
+        self.scope[OWN_SERVER] = True  # type: ignore[literal-required]
         super().on_headers_complete()
 
     def on_response_complete(self) -> None:

@@ -11,7 +11,7 @@ from starlette.responses import Response, StreamingResponse
 
 from everbell.domain.errors import EverbellError
 from everbell.domain.run import FINAL, Run
-from everbell.serving import ENDLESS
+from everbell.serving import ENDLESS, OWN_SERVER
 from everbell.serving.events import event
 from everbell.usecases.context import Services
 from everbell.usecases.jobs.changes import EVERY_S, Changes
@@ -25,6 +25,11 @@ from everbell.web.visit import Handler, Route, Visit
 POLL_S = 0.5
 RECHECK_S = 5.0
 """Interval for checking that the session of a followed output hasn't ended."""
+MOUNTED_STREAM_S = 5.0
+"""How long a stream lasts in an application's server, which can't stop while one is open.
+
+Docker kills a container after ten seconds, and each new stream costs the tab one refresh.
+"""
 NAMED_JOBS = 200
 """If more jobs have changed, an event says that anything may have."""
 PAUSES = 25
@@ -75,6 +80,10 @@ class Feed:
         visit.held.enter_context(visit.share.following())
         visit.request.scope[ENDLESS] = True
         stream = await visit.held.enter_async_context(aclosing(self._stream(visit, run)))
+        if OWN_SERVER not in visit.request.scope:
+            stream = await visit.held.enter_async_context(aclosing(_finite(stream)))
+            # The tab refreshes next. A page from before may lack a change that no stream reported.
+            self._pages = {}
         headers = {"x-accel-buffering": "no"}
         return StreamingResponse(stream, media_type="text/event-stream", headers=headers)
 
@@ -92,6 +101,21 @@ class Feed:
                     yield event("changed", None if is_wide else change.jobs)
         except EverbellError:
             return  # the browser connects again, and gets the status of the problem then
+
+
+async def _finite(stream: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
+    """Yield whole events for ``MOUNTED_STREAM_S``, and then ask the page to reconnect."""
+    end_s = asyncio.get_running_loop().time() + MOUNTED_STREAM_S
+    while True:
+        try:
+            async with asyncio.timeout_at(end_s):
+                sent = await anext(stream)
+        except StopAsyncIteration:
+            return
+        except TimeoutError:
+            yield event("reconnect", None)
+            return
+        yield sent
 
 
 async def _recheck(visit: Visit, checked_s: float) -> float:
@@ -120,12 +144,13 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
     while True:
         # Read the state before the output, so that the output of an ended run is complete.
         run = await runs.get(services, visit.actor, run.id)
+        unsent_line = None
         async for chunk in chunks(services, run, attempt, offset):
             offset = chunk.offset + len(chunk.data)
             lines = splitter.feed(chunk)
             open_line = splitter.open
-            # A chunk that ends no line still needs an event, because the open line has grown.
-            for start in range(0, len(lines) or 1, log.LINES):
+            unsent_line = None if lines else open_line
+            for start in range(0, len(lines), log.LINES):
                 end = start + log.LINES
                 if end < len(lines):
                     batch = log.shown(lines[start:end])
@@ -135,6 +160,10 @@ async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
                     resume = open_line.offset if open_line else offset
                 html = part(visit, "lines.html", lines=batch)
                 yield event("lines", html, f"{attempt}-{resume}")
+        # Only the latest state of the open line: each new stream would replay a progress bar.
+        if unsent_line is not None:
+            html = part(visit, "lines.html", lines=log.shown([], unsent_line))
+            yield event("lines", html, f"{attempt}-{unsent_line.offset}")
         # The next attempt begins with a pause, in which the output of this one is still of use.
         if run.attempt > attempt and (run.started_us is not None or run.state in FINAL):
             attempt = run.attempt

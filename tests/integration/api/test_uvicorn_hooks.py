@@ -12,11 +12,12 @@ import uvicorn
 
 from everbell.config.schema import Server as ServerSettings
 from everbell.config.schema import Settings
-from everbell.serving import ENDLESS
+from everbell.serving import ENDLESS, OWN_SERVER
 from everbell.serving.server import Server, listen, serve_until, server_config
 
 
 async def application(scope, receive, send):
+    assert OWN_SERVER in scope
     is_endless = scope["path"] == "/endless"
     if is_endless:
         scope[ENDLESS] = True

@@ -173,6 +173,8 @@
   log?.addEventListener("scroll", drawSoon);
   const append = html => {
     const lines = html.match(/<li[^]*?<\/li>/g) ?? [];
+    // A new stream sends the open line again. Drawing it would clear a selection in it.
+    if (lines.length === 1 && lines[0] === openLine) return;
     openLine = /^<li[^>]* data-open-line/.test(lines.at(-1)) ? lines.pop() : "";
     waiting.push(...lines);
     const dropped = waiting.splice(0, waiting.length - LINES);
@@ -204,6 +206,13 @@
       skipped = 0;
       openLine = "";
       log.replaceChildren(make("ol"));
+    });
+    // Inside an application, each stream ends after a few seconds, so that its server can stop.
+    on("reconnect", () => {
+      stream.close();
+      connect();
+      // Something may change between two streams. The stream of a run sends `now` for that.
+      if (!run) stream.addEventListener("open", () => refresh());
     });
     stream.onopen = () => {
       if (lostAt) {
