@@ -1,17 +1,21 @@
-"""The programs of the tutorial, unchanged, under each common web server."""
+"""Applications under each common web server: those of the tutorial, and one that is stopped."""
 
+import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import requests
 
+from support import program
 from support.effort import IS_DEEP, deep_except
 from support.nodes import until
-from support.web_servers import WebServer, rows
+from support.web_servers import SECRET_KEY, WebServer, rows
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -38,6 +42,14 @@ SERVERS = {
     "flask-reloader": "flask --app flask_web:web run --debug --port {port}",
 }
 CASES = [(name, database) for name in SERVERS for database in ("sqlite", "postgres")]
+HOSTED_APP = Path(__file__).parents[1] / "support/hosted_app.py"
+HOSTS = {
+    "uvicorn": "uvicorn --port {port} --factory hosted_app:asgi",
+    "gunicorn": "gunicorn --bind 127.0.0.1:{port} hosted_app:wsgi()",
+    "granian": "granian --host 127.0.0.1 --port {port} --interface asgi --factory hosted_app:asgi",
+    "waitress": "waitress --listen 127.0.0.1:{port} --call hosted_app:for_waitress",
+    "aiohttp": "aiohttp.web --hostname 127.0.0.1 --port {port} hosted_app:for_aiohttp",
+}
 NEXT_VERSION = """
 
 @app.job("@every 1s", overlap="allow", misfire="all")
@@ -108,6 +120,58 @@ def _check_next_version(server, home, *, keeps_code):
         until(lambda: (home / "ticks").read_text().count("\n") >= 3, 30, "the new job runs")
         ticks = (home / "ticks").read_text().split()
         assert len(ticks) == len(set(ticks))
+
+
+def cli(directory, url, *words):
+    env = {**os.environ, "EVERBELL_DATABASE_URL": url, "EVERBELL_SECRET_KEY": SECRET_KEY}
+    done = program.run(words, directory, env)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def dashboard_stream(server, directory):
+    """Sign in to the mounted dashboard, and keep its stream open."""
+    dashboard = f"http://127.0.0.1:{server.port}/everbell/ui/"
+    link = dashboard + cli(directory, server.url, "open").strip().partition("/ui/")[2]
+    with requests.Session() as session:
+        form = dict(re.findall(r'name="(\w+)" value="([^"]*)"', session.get(link).text))
+        session.post(link, form).raise_for_status()
+        with session.get(f"{dashboard}events", stream=True) as stream:
+            assert stream.headers["content-type"].startswith("text/event-stream")
+            yield
+
+
+@pytest.mark.parametrize("host", HOSTS)
+def test_at_sigterm_a_job_finishes_once_and_the_host_exits(host, tmp_path):
+    shutil.copy(HOSTED_APP, tmp_path)
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    work = tmp_path / "work"
+    with WebServer(HOSTS[host], tmp_path, url) as server, contextlib.ExitStack() as held:
+        server.request("/work")
+        until(work.read_text, 30, "the job starts")
+        if HOSTS[host].endswith(":asgi"):
+            held.enter_context(dashboard_stream(server, tmp_path))
+
+        (tmp_path / "stopping").touch()
+        server.stop()
+
+    assert work.read_text() == "started\nfinished\n"
+    assert rows(url, "SELECT state, attempt FROM ledger") == [("succeeded", 1)]
+    assert not live(url)
+    assert "Traceback" not in server.log()
+
+
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_wrong_key_is_reported_although_the_host_has_disabled_loggers(host, tmp_path):
+    shutil.copy(HOSTED_APP, tmp_path)
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    cli(tmp_path, url, "init")
+
+    with WebServer(HOSTS[host], tmp_path, url, EVERBELL_SECRET_KEY="cd" * 32) as server:
+        until(lambda: "secret key" in server.log(), 30, "the message")
+
+    assert not live(url)
 
 
 @pytest.mark.deep

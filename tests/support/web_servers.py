@@ -15,6 +15,8 @@ from support.nodes import PATIENT_SERVERS, until
 from support.offline.loopback_only import python_path
 from support.pages import ROOT
 
+SECRET_KEY = "ab" * 32
+
 
 class WebServer:
     """``command`` has ``{port}``, and begins with a Python module or with a program's path."""
@@ -29,7 +31,7 @@ class WebServer:
             "HOME": str(directory),
             "PYTHONPATH": python_path(directory, ROOT / "src"),
             "EVERBELL_DATABASE_URL": url,
-            "EVERBELL_SECRET_KEY": "ab" * 32,
+            "EVERBELL_SECRET_KEY": SECRET_KEY,
             **env,
         }
         with self._log.open("wb") as log:
