@@ -243,3 +243,8 @@ def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
 @pytest.mark.deep
 def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
     run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)
+
+
+@pytest.mark.deep
+def test_lazy_annotations_work_on_the_newest_python(tmp_path):
+    run_tests(NEWEST_PYTHON, ["integration/python/test_annotations.py"], tmp_path)

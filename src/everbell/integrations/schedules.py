@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import builtins
 import contextlib
-import inspect
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -21,7 +20,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from everbell.core.attempts.functions import instant
+from everbell.core.attempts.functions import instant, signature_of
 from everbell.domain import start_advice
 from everbell.domain.errors import NotFoundError, ValidationError
 from everbell.domain.job import Job
@@ -169,9 +168,7 @@ class Schedules:
         function = self.app.callable_of(self._job)
         try:
             # Only unknown names: a decorator of the function may supply missing ones.
-            inspect.signature(function, follow_wrapped=False).bind_partial(
-                **action_of(draft).kwargs
-            )
+            signature_of(function, follow_wrapped=False).bind_partial(**action_of(draft).kwargs)
         except ValueError:
             return  # a built-in function without a signature
         except TypeError as error:

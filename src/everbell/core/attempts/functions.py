@@ -20,6 +20,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import attrgetter
+from types import SimpleNamespace
 from typing import Any, NamedTuple, get_type_hints
 
 from everbell.core.attempts.routes import Route
@@ -88,10 +89,23 @@ def describe(name: str, call: Callable[..., Any], *, check: bool = False) -> Fun
     )
 
 
+def signature_of(call: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of a user's function, even if its annotations use unknown names.
+
+    Raises TypeError or ValueError if it has none, like some built-in functions.
+    """
+    read = partial(inspect.signature, call, follow_wrapped=follow_wrapped)
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return read(annotation_format=Format.FORWARDREF)
+    return read()
+
+
 def _leaves_open(call: partial[Any], parameter: str) -> bool:
     """Return whether a partial has no value for a parameter yet; True if that is unknown."""
     try:
-        parameters = inspect.signature(call).parameters
+        parameters = signature_of(call).parameters
     except (TypeError, ValueError):
         return True
     return parameter in parameters and parameter not in call.keywords
@@ -115,7 +129,7 @@ def missing_arguments(function: Function, args: Sequence[Any], names: Iterable[s
     """Return the required parameters that a call with ``args`` and these keyword names lacks."""
     try:
         # A decorator may supply arguments, so only the outermost signature is certain.
-        signature = inspect.signature(function.call, follow_wrapped=False)
+        signature = signature_of(function.call, follow_wrapped=False)
         supplied = {*signature.bind_partial(*args).arguments, *names, function.wants_context}
     except (TypeError, ValueError):
         return []  # too many arguments, or a built-in function without a signature
@@ -147,22 +161,24 @@ def refuse_unstarted(result: Any) -> Any:
 def _context_name(call: Callable[..., Any]) -> str:
     """Return the parameter for the Context: the one with that annotation, or named ``context``."""
     try:
-        parameters = inspect.signature(call).parameters
+        parameters = signature_of(call).parameters
     except (TypeError, ValueError):
         return ""
-    try:
-        hints = get_type_hints(call)
-    except (NameError, TypeError, AttributeError, SyntaxError):
-        # Another parameter may have a type that is imported only for type checkers.
-        variables = getattr(call, "__globals__", {})
-        hints = {
-            name: variables.get(str(parameter.annotation), parameter.annotation)
-            for name, parameter in parameters.items()
-        }
-    for name in parameters:
-        if hints.get(name) is Context:
+    variables = getattr(call, "__globals__", {})
+    for name, parameter in parameters.items():
+        if _evaluated(parameter.annotation, variables) is Context:
             return name
     return "context" if "context" in parameters else ""
+
+
+def _evaluated(annotation: object, variables: dict[str, Any]) -> object:
+    """Return the type that one annotation names in a module; None if it can't be evaluated."""
+    # On the function itself, `get_type_hints` would fail for any other parameter's annotation.
+    holder = SimpleNamespace(__annotations__={"value": annotation})
+    try:
+        return get_type_hints(holder, variables)["value"]
+    except (NameError, TypeError, AttributeError, SyntaxError):
+        return None
 
 
 class Target(NamedTuple):
