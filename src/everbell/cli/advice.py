@@ -16,6 +16,8 @@ from shlex import join, quote
 from typing import NamedTuple, Protocol
 
 ON_NODE = "on the node's machine"
+WITH_APP = " (with --app, if you use it)"
+"""Follows the start command in advice that knows neither the jobs nor the nodes."""
 LOCAL_COMMANDS = (
     *("backup", "compact", "config", "credential init", "doctor", "init", "migrate", "node join"),
     *("restore", "secret rekey", "sign-in check", "start", "stop"),
@@ -29,9 +31,11 @@ _PROGRAM = re.compile(rf"(?<![^\s`(])(?:{_MANAGE}|everbell )")
 _ADVICE_IN_EXPLANATION = re.compile(
     r"(?:is parked until|is disabled until|on hold until|is drained; see|no explanation \(see)"
     r" `everbell\s[^`]*`"
+    r"|has its function; start one with `[^`]*`(?:, or start your application)?"
     r"|^after your fix: `everbell\s[^`]*`"
     r"|; see `everbell\sfailed list --job [0-9]+`"
 )
+_ABOUT_APP = re.compile(rf" --app MODULE:NAME|, or start your application|{re.escape(WITH_APP)}")
 _BEFORE_NAME = ("job `", "alert `", "project `", "named `")
 _REST_OF_COMMAND = re.compile(r"[^`;&\n]{0,2000}")
 
@@ -119,6 +123,7 @@ def _rewritten(typed: _Typed, program: str, after: str) -> str:
         return program + _with_machine(after, rest.end())
     if place.manage_command:
         if words[0] == "start":
+            after = _ABOUT_APP.sub("", after)  # the runner always has the project's functions
             return f"{place.manage_command} scheduled_jobs_runner{after.removeprefix('start')}"
         program = f"{place.manage_command} everbell "
     if place.config:

@@ -492,6 +492,7 @@ def _read_older_status(api: Api) -> dict[str, Any]:
 
 
 def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> None:
+    from everbell.domain.cluster.programs import start_like
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
     lines = [
@@ -506,7 +507,8 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
     # A node that was restarted is listed twice; one that was shut down is not missing.
     up_names = {node["name"] for node in up}
     dead = {node["name"] for node in nodes if node["state"] == "dead"} - up_names
-    hint = "" if up or blocked else as_typed("; start one with: everbell start")
+    start = start_like((node.get("labels", ()) for node in nodes), quote="")
+    hint = "" if up or blocked else as_typed(f"; start one with: {start}")
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
     for node in up:
         # Not as a fraction, because callbacks run without a worker.

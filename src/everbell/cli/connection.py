@@ -135,11 +135,14 @@ def get_credential(api: Api, key: str) -> dict[str, Any]:
 
 def note_if_no_node(api: Api) -> None:
     """Say so if the jobs that were just stored wait for a node. A --server is one itself."""
+    from everbell.domain.cluster.programs import start_like
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
     if not api.is_local:
         return
-    for node in api.call("nodes_list")["data"]:
+    nodes = api.call("nodes_list")["data"]
+    for node in nodes:
         if node["state"] in LIVING and {"agent", FINISHING_ROLE}.isdisjoint(node["roles"]):
             return
-    note("no node is running, so nothing starts yet; start one with `everbell start`")
+    start = start_like(node["labels"] for node in nodes)
+    note(f"no node is running, so nothing starts yet; start one with {start}")

@@ -12,6 +12,8 @@ from itertools import product
 
 import click
 
+from everbell.cli.advice import WITH_APP
+
 ANY = "*"
 
 GUESSES: dict[str, str] = {
@@ -96,10 +98,11 @@ GUESSES: dict[str, str] = {
     "info|health": "use `everbell status`, or `everbell doctor` for a full check",
     # The server and its users.
     "dashboard|ui|web|browse|login|auth": "`everbell open` prints a link to the dashboard",
-    "serve|server|up|daemon": "`everbell start` starts a node",
+    "serve|server|up|daemon": f"`everbell start` starts a node{WITH_APP}",
     "down|shutdown": "`everbell stop` stops the node",
     "restart": (
-        "`everbell stop`, then `everbell start` restarts a node that you started yourself;"
+        f"`everbell stop`, then `everbell start`{WITH_APP}"
+        " restarts a node that you started yourself;"
         " restart a service with systemctl;"
         " `everbell job run NAME` runs a job"
     ),

@@ -11,13 +11,12 @@ program, including the node of this process.
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
 
-from everbell.domain.machines.machines import PROGRAM_LABEL
+from everbell.domain.cluster.programs import program_prefix
 from everbell.domain.records import LIVING, Node
 from everbell.shapes.job import Draft
 
@@ -72,8 +71,7 @@ def live_versions(peers: Iterable[Peer]) -> set[Version]:
 
 def _label_prefix(program: str, project: str) -> str:
     """Return the part of the label that names the program: readably, and exactly as a hash."""
-    readable = re.sub(r"[^A-Za-z0-9_.-]", "_", program)[:60]
-    return f"{PROGRAM_LABEL}={readable}:{_hash((program, project))}/"
+    return f"{program_prefix(program)}{_hash((program, project))}/"
 
 
 def _hash(value: object) -> str:

@@ -32,6 +32,11 @@ def advised(typed, text):
         (SERVER, "`everbell stop` first", "`everbell stop` on the node's machine first"),
         (SERVER, "next: everbell start", "next: everbell start  # on the node's machine"),
         (DJANGO, "`everbell start`", "`python manage.py scheduled_jobs_runner`"),
+        (
+            DJANGO,
+            "`everbell start --app MODULE:NAME`, or start your application",
+            "`python manage.py scheduled_jobs_runner`",
+        ),
         (DJANGO, "`manage.py everbell why a`", "`python manage.py everbell why a`"),
         (DJANGO, "`manage.py migrate`", "`python manage.py migrate`"),
         (

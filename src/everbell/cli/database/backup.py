@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from everbell.bootstrap import left_behind
+from everbell.cli.advice import WITH_APP
 from everbell.cli.base import Command, state, yes_option
 from everbell.cli.messages import UsageError, confirm, note, plain, say, warn
 from everbell.cli.output import Column, count, local_time, print_record
@@ -304,7 +305,7 @@ def _skipped_ids(of_backup: Loaded, restarts: Restarts, skip: Sequence[str]) -> 
 
 
 def _show_next_step(*, needs_start: bool, held: bool) -> None:
-    text = "next: everbell start" if needs_start else "the nodes continue with it"
+    text = f"next: everbell start{WITH_APP}" if needs_start else "the nodes continue with it"
     if held:
         text += ", then `everbell hold list`"
     say(text)

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from everbell.bootstrap import left_behind
+from everbell.cli.advice import WITH_APP
 from everbell.cli.base import Command, state
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say, warn
 from everbell.cli.output import Column, count, print_record
@@ -226,4 +227,5 @@ def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: s
         say(f"next: on each machine, everbell stop; replace [cluster] with {setting}")
     else:
         say(f"next: {setting}")
-    say("      everbell start; then everbell verify. Every machine needs the same .everbell file")
+    say(f"      everbell start{WITH_APP}; then everbell verify")
+    say("      every machine needs the same .everbell file")

@@ -48,6 +48,7 @@ from everbell.config.secrets import (
     secrets_path,
     wrong_key,
 )
+from everbell.domain.cluster.programs import start_like
 from everbell.domain.errors import EverbellError, StoreError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
@@ -461,7 +462,7 @@ def _jobs(checkup: Checkup, *, has_live_node: bool) -> Iterable[Finding]:
     else:
         ahead_level = WARN
         ahead_hint = "start a node, which corrects them"
-        orphan_hint = "`everbell start`"
+        orphan_hint = start_like(node.labels for node in checkup.nodes)
     rows = (
         (checkup.quarantined, BAD, "quarantined: no live node can read the definition",
          "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),

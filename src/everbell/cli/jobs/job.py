@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from datetime import datetime
 from pathlib import Path
 from shlex import join
@@ -46,6 +47,7 @@ from everbell.telemetry.clock import SystemClock
 if TYPE_CHECKING:
     from everbell.cli.api import Api
 
+CLAIM_POLL_S = 0.1
 WAIT_MAX_S = 3600
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -398,6 +400,8 @@ def run(
     show_notes(answer)
     if wait:
         say(f"run {run_id}")
+        if job["action"]["kind"] == "python":
+            _wait_for_claim(api, run_id, timeout)
         return follow_run(api, run_id, report=state().form != "table")
     if state().form != "table":
         print_answer(answer, [("ID", "id"), ("STATE", "state")])
@@ -409,6 +413,24 @@ def run(
     _show_run(api.call("runs_get", run_id)["data"])
     say(f"follow it with: everbell run logs -f {run_id}")
     return None
+
+
+def _wait_for_claim(api: Api, run_id: str, timeout_s: float | None) -> None:
+    """Wait until a node claims a run, or the server can say why none does.
+
+    That a node of the right program lacks the function only shows after ``UNCLAIMED_S``.
+    """
+    from everbell.domain.runs.waiting import UNCLAIMED_S
+
+    if timeout_s is not None and timeout_s < 2 * UNCLAIMED_S:
+        return  # the message at the timeout names the cause
+    clock = SystemClock()
+    deadline = clock.monotonic() + UNCLAIMED_S
+    while clock.monotonic() < deadline:
+        run = api.call("runs_get", run_id)["data"]
+        if run["state"] != "queued" or run.get("why_code"):
+            return
+        time.sleep(CLAIM_POLL_S)  # noqa: TID251  (a command that waits for a node)
 
 
 def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import Column, count, print_answer
+from everbell.domain.cluster.programs import start_like
 from everbell.domain.errors import ForbiddenError, NotFoundError
 from everbell.domain.records import LIVING
 from everbell.domain.rights.access import ROLES, Person, rules_for
@@ -80,7 +81,8 @@ def _own_address(api: Api) -> str:
     """
     context = state()
     server = context.load(notes=False).settings.server
-    nodes = [node for node in api.call("nodes_list")["data"] if node["state"] in LIVING]
+    known_nodes = api.call("nodes_list")["data"]
+    nodes = [node for node in known_nodes if node["state"] in LIVING]
     nodes = [node for node in nodes if "agent" not in node["roles"]]
     serving = [node for node in nodes if node["address"]]
     if nodes and not serving and not server.public_url:
@@ -94,7 +96,8 @@ def _own_address(api: Api) -> str:
     configured = f"{server.scheme}://{server.host}:{server.port}"
     address = browser_address(server, configured if configured in here or not here else here[0])
     if not nodes:
-        note("no node is running; start one with `everbell start`")
+        start = start_like(node["labels"] for node in known_nodes)
+        note(f"no node is running; start one with {start}")
     elif not server.public_url and not here:
         note("no node of this machine serves the dashboard; set server.public_url to its address")
     elif not server.public_url and address not in here:

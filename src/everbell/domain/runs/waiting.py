@@ -83,6 +83,8 @@ class Wait(Enum):
         return f"waited for {self.text}{advice}"
 
 
+UNCLAIMED_S = 3
+"""A node that can execute a due run normally claims it within this time."""
 WAIT_BY_CODE = {wait.code: wait for wait in Wait}
 WAIT_BY_REASON = {wait.reason: wait for wait in Wait} | {
     "worker": Wait.NODE,

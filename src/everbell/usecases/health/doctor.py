@@ -13,6 +13,7 @@ from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
+from everbell.domain.cluster.programs import start_like
 from everbell.domain.health.health import Problem
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
@@ -185,7 +186,8 @@ def check_nodes(
         yield Finding(WARN, "nodes", "no node reports, so nothing runs", problems[0].advice)
         return
     else:
-        yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
+        hint = start_like(node.labels for node in nodes)
+        yield Finding(WARN, "nodes", "no node is up, so nothing runs", hint)
     for problem in problems:
         if problem.code in {"cannot_start_python", "cannot_delete_history"}:
             yield Finding(BAD, "nodes", problem.title, problem.detail)

@@ -18,6 +18,7 @@ from everbell.core.results import recent_results
 from everbell.core.runs import read_work
 from everbell.core.waiting import full_limit, lingering_text
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.programs import start_for_job
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
     US,
@@ -570,7 +571,8 @@ class _Explainer:
         if state in {"undecided", "queued"} and not is_blocked:
             is_down = are_all_down(await self._store.list_nodes(), self._now_us)
             advice = (problem.advice for problem in self._services.own_problems())
-            return next(advice, "to start a node: everbell start") if is_down else ""
+            start = start_for_job(self._job.definition, quote="")
+            return next(advice, f"to start a node: {start}") if is_down else ""
         if run is None:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:

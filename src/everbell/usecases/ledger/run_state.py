@@ -8,8 +8,9 @@ from typing import Any, NamedTuple, cast
 from everbell.core.projects import read_hint_project
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
+from everbell.domain.cluster.programs import may_have_function, program_action, start_for_job
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US, Job
+from everbell.domain.job import US, Job, PythonAction
 from everbell.domain.ledger.why import (
     FEWER_CALLS,
     blocked_text,
@@ -22,13 +23,14 @@ from everbell.domain.ledger.why import (
     stored_wait,
     waiting_code,
 )
+from everbell.domain.machines.takers import is_live_worker
 from everbell.domain.pipelines.needs import is_waiting
-from everbell.domain.records import Hold
+from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, Attempt, Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.turns import TOO_MANY_REQUESTS
-from everbell.domain.runs.waiting import Delay, Wait
+from everbell.domain.runs.waiting import UNCLAIMED_S, Delay, Wait
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.context import Services
@@ -84,7 +86,7 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     # If a node has claimed the run since the caller read it, the run itself has that place.
     if needs_place and await _has_left_queue(store, run.key):
         obstacle = Explanation("")
-    return _with_time_of_retry(run, _or_stored(run, obstacle))
+    return _with_time_of_retry(run, _or_stored(run, job, obstacle, now_us))
 
 
 class _ReadOnce:
@@ -128,7 +130,7 @@ class DueRuns:
         kind = (job.id, run.node, *rules)
         if kind not in self._causes:
             self._causes[kind] = await _obstacle(self._store, run, job, self._now_us)
-        return _with_time_of_retry(run, _or_stored(run, self._causes[kind]))
+        return _with_time_of_retry(run, _or_stored(run, job, self._causes[kind], self._now_us))
 
 
 async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, str]:
@@ -216,13 +218,17 @@ def _with_time_of_retry(run: Run, cause: Explanation) -> Explanation:
     return cause._replace(text=f"{cause.text}; {was_due}")
 
 
-def _or_stored(run: Run, obstacle: Explanation) -> Explanation:
+def _or_stored(run: Run, job: Job, obstacle: Explanation, now_us: int) -> Explanation:
     """Return what is in the way of a due run, or else what its row says."""
     if obstacle.text:
         return obstacle
     if run.state != "queued":
         return Explanation("", is_from_row=True)
     wait = None if retries(run) else stored_wait(run)
+    is_passed_over = wait is None and run.attempt == 1 and now_us - run.due_us >= UNCLAIMED_S * US
+    if is_passed_over and isinstance(job.definition.action, PythonAction):
+        # Nodes announce their programs, but not each function, so this cause isn't certain.
+        return Explanation(f"{Wait.FUNCTION.waiting_text} and a free worker", is_from_row=True)
     return Explanation(reason_text(run), wait, is_from_row=True, code=waiting_code(run))
 
 
@@ -252,7 +258,8 @@ async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> E
         names = ", ".join(earlier[:NAMED_MAX])
         return _waiting_for(Wait.OVERLAP, f"{Wait.OVERLAP.waiting_text} ({names})")
     wait = await full_limit(store, job, now_us)
-    if no_node := no_node_text(await store.list_nodes(), now_us, job):
+    nodes = await store.list_nodes()
+    if no_node := no_node_text(nodes, now_us, job):
         # A node that is throttled also says by how much.
         return Explanation(no_node, wait, code=Delay.NO_NODE)
     no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
@@ -262,7 +269,19 @@ async def _obstacle_in_queue(store: Store, run: Run, job: Job, now_us: int) -> E
         return Explanation(lingering, Wait.OVERLAP, code=Delay.LINGERING)
     if await has_full_shared_limit(store, job, run):
         wait = Wait.SHARED_LIMIT
+    if wait is None and _lacks_program(job, nodes, now_us):
+        advice = f"start one with {start_for_job(job.definition)}"
+        return _waiting_for(Wait.FUNCTION, f"{Wait.FUNCTION.waiting_text}; {advice}")
     return Explanation("") if wait is None else _waiting_for(wait, wait.waiting_text)
+
+
+def _lacks_program(job: Job, nodes: Sequence[Node], now_us: int) -> bool:
+    """Return whether a job belongs to a Python program that no live worker runs."""
+    action = program_action(job.definition)
+    if action is None:
+        return False
+    workers = [node for node in nodes if is_live_worker(node, now_us)]
+    return not any(may_have_function(node.labels, action) for node in workers)
 
 
 def _may_be_test(run: Run, job: Job) -> bool:

@@ -1,0 +1,57 @@
+"""Which nodes run a Python program, and how to start a node that has a job's function. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from everbell.domain.job import Definition, PythonAction
+from everbell.domain.machines.machines import PROGRAM_LABEL
+
+_ANY_PROGRAM = f"{PROGRAM_LABEL}="
+
+
+def program_prefix(program: str) -> str:
+    """Return how the label of a node that runs this program begins."""
+    readable = re.sub(r"[^A-Za-z0-9_.-]", "_", program)[:60]
+    return f"{_ANY_PROGRAM}{readable}:"
+
+
+def program_action(definition: Definition) -> PythonAction | None:
+    """Return a job's action or check, if only the nodes of a program have its function."""
+    for action in (definition.action, definition.check):
+        if isinstance(action, PythonAction) and action.app:
+            return action
+    return None
+
+
+def may_have_function(labels: Iterable[str], action: PythonAction) -> bool:
+    """Return whether a node runs an action's program; its version may still lack the function."""
+    # Django's tasks are stored under another name than that of the runner's program.
+    prefix = _ANY_PROGRAM if _is_django(action) else program_prefix(action.app)
+    return any(label.startswith(prefix) for label in labels)
+
+
+def start_for_job(definition: Definition, *, quote: str = "`") -> str:
+    """Return how to start a node that can run a job, with ``quote`` around the command."""
+    action = program_action(definition)
+    if action is not None and _is_django(action):
+        return f"{quote}manage.py scheduled_jobs_runner{quote}"
+    return _start_advice(quote, needs_program=action is not None)
+
+
+def start_like(labels_of_nodes: Iterable[Iterable[str]], *, quote: str = "`") -> str:
+    """Return how to start a node like the known ones, with ``quote`` around the command."""
+    labels = (label for of_node in labels_of_nodes for label in of_node)
+    needs_program = any(label.startswith(_ANY_PROGRAM) for label in labels)
+    return _start_advice(quote, needs_program=needs_program)
+
+
+def _start_advice(quote: str, *, needs_program: bool) -> str:
+    if needs_program:
+        return f"{quote}everbell start --app MODULE:NAME{quote}, or start your application"
+    return f"{quote}everbell start{quote}"
+
+
+def _is_django(action: PythonAction) -> bool:
+    return action.function.startswith("everbell.django.")
