@@ -110,6 +110,18 @@ def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
         client.jobs.delete("support.shop.tasks.fail")
 
 
+def test_the_mail_about_a_timeout_says_where_the_limit_is_set(shop):
+    from everbell.django.client import connect
+
+    with connect() as client:
+        client.jobs.change("clear-sessions", {"timeout": 0.01})
+        run("clear-sessions")
+        client.jobs.change("clear-sessions", {"timeout": 120})
+
+    text = mail(shop, "clear-sessions failed").replace("=\n", "")
+    assert 'raise "timeout" in SCHEDULED_JOBS, in seconds' in text
+
+
 def mail(shop, subject):
     """Return the mail with a subject."""
 

@@ -23,6 +23,7 @@ from everbell.domain.runs.repair_advice import Selection, SlotRetry
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
 from everbell.executors.notify.action_text import action_text
+from everbell.executors.notify.timeout_advice import timeout_advice
 
 LISTED = 20
 """How many events a summary lists; it counts the others."""
@@ -377,7 +378,7 @@ def _repairs(
 
 
 def _about(report: Report) -> list[tuple[str, str]]:
-    """Return where a job ran, its description, and what it runs."""
+    """Return where a job ran, its description, what it runs, and where its limit is set."""
     facts = [("Why", report.no_machine) if report.no_machine else ("Machine", report.machine)]
     facts.append(("Failed work", report.undone.text))
     if report.may_owe_slots:
@@ -388,6 +389,8 @@ def _about(report: Report) -> list[tuple[str, str]]:
         facts.append(("About", " ".join(report.definition.description.split())[:DESCRIPTION_MAX]))
         if action_fact := action_text(report.definition.action):
             facts.append(action_fact)
+        if report.run is not None and report.run.state == "timed_out":
+            facts.append(("Time limit", timeout_advice(report.definition)))
     return [(name, _CONTROL.sub("", value)) for name, value in facts if value]
 
 
