@@ -20,6 +20,7 @@ from everbell.django.job_facts import (
     argument_problem,
     can_be_switched,
     is_retired,
+    is_stalled,
     is_stopped,
     is_unscheduled_task,
     task_of,
@@ -97,12 +98,12 @@ class JobAdmin(JobPages):
 
     @admin.display(ordering="name")
     def job(self, job: Job) -> str:
-        """Name, application and description."""
-        about = [text for text in (job.app, job.record.description) if text]
+        """Name, application and the start of the description, which CSS cuts to one line."""
+        first_paragraph = job.record.description.strip().partition("\n\n")[0]
+        about = ": ".join(text for text in (job.app, first_paragraph) if text)
         url = self._url("change", job.pk)
-        return format_html(
-            '<a href="{}">{}</a><div class="everbell-quiet">{}</div>', url, job, ": ".join(about)
-        )
+        template = '<a href="{}">{}</a><div class="everbell-quiet" title="{}">{}</div>'
+        return format_html(template, url, job, about, about)
 
     @admin.display(ordering="enabled", boolean=True)
     def enabled(self, job: Job) -> bool:
@@ -129,9 +130,9 @@ class JobAdmin(JobPages):
 
     @admin.display(ordering="last_run")
     def last_run(self, job: Job) -> str:
-        """How the last run ended, and its start; failures have an icon."""
+        """How the last run ended, and its start; failures and stalls have an icon."""
         record = job.record
-        if record.last_run is None:
+        if record.last_run is None and not is_stalled(record):
             return no_run_text(record.no_run_days).capitalize() if record.no_run_days else "-"
         state = state_words(record.last_status or "")
         css_class = ""
@@ -139,6 +140,8 @@ class JobAdmin(JobPages):
         if is_failing(job):
             if record.parked:
                 state = "Stopped after failures"
+            elif is_stalled(record):
+                state = "Stalled"
             elif record.failures > 1:
                 state = f"{state} {record.failures} times"
             css_class = "everbell-failed"

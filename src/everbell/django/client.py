@@ -28,6 +28,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from everbell.client import wire
+from everbell.client.errors import BadRequest, Invalid
 from everbell.client.in_process import App, LocalTransport
 from everbell.client.records import Hold, Job, Node
 from everbell.client.sync.client import Client
@@ -109,6 +110,14 @@ def list_jobs(client: Client, include: Collection[str] | None = None) -> list[Jo
     """Return the jobs of this project, without its alerts."""
     project = conf.named().project
     return list(client.jobs.list(project=project, without_alerts=True, include=include, limit=200))
+
+
+def list_jobs_with_health(client: Client) -> list[Job]:
+    """Return the jobs of this project, with their holds and why they need attention."""
+    try:
+        return list_jobs(client, ("held_by", "overdue", "attention"))
+    except (BadRequest, Invalid):  # a server of release 1.1 doesn't know the last one
+        return list_jobs(client, ("held_by", "overdue"))
 
 
 def runners(client: Client) -> list[Node]:

@@ -15,6 +15,8 @@ TASKS_STILL_RUN = "Enqueued tasks still run while the job is disabled. To pause 
 _RUN_TASK = "everbell.django.backend:run_task"
 _RUN_FUNCTION = "everbell.django.calls:run_function"
 _RUN_WITH_CONTEXT = "everbell.django.backend:run_with_context"
+_FAILURE_CODES = frozenset({"parked", "unreadable", "failed", "lost", "gave_up"})
+"""The codes of ``attention`` that aren't stalls."""
 
 
 def task_of(record: Record) -> str:
@@ -45,6 +47,11 @@ def can_be_switched(record: Record) -> bool:
 def is_stopped(record: Record) -> bool:
     """Return whether a job is parked or quarantined, so that it has no planned runs."""
     return bool(record.parked or record.quarantined)
+
+
+def is_stalled(record: Record) -> bool:
+    """Return whether a job's work is overdue. The record must include ``attention``."""
+    return record.attention is not None and record.attention.code not in _FAILURE_CODES
 
 
 def next_run_of(record: Record) -> datetime | None:

@@ -16,11 +16,10 @@ from django.core.management import get_commands
 from django.http import HttpRequest
 from msgspec.structs import replace
 
-from everbell.client.errors import BadRequest, Invalid
 from everbell.client.records import FINAL_STATES, PythonAction, Run
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
-from everbell.django.client import list_jobs
+from everbell.django.client import list_jobs_with_health
 from everbell.django.job_facts import task_of
 from everbell.django.models import Job
 
@@ -73,16 +72,9 @@ def _app_of(record: Record) -> str:
     return str(config.verbose_name) if config is not None else module.partition(".")[0]
 
 
-def _records(client: Client) -> list[Record]:
-    try:
-        return list_jobs(client, ("held_by", "overdue", "attention"))
-    except (BadRequest, Invalid):  # a server of release 1.1 doesn't know the last one
-        return list_jobs(client, ("held_by", "overdue"))
-
-
 def read_jobs(client: Client) -> JobList:
     """Return the jobs of this project, with all attributes of the model."""
-    jobs = JobList(as_model(record) for record in _records(client))
+    jobs = JobList(as_model(record) for record in list_jobs_with_health(client))
     before: dict[str, list[Job]] = {}
     for job in jobs:
         for then in job.record.then:

@@ -8,16 +8,25 @@ from email.message import EmailMessage
 
 from django.conf import settings
 from django.core.mail import EmailMultiAlternatives
+from msgspec.structs import replace
 
 from everbell.django import conf
 from everbell.django.connections import fresh_connections
-from everbell.domain.errors import UserError
-from everbell.domain.job import OUTPUT_TAG, Definition, NotifyAction
+from everbell.domain import meta_keys
+from everbell.domain.errors import NotFoundError, UserError
+from everbell.domain.job import OUTPUT_TAG, AlertOn, Definition, Job, NotifyAction
 from everbell.ports.executor import ProgramMail
+from everbell.shapes.job import Draft
 from everbell.usecases.alerts.alerts import keep_alert
-from everbell.usecases.context import Services
+from everbell.usecases.context import MACHINES, Services, VersionMismatch
+from everbell.usecases.jobs import jobs
 
 log = logging.getLogger(__name__)
+
+FAILURE_ALERT = "scheduled-jobs-email"
+_EVENTS_BEFORE_1_9: tuple[AlertOn, ...] = ("failure", "recovered", "parked", "long")
+_EVENTS: tuple[AlertOn, ...] = (*_EVENTS_BEFORE_1_9, "missed")
+"""``missed`` includes stalls, such as that of a job whose code can't be imported."""
 
 
 async def keep_alerts(services: Services) -> None:
@@ -29,8 +38,7 @@ async def keep_alerts(services: Services) -> None:
     to = conf.mail_to()
     description = "Created from the setting SCHEDULED_JOBS_EMAIL."
     actions = {
-        # Each restart of the runner can miss runs of frequent jobs.
-        "scheduled-jobs-email": NotifyAction(to=to, on=("failure", "recovered", "parked", "long")),
+        FAILURE_ALERT: NotifyAction(to=to, on=_EVENTS),
         "scheduled-jobs-output": NotifyAction(to=to, on=("output",), tags=(OUTPUT_TAG,)),
     }
     for name, action in actions.items():
@@ -45,6 +53,31 @@ async def keep_alerts(services: Services) -> None:
             await keep_alert(services, definition, names.project)
         except UserError as error:
             log.warning("can't mail to SCHEDULED_JOBS_EMAIL: %s", error)
+    try:
+        project = await services.store.get_project(names.project)
+        for alert in await services.store.named_jobs([(project.id, FAILURE_ALERT)]):
+            await _add_missed_once(services, alert)
+    except (NotFoundError, VersionMismatch):
+        pass  # there is no alert, or another process has just changed it; the next start checks
+    except UserError as error:
+        log.warning("can't add the event `missed` to the alert %s: %s", FAILURE_ALERT, error)
+
+
+async def _add_missed_once(services: Services, alert: Job) -> None:
+    """Add ``missed`` to an alert with the events of an earlier release. Raises UserError.
+
+    Every alert is marked, because a person who later removes the event leaves the same list.
+    The mark names the alert, because an older runner creates a deleted one with the old list.
+    """
+    action = alert.definition.action
+    key = meta_keys.django_alert_upgraded(alert.uuid)
+    if not isinstance(action, NotifyAction) or await services.store.read_current_meta(key):
+        return
+    if set(action.on) == set(_EVENTS_BEFORE_1_9):
+        definition = replace(alert.definition, action=replace(action, on=_EVENTS))
+        draft = Draft(definition=definition, enabled=alert.enabled)
+        await jobs.change(services, MACHINES, alert.id, lambda _: draft, alert.version)
+    await services.store.insert_meta(key, "1")
 
 
 def send_mail(message: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:

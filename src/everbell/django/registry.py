@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager
 from datetime import time, timedelta
 from importlib import import_module
 from itertools import chain
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.apps import apps
@@ -42,7 +43,7 @@ from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import default_name, first_paragraph, function_name
-from everbell.integrations.sync import Report
+from everbell.integrations.sync import Report, StoredJobs
 from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import find_cycle
@@ -118,6 +119,8 @@ class ProjectJobs(Everbell):
         self.problems: list[Problem] = []
         self.guarded_entries: dict[str, str] = {}
         """The command of each entry of ``SCHEDULED_JOBS`` that a ``should_run`` can skip."""
+        self.unloadable_commands: dict[str, Problem] = {}
+        """Broken commands that don't look scheduled. One is a problem only if its job is stored."""
         sources = chain(_modules(), _commands(), _functions(), _settings())
         self._broken: set[str | None] = set()
         """The jobs whose declaration failed; None = a module, which may declare any job."""
@@ -146,7 +149,17 @@ class ProjectJobs(Everbell):
         if not self.sharing.may_retire(name):
             return False
         # A job that can't be imported right now must not be disabled.
-        return name not in self._broken and None not in self._broken
+        is_broken = name in self._broken or name in self.unloadable_commands
+        return not is_broken and None not in self._broken
+
+    async def _add_stored_problems(self, services: Services) -> list[Problem]:
+        """Add and return the problems of broken commands that have inherited their stored job."""
+        names = conf.named()
+        stored = StoredJobs(services, names.app, names.project)
+        scheduled = await stored.active_names(self.unloadable_commands.keys() - self.jobs.keys())
+        problems = [self.unloadable_commands[name] for name in sorted(scheduled)]
+        self.problems += [problem for problem in problems if problem not in self.problems]
+        return problems
 
     def _wait_for_node(self) -> None:
         """Return at once: only the runner is a node, and other processes open the database."""
@@ -238,6 +251,9 @@ class ProjectJobs(Everbell):
         self.sharing = await record_sharing(services.store, self.jobs)
         await super()._store(services, is_node=is_node)
         await keep_alerts(services)
+        warn = log.warning if is_node else services.warn
+        for problem in await self._add_stored_problems(services):
+            warn(f"{problem.source}: {problem.message}")
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Everbell]:
@@ -291,6 +307,7 @@ class ProjectJobs(Everbell):
         """Return what ``register`` would change. Raises DatabaseMissing."""
         async with self._open(create=False) as services:
             self.sharing = await read_sharing(services.store)
+            await self._add_stored_problems(services)
             return await self._deployment.compare(services)
 
     @asynccontextmanager
@@ -344,8 +361,26 @@ def _commands() -> Iterator[Source]:
         yield Source(f"{app}.{name}", name, add, start_advice.IN_COMMAND_CLASS)
 
 
+def _mentions_scheduled_job(app: str, name: str) -> bool:
+    """Return whether the source of a command has the word, or can't be read."""
+    directory = apps.get_containing_app_config(app).path
+    try:
+        source = Path(directory, "management", "commands", f"{name}.py").read_bytes()
+    except OSError:
+        return True
+    return b"ScheduledJob" in source
+
+
 def _add_command(app: str, name: str, project: ProjectJobs) -> None:
-    command = load_command_class(app, name)
+    try:
+        command = load_command_class(app, name)
+    except (Exception, SystemExit) as error:  # the project's own code
+        if _mentions_scheduled_job(app, name):
+            raise
+        # Packages have commands that need an optional dependency.
+        message = f"{type(error).__name__}: {error}"
+        project.unloadable_commands[name] = Problem(source=f"{app}.{name}", message=message)
+        return
     declared = getattr(command, "ScheduledJob", None)
     if declared is None:
         return

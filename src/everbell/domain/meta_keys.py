@@ -49,6 +49,11 @@ def django_place(project: str) -> MetaKey:
     return MetaKey(f"django_place:{project}")
 
 
+def django_alert_upgraded(alert_uuid: str) -> MetaKey:
+    """Return the key that is set once an alert needs no ``missed`` added; see ``django.mail``."""
+    return MetaKey(f"django_alert_upgraded:{alert_uuid}")
+
+
 def agent_boot(agent_name: str) -> MetaKey:
     """Return the key of the latest boot that an agent has reported."""
     return MetaKey(f"boot of agent {agent_name}")

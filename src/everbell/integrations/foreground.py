@@ -27,7 +27,7 @@ async def run_until_signal(app: Host) -> None:
     async with contextlib.AsyncExitStack() as until_stopped, app.running():
         node = app.node
         assert node is not None
-        log.info("%s is running with %d jobs", app.name, len(app.drafts))
+        log.info("%s is running", app.name)
         supervisor.notify("READY=1")
         failed = node.engine.failed
         watching = supervisor.watching(node.services.clock, lambda: not failed.is_set())

@@ -47,6 +47,27 @@ def test_a_command_keeps_the_meaning_of_its_scheduled_job():
     assert [one.job for one in refund.then] == ["report", "send_orders"]
 
 
+def test_the_advice_after_a_timeout_has_the_place_and_unit_of_each_declaration():
+    from everbell.django.backend import EverbellBackend
+    from everbell.executors.notify.timeout_advice import timeout_advice
+
+    jobs = declared(
+        tidy={"command": "clearsessions", "timeout": 5},
+        count={"function": "support.shop.schedules.count_users", "timeout": 5},
+    )
+    task = EverbellBackend("mail", {"OPTIONS": {"timeout": 5}}).job("shop.send")
+    drafts_by_place = {
+        "ScheduledJob.timeout": jobs.drafts["refund"],  # its class also has `timeout = 5`
+        "SCHEDULED_JOBS": jobs.drafts["tidy"],
+        "declare the job": jobs.drafts["count"],
+        'TASKS["mail"]["OPTIONS"]': task,
+    }
+
+    for place, draft in drafts_by_place.items():
+        unit = {5: "seconds", 300: "minutes"}[draft.definition.timeout_s]
+        assert f"{place}, in {unit}" in timeout_advice(draft.definition)
+
+
 def test_functions_and_settings_declare_jobs_in_the_same_registry():
     jobs = declared(
         tidy={"command": "clearsessions", "schedule": "@daily", "timeout": "1h"},
@@ -123,7 +144,7 @@ def test_commands_with_mistakes_are_explained(monkeypatch):
             trigger_next_jobs = "support.shop.reprot"
 
     def load(app, name):
-        if name == "by_hand":
+        if name == "send_orders":
             raise ImportError("no braintree")
         return Typo() if name == "refund" else original(app, name)
 

@@ -11,7 +11,7 @@ from everbell.core.alerts.alerts import read_alerts
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import has_event, is_alert, reports
 from everbell.domain.amounts import count
-from everbell.domain.job import Job, NotifyAction
+from everbell.domain.job import OUTPUT_TAG, Job, NotifyAction
 from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.domain.schedule.words import join_words
@@ -82,6 +82,8 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
     others = list(beside)
     warnings = []
     for alert in filter(is_alert, jobs):
+        if _awaits_output_tag(alert):
+            continue
         name = f"alert `{alert.name:.80}`"
         covers_other = any(reports(alert, job) for job in others)
         if not covers_other and not await _count_covered(store, alert, limit=1):
@@ -91,6 +93,13 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
         if unknown := await _unknown_names(store, alert, others):
             warnings.append(f"{name} names {_unknown_jobs_text(unknown)}")
     return warnings
+
+
+def _awaits_output_tag(alert: Job) -> bool:
+    """Return whether an alert only mails the output of jobs that opt in, which none has to."""
+    action = alert.definition.action
+    assert isinstance(action, NotifyAction)
+    return action.on == ("output",) and action.tags == (OUTPUT_TAG,) and not action.jobs
 
 
 def _unknown_jobs_text(names: list[str]) -> str:

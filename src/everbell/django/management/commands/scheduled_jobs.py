@@ -26,10 +26,19 @@ from everbell.client.records import Job
 from everbell.client.sync.client import Client
 from everbell.django import conf, waiting
 from everbell.django.apps import command_error
-from everbell.django.client import connect, held_by, hold_all, list_jobs, release, runners
+from everbell.django.client import (
+    connect,
+    held_by,
+    hold_all,
+    list_jobs,
+    list_jobs_with_health,
+    release,
+    runners,
+)
 from everbell.django.job_facts import (
     TASKS_STILL_RUN,
     argument_problem,
+    is_stalled,
     next_run_of,
     task_of,
 )
@@ -133,7 +142,7 @@ class Command(BaseCommand):
 
     def list(self, client: Client, options: dict[str, Any]) -> Any:
         """Print a table of the jobs, and of tasks that wait for their first run."""
-        jobs = list_jobs(client)
+        jobs = list_jobs_with_health(client)
         backlogs = {backlog.job: backlog for backlog in waiting.backlogs()}
         unstored = sorted(backlogs.keys() - {job.name for job in jobs})
         header = ["NAME", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATUS", "LAST SKIPPED"]
@@ -317,6 +326,8 @@ def _job_row(job: Job) -> list[str]:
         status = "disabled"
     elif job.parked:
         status = "parked"
+    elif is_stalled(job):
+        status = "stalled"
     else:
         status = job.last_status or "-"
     next_run = _shown(next_run_of(job))
