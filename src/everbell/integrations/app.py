@@ -60,6 +60,8 @@ from everbell.integrations.background import Background, not_running
 from everbell.integrations.deployment import Deployment
 from everbell.integrations.job import AppJob
 from everbell.integrations.link import Attached, Link, running_loop
+from everbell.integrations.outages import report_outage, report_start_failure
+from everbell.integrations.shutdown import finish_despite_cancellation
 from everbell.integrations.sync import Report, StoredJobs
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
@@ -357,11 +359,10 @@ class Everbell:
     async def running(self) -> AsyncIterator[Everbell]:
         """Run a node in this loop until the block ends.
 
+        Running jobs then get their grace, even if the block was cancelled.
         Raises ConfigError, StoreError or ConflictError if it can't start. If the node fails later,
         the program continues; the log and ``failure`` have the reason.
         """
-        from everbell.bootstrap.embedded import as_guest, embedded
-
         if self._node is not None:
             raise ConflictError(f"{self.name} is already running in this process")
         if self.link.is_frozen or is_child_of_run():
@@ -370,28 +371,47 @@ class Everbell:
             async with database:
                 yield self
             return
-        loaded = self.load() if self._owns_process else as_guest(self.load())
-        secrets = await self.read_secrets(loaded)
+        started = contextlib.AsyncExitStack()
         try:
-            async with embedded(loaded, secrets, self.program()) as node:
-                self._node = node
-                self.failure = ""
-                failure_watch = asyncio.create_task(self._report_failure(node))
-                try:
-                    yield self
-                finally:
-                    failure_watch.cancel()
-                    self._node = None
+            node = await self._start_node(started)
+            self._node = node
+            self.failure = ""
+            failure_watch = asyncio.create_task(self._report_failure(node))
+            try:
+                yield self
+            finally:
+                # The end of `asyncio.run` cancels every task, so no job is left to wait for.
+                are_all_cancelled = failure_watch.cancelling() > 0
+                failure_watch.cancel()
+                self._node = None
+                if are_all_cancelled:
+                    await started.aclose()
+                else:
+                    await finish_despite_cancellation(started.aclose())
         finally:
             # Only now: the jobs that finish during the shutdown may still start runs.
             self.link.node = None
             for future in self._storing.copy():
                 future.cancel()
 
+    async def _start_node(self, started: contextlib.AsyncExitStack) -> Embedded:
+        """Start a node, which shuts down when the stack is closed."""
+        from everbell.bootstrap.embedded import as_guest, embedded
+
+        try:
+            loaded = self.load() if self._owns_process else as_guest(self.load())
+            secrets = await self.read_secrets(loaded)
+            return await started.enter_async_context(embedded(loaded, secrets, self.program()))
+        except EverbellError as error:
+            # The server that receives this error may have lost its logger too.
+            if not self._owns_process:
+                report_start_failure(log, self.name, error)
+            raise
+
     async def _report_failure(self, node: Embedded) -> None:
         await node.engine.failed.wait()
         self.failure = node.engine.failure
-        log.critical("the node inside %s stopped: %s", self.name, self.failure)
+        report_outage(log, "the node inside %s stopped: %s", self.name, self.failure)
 
     def lifespan(self, asgi_app: object = None) -> contextlib.AbstractAsyncContextManager[None]:
         """The lifespan of an ASGI application: ``FastAPI(lifespan=app.lifespan)``."""

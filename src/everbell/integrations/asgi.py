@@ -9,6 +9,7 @@ with the scope ``lifespan``. In it, the application receives ``lifespan.startup`
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import importlib
 from typing import TYPE_CHECKING, Any
@@ -81,6 +82,9 @@ class _Lifespan:
             return
         try:
             await inner(scope, self._receive_for_inner, self._send_for_inner)
+        except asyncio.CancelledError:
+            await self._running_node.aclose()
+            raise
         except Exception:
             if self._has_inner_answered:
                 await self._running_node.aclose()
@@ -102,9 +106,9 @@ class _Lifespan:
         return True
 
     async def _answer_until_shutdown(self) -> None:
-        await self._send({"type": "lifespan.startup.complete"})
-        await self._receive()  # lifespan.shutdown
-        await self._running_node.aclose()
+        async with self._running_node:
+            await self._send({"type": "lifespan.startup.complete"})
+            await self._receive()  # lifespan.shutdown
         await self._send({"type": "lifespan.shutdown.complete"})
 
     async def _receive_for_inner(self) -> Message:

@@ -18,7 +18,7 @@ kit, no thread starts, because the kit has its own node.
 The node shuts down when ``stop`` is called, or when the main thread has ended:
 
 - The program calls ``stop`` through ``stop_background``, and a master calls it before a fork.
-- At a normal exit, a private hook of ``threading`` calls ``stop``, before thread pools are closed.
+- At a normal exit, a private hook of ``threading`` ends it, before thread pools are closed.
 - If Python lacks that hook, the node's thread notices that the main thread has ended. A second
   thread, which isn't a daemon, makes Python wait for the shutdown.
 - uWSGI ends a worker without waiting for threads, so its own hook calls ``stop`` (``at_exit``).
@@ -41,6 +41,7 @@ from everbell.core.attempts.functions import is_child_of_run
 from everbell.domain.errors import ConfigError, ConflictError, EverbellError
 from everbell.integrations import servers
 from everbell.integrations.host import Host
+from everbell.integrations.outages import problem_text, report_outage, report_start_failure
 
 log = logging.getLogger(__name__)
 
@@ -52,6 +53,8 @@ STOP_S = 600.0
 """How long an exit or a fork waits for the node to shut down."""
 POLL_S = 0.2
 """Time between checks whether the node should end."""
+EXIT_S = 3.0
+"""A program whose threads outlast its main thread and its node by this long is still serving."""
 
 _instances: weakref.WeakSet[Background] = weakref.WeakSet()
 """Each of them is notified of a fork."""
@@ -97,6 +100,7 @@ class Background:
         self._problem = ""  # why the last start of the node failed
         self._thread: threading.Thread | None = None
         self._stop_requested = threading.Event()
+        self._is_exiting = False
         self._node_ended = threading.Event()
         self._state_changed = threading.Condition()
 
@@ -181,11 +185,16 @@ class Background:
             self._problem = problem
             self._state_changed.notify_all()
 
+    def _wake(self) -> None:
+        with self._state_changed:
+            self._state_changed.notify_all()
+
     def stop(self, timeout_s: float) -> None:
         """Shut the node down, and wait for it up to ``timeout_s``."""
         if self.state in {"pending", "delegated"}:
             self._set_state("idle")
         self._stop_requested.set()
+        self._wake()
         if self._thread is not None:
             self._thread.join(timeout_s)
 
@@ -204,8 +213,7 @@ class Background:
                 self._on_start_failure(error)
             finally:
                 self._node_ended.set()
-            if not self._should_end():
-                self._stop_requested.wait(RESTART_S)
+            self._wait(self._should_end, RESTART_S)
         if self._is_flask_reloader():
             self._log_no_node(logging.INFO, servers.RELOADER)
             self._set_state("declined")
@@ -213,6 +221,20 @@ class Background:
             self._set_state("declined")
         else:
             self._set_state("idle")
+            if not self._stop_requested.is_set():
+                self._report_if_still_serving()
+
+    def _report_if_still_serving(self) -> None:
+        """Report a program that continues without its main thread. This delays no exit."""
+        if self._stop_requested.wait(EXIT_S):
+            return
+        others = set(threading.enumerate()) - {threading.main_thread()}
+        if any(not thread.daemon for thread in others):
+            template = (
+                "%s runs no jobs in process %d, because its main thread has ended;"
+                " let the main thread wait for the server, for example with thread.join()"
+            )
+            report_outage(log, template, self._app.name, os.getpid())
 
     def _on_delay_passed(self) -> None:
         """Leave ``pending``. There is no node yet, so calls continue to wait."""
@@ -224,12 +246,9 @@ class Background:
 
     def _on_start_failure(self, error: Exception) -> None:
         """Log the error, and let waiting calls fail with it. The thread will try again."""
-        parts = (str(error), getattr(error, "hint", ""))
-        problem = "; ".join(part for part in parts if part)
-        # Only a bug gets a traceback: Sentry would send its variables, such as a password.
-        is_bug = not isinstance(error, EverbellError)
-        log.critical("the node inside %s can't start: %s", self._app.name, problem, exc_info=is_bug)
-        self._set_state("running", problem=problem or type(error).__name__)
+        if not isinstance(error, EverbellError):  # `running` has reported those
+            report_start_failure(log, self._app.name, error)
+        self._set_state("running", problem=problem_text(error))
 
     async def _run(self) -> None:
         async with self._app.running():
@@ -263,11 +282,16 @@ class Background:
         importlib.import_module("concurrent.futures.thread")
         register = getattr(threading, "_register_atexit", None)
         if register is not None:
-            register(self.stop, STOP_S)
+            register(self._on_exit)
+
+    def _on_exit(self) -> None:
+        self._is_exiting = True
+        self._wake()
+        self._wait(lambda: self.state != "running", STOP_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.
-        has_exited = not threading.main_thread().is_alive()
+        has_exited = self._is_exiting or not threading.main_thread().is_alive()
         return self._stop_requested.is_set() or has_exited or self._is_flask_reloader()
 
     def _is_flask_reloader(self) -> bool:

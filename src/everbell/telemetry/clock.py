@@ -57,9 +57,10 @@ class SystemClock:
         if seconds <= 0:
             await asyncio.sleep(0)
             return
-        end_s = time.monotonic() + seconds
+        # Not `time.monotonic`, which freezegun replaces in the tests of a host.
+        end_s = self.monotonic() + seconds
         # A loop timer may fire up to its resolution too early.
-        while (left_s := end_s - time.monotonic()) > 0:  # noqa: ASYNC110  (it is the clock)
+        while (left_s := end_s - self.monotonic()) > 0:  # noqa: ASYNC110  (it is the clock)
             await asyncio.sleep(left_s)
 
 

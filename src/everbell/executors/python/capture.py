@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import copy
 import logging
+import os
 import sys
 import threading
 import traceback
@@ -43,11 +44,11 @@ class Capture:
         "_limit",
         "_lock",
         "_loop",
-        "_over",
         "_room",
         "_scheduled",
         "_sink",
         "_waiting",
+        "is_over",
     )
 
     def __init__(
@@ -62,7 +63,7 @@ class Capture:
         self._room = threading.Semaphore(WAITING_MAX) if limit is None else None
         self._waiting: list[tuple[str, bytes]] = []
         self._scheduled = False
-        self._over = False
+        self.is_over = False
 
     def share(self) -> None:
         """Allow writes from other threads."""
@@ -72,7 +73,7 @@ class Capture:
 
     def write(self, stream: str, text: str) -> None:
         """Store text. It is ignored after the run has ended."""
-        if self._over:
+        if self.is_over:
             return
         data = text.encode("utf-8", "replace")
         if threading.get_ident() == self._home:
@@ -101,13 +102,13 @@ class Capture:
             with self._lock:
                 pieces = self._buffer.finish()
             self._pass_on(pieces)
-        self._over = True
+        self.is_over = True
 
     def _later(self, call: Callable[[], None]) -> None:
         try:
             self._loop.call_soon_threadsafe(call)
         except RuntimeError:
-            self._over = True  # the loop is closed
+            self.is_over = True  # the loop is closed
 
     def _store_waiting(self) -> None:
         pieces = self._waiting.copy()
@@ -125,7 +126,7 @@ class Capture:
         self._pass_on(pieces)
 
     def _pass_on(self, pieces: list[tuple[str, bytes]]) -> None:
-        if not self._over:
+        if not self.is_over:
             for stream, data in pieces:
                 self._sink.write(stream, data)
 
@@ -146,7 +147,9 @@ class _Tee:
         writer = str(caller.f_globals.get("__name__")).partition(".")[0]
         if writer == "logging" or (writer == "loguru" and HOOKS.loguru.is_attached):
             return self.real.write(text)  # the record has been captured already
-        if writer in {"structlog", "loguru"}:  # it prints the application's log
+        is_log = writer in {"structlog", "loguru"}
+        # A pool or a task that a run has started can outlast it, and then works for the host.
+        if is_log or capture.is_over:
             hide = LOG_HIDES.get()
             self.real.write(text if hide is None else hide(text))
         capture.write(self._stream, text)
@@ -272,6 +275,16 @@ class Hooks:
 
 HOOKS = Hooks()
 """The only instance, because a process has one set of streams."""
+
+
+def _end_capture_in_child() -> None:
+    """Let a process that a run has forked print to the real streams: it can't store output."""
+    capture = CAPTURE.get()
+    if capture is not None:
+        capture.is_over = True
+
+
+os.register_at_fork(after_in_child=_end_capture_in_child)
 
 
 def _restore(name: str, tee: _Tee) -> None:
