@@ -19,7 +19,7 @@ async def finish_despite_cancellation(shutdown: Coroutine[Any, Any, None]) -> No
     caller = asyncio.current_task()
     was_cancelled = caller is not None and caller.cancelling() > 0
     cancellation: asyncio.CancelledError | None = None
-    task = asyncio.create_task(shutdown, name="everbell shutdown")
+    task = asyncio.create_task(shutdown, name="everbell-shutdown")
     with _shielded_from_anyio():
         while not task.done():
             try:

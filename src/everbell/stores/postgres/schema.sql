@@ -408,7 +408,7 @@ CREATE TABLE run_links (
     work_slot_us bigint NOT NULL,  -- with work_trigger_id, that first run; its id is the work id
     work_trigger_id text NOT NULL COLLATE pg_catalog."C",
     -- period_version: the job's version whose schedule gives the run its period; NULL = as planned
-    period_version integer
+    period_version bigint
 );
 ALTER TABLE ONLY run_links
     ADD CONSTRAINT run_links_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
