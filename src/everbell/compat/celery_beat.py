@@ -1,10 +1,10 @@
-"""django-celery-beat: its tables, and how periodic tasks become jobs."""
+"""Celery beat: how its entries, and the rows of django-celery-beat, become jobs."""
 
 from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -30,6 +30,10 @@ TASKS = f"""
 """  # noqa: S608  (constants)
 CLEANUP = "celery.backend_cleanup"
 """The entry that beat adds to delete the expired results of workers. Only beat sends it."""
+OWNER = "django-celery-beat"
+"""The owner of the jobs that were imported from the table."""
+TAG = "celery"
+"""Marks the jobs that follow the schedule in a Celery application's code."""
 
 _ROUTING = ("queue", "exchange", "routing_key", "priority")
 
@@ -90,6 +94,68 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "exclude": days.exclude,
         "timezone": str(task["timezone"]),
     }
+
+
+def as_entry(celery: Any, name: str, fields: Any) -> Any:
+    """Return Celery's object for a value of ``beat_schedule``. Raises TypeError."""
+    from celery.beat import ScheduleEntry
+
+    entry = ScheduleEntry(**dict(fields, name=name, app=celery))
+    if not isinstance(entry.task, str):
+        raise TypeError("its `task` must be the name of a task")
+    entry.options = dict(entry.options)
+    if expire_seconds := entry.options.pop("expire_seconds", None):  # django-celery-beat's name
+        entry.options.setdefault("expires", expire_seconds)
+    return entry
+
+
+def entry_times(when: Any) -> dict[str, Any]:
+    """Return the fields of a job for one of Celery's schedule objects. Raises NotImported."""
+    from celery.schedules import crontab, schedule
+
+    if type(when) not in {crontab, schedule}:
+        raise NotImported(f"a schedule of the class {type(when).__name__} isn't supported")
+    if when.nowfun or getattr(when, "relative", False):
+        raise NotImported("`nowfun` and `relative` aren't supported")
+    if type(when) is schedule:
+        return {"schedule": every(when.run_every)}
+    day = _cron_field(when.day_of_month, range(1, 32))
+    days = weekday_field(day, when.day_of_week)
+    fields = (
+        _cron_field(when.minute, range(60)),
+        _cron_field(when.hour, range(24)),
+        day,
+        _cron_field(when.month_of_year, range(1, 13)),
+        days.field,
+    )
+    return {"schedule": " ".join(fields), "exclude": tuple(days.exclude), "timezone": str(when.tz)}
+
+
+def _cron_field(values: set[int], possible: range) -> str:
+    """Return a short cron field for the values into which Celery has expanded its own."""
+    # With a larger step, there are at most two values, which are clearer as a list.
+    for step in range(1, len(possible) // 2):
+        if values == set(possible[::step]):
+            return "*" if step == 1 else f"*/{step}"
+    first = min(values)
+    last = max(values)
+    if first < last and len(values) == last - first + 1:
+        return f"{first}-{last}"
+    return ",".join(map(str, sorted(values)))
+
+
+def is_same_call(entry: Any, stored_call: Sequence[Any]) -> bool:
+    """Return whether the arguments of an imported job, from ``call``, are those of an entry."""
+    from kombu.utils.json import dumps
+
+    if not stored_call or stored_call[0] != entry.task:
+        return False
+    _, args, kwargs, *_ = stored_call
+    try:
+        declared = json.loads(dumps([entry.args or [], entry.kwargs]))  # type: ignore[no-untyped-call]
+    except TypeError:  # a row has only JSON
+        return False
+    return bool(declared == [args or [], kwargs or {}])
 
 
 def call(task: Mapping[str, Any]) -> list[Any]:

@@ -48,6 +48,7 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
     from everbell.django.registry import project_jobs
 
     try:
+        project_jobs().read_celery()
         report = asyncio.run(project_jobs().register(_print_warning))
     except EverbellError as error:
         raise command_error(error, "the scheduled jobs can't be stored: ") from error

@@ -67,7 +67,9 @@ def _jobs() -> Iterator[checks.CheckMessage]:
     except EverbellError as error:
         yield checks.Error(error.message, hint=error.hint, id="everbell.E002")
         return
-    for problem in project.problems:
+    # Celery's workers run the checks too, and `migrate` runs them before the tables exist.
+    celery_problems = project.read_celery() if django_command() == "check" else []
+    for problem in (*project.problems, *celery_problems):
         message = f"{problem.source}: {problem.message}"
         yield checks.Warning(message, hint=problem.hint or None, id="everbell.W002")
     # These entries are valid, so they must not fail `check --fail-level WARNING`.

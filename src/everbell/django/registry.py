@@ -1,7 +1,7 @@
 """All jobs of a Django project, in one ``Everbell``.
 
 They come from management commands with a nested ``class ScheduledJob``, from functions with the
-decorator ``scheduled``, and from the setting ``SCHEDULED_JOBS``.
+decorator ``scheduled``, and from the settings ``SCHEDULED_JOBS`` and ``SCHEDULED_JOBS_CELERY``.
 """
 
 from __future__ import annotations
@@ -34,15 +34,18 @@ from everbell.config.secrets import Secrets
 from everbell.core.attempts.functions import Functions, describe
 from everbell.core.attempts.routes import is_inside
 from everbell.django import calls, conf
+from everbell.django.celery_jobs import SETTING as CELERY_SETTING
+from everbell.django.celery_jobs import ProjectCelery
 from everbell.django.declared import DECLARED, HOOKS
 from everbell.django.sharing import Sharing, read_sharing, record_sharing
 from everbell.domain import start_advice
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
+from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import default_name, first_paragraph, function_name
+from everbell.integrations.problems import Problem
 from everbell.integrations.sync import Report, StoredJobs
 from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
@@ -85,14 +88,6 @@ class Source(NamedTuple):
     """The advice for a schedule that lacks its start."""
 
 
-class Problem(Record, frozen=True):
-    """A declaration that can't be used, or only in part; ``source`` is where it is."""
-
-    source: str
-    message: str
-    hint: str = ""
-
-
 class ProjectJobs(Everbell):
     """The jobs of this Django project. ``problems`` are shown by ``manage.py check``."""
 
@@ -133,6 +128,21 @@ class ProjectJobs(Everbell):
             self._broken.add(unmet.source)
             del self.jobs[unmet.source]
         self._check_followers()
+        self._has_begun_celery = False
+        if celery_path := getattr(settings, CELERY_SETTING, None):
+            self._celery_apps.append(ProjectCelery(celery_path, self.add))
+
+    def read_celery(self) -> list[Problem]:
+        """Load Celery's schedule unless that is done, and return its known problems.
+
+        Commands call this before they start an event loop, so that the project's modules are
+        imported in the main thread, as under beat.
+        """
+        if not self._has_begun_celery:  # Celery runs Django's checks, which call this again
+            self._has_begun_celery = True
+            for celery in self._celery_apps:
+                celery.read()
+        return [problem for celery in self._celery_apps for problem in celery.problems]
 
     def callable_of(self, job: str) -> Callable[..., Any]:
         """See ``Everbell``."""
@@ -146,7 +156,7 @@ class ProjectJobs(Everbell):
         return ""
 
     def _may_retire(self, name: str) -> bool:
-        if not self.sharing.may_retire(name):
+        if not self.sharing.may_retire(name) or not super()._may_retire(name):
             return False
         # A job that can't be imported right now must not be disabled.
         is_broken = name in self._broken or name in self.unloadable_commands
@@ -299,15 +309,21 @@ class ProjectJobs(Everbell):
 
         ``warn`` receives the warnings about new and changed jobs.
         """
-        async with self._open(create=True) as services:
-            await self._store(dataclasses.replace(services, warn=warn), is_node=False)
+        async with self._open(create=True) as opened:
+            services = dataclasses.replace(opened, warn=warn)
+            await self._declare_celery_jobs(services, warn)
+            await self._store(services, is_node=False)
         return self.report
 
-    async def compare(self) -> Report:
+    async def compare(self, warn: Callable[[str], None] = log.warning) -> Report:
         """Return what ``register`` would change. Raises DatabaseMissing."""
         async with self._open(create=False) as services:
             self.sharing = await read_sharing(services.store)
             await self._add_stored_problems(services)
+            # The caller shows the problems, which `read_celery` returns.
+            await self._declare_celery_jobs(
+                dataclasses.replace(services, warn=warn), lambda _: None
+            )
             return await self._deployment.compare(services)
 
     @asynccontextmanager

@@ -38,6 +38,7 @@ import os
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
     from everbell.bootstrap.embedded import Embedded
     from everbell.integrations.asgi import AsgiApp
+    from everbell.integrations.celery.jobs import CeleryJobs
 
 log = logging.getLogger(__name__)
 
@@ -122,6 +124,7 @@ class Everbell:
         self._config = Path(config) if config is not None else None
         self._retire = retire
         self._defaults = policies
+        self._celery_apps: list[CeleryJobs] = []
         # The fields of the jobs that name no time zone, and the jobs that were warned about.
         self._without_zone: dict[str, dict[str, Any]] = {}
         self._keeping_zone: set[str] = set()
@@ -215,6 +218,19 @@ class Everbell:
             self._store_soon(job.name, attached)
         return job
 
+    def add_celery(self, celery: Any) -> None:
+        """Send the periodic tasks of a Celery application to its workers, as ``celery beat`` does.
+
+        A node reads the schedule when it starts, and logs the entries that it leaves out. Raises
+        ConflictError if the node has already started.
+        """
+        from everbell.integrations.celery.jobs import CeleryJobs
+
+        if self.link.node is not None:
+            hint = "call add_celery before the node starts"
+            raise ConflictError(f"{self.name} is already running: {hint}", hint=hint)
+        self._celery_apps.append(CeleryJobs(lambda: celery, "add_celery", self.add))
+
     def around(self, hook: H) -> H:
         """Run each call of a function or a check inside the decorated generator.
 
@@ -253,6 +269,7 @@ class Everbell:
 
         Raises ConflictError if another job has one of the names.
         """
+        await self._declare_celery_jobs(services, partial(report_outage, log, "%s"))
         names_before = set(self.jobs)
         await self._store(services, is_node=True)
         node = Attached(services, asyncio.get_running_loop())
@@ -260,14 +277,22 @@ class Everbell:
         for name in set(self.jobs) - names_before:  # another thread has added it meanwhile
             self._store_soon(name, node)
 
+    async def _declare_celery_jobs(self, services: Services, report: Callable[[str], None]) -> None:
+        """Add the jobs of Celery's entries. ``report`` receives each problem."""
+        for celery in self._celery_apps:
+            await celery.declare(services, self.name, self.project)
+            for problem in celery.problems:
+                report(problem.text)
+            for warning in await celery.warnings(services):
+                services.warn(warning)
+
     async def _store(self, services: Services, *, is_node: bool) -> None:
         await self._choose_zones(services, list(self.jobs))
         self.report = await self._deployment.start(services, is_node=is_node)
 
     def _may_retire(self, name: str) -> bool:
         """Return whether a stored job may be disabled, now that the code lacks it."""
-        del name
-        return self._retire
+        return self._retire and all(celery.may_retire(name) for celery in self._celery_apps)
 
     async def _choose_zones(self, services: Services, names: list[str]) -> None:
         """Give ``server.timezone`` to new jobs that name no zone. Stored jobs keep theirs."""

@@ -92,6 +92,13 @@ class StoredJobs:
         named = await self._services.store.named_jobs(keys) if keys else []
         return {job.name: job for job in named if not job.copy_of}
 
+    async def enabled_of_owner(self, owner: str) -> list[Job]:
+        """Return the project's enabled jobs that a file or an import has created."""
+        if (project_id := await self._project_id()) is None:
+            return []
+        where = JobFilter(project_ids=(project_id,), owner=owner, enabled=True)
+        return [job async for job in all_jobs(self._services.store, where)]
+
     def declared(self) -> AsyncIterator[Job]:
         """Yield the jobs that some version of the code has declared, including retired ones."""
         return self._matching(JobFilter(of=""))  # they have no parent

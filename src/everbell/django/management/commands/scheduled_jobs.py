@@ -276,17 +276,19 @@ class Command(BaseCommand):
         from everbell.django.registry import project_jobs
 
         jobs = project_jobs()
-        report = asyncio.run(jobs.compare())
+        jobs.read_celery()
+        report = asyncio.run(jobs.compare(self._advise))
+        problems = [*jobs.problems, *jobs.read_celery()]
         changes = {change: getattr(report, change) for change in ("created", "changed", "retired")}
         if options["json"]:
-            differences = {**changes, "problems": jobs.problems}
+            differences = {**changes, "problems": problems}
             self.stdout.write(msgspec.json.format(msgspec.json.encode(differences)).decode())
-        for problem in jobs.problems:
-            self.say(options, f"{problem.source}: {problem.message}")
+        for problem in problems:
+            self.say(options, as_typed(problem.text))
         for change, names in changes.items():
             if names:
                 self.say(options, f"`migrate` would have {change}: {', '.join(names)}")
-        if jobs.problems or any(changes.values()):
+        if problems or any(changes.values()):
             sys.exit(1)
         self.say(options, f"{len(jobs.jobs)} jobs are stored as in the code")
 

@@ -37,9 +37,11 @@ class Command(BaseCommand):
             # systemd waits for a message from this process, but the reloader starts another one.
             if not settings.DEBUG or "NOTIFY_SOCKET" in os.environ:
                 _log_problems()
+                jobs.read_celery()
                 sys.exit(jobs.run())
             if autoreload.DJANGO_AUTORELOAD_ENV in os.environ:
                 _log_problems()
+                jobs.read_celery()
                 asyncio.run(jobs.read_secrets(loaded))  # a background thread can't end the command
             autoreload.autoreload_started.connect(_watch_jobs)
             autoreload.run_with_reloader(jobs.run_in_thread)

@@ -1,0 +1,70 @@
+"""The jobs of the Celery application that ``SCHEDULED_JOBS_CELERY`` names."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from django.db import DatabaseError, connection, connections
+from django.utils.module_loading import import_string
+
+from everbell.compat import celery_beat
+from everbell.django import calls, conf
+from everbell.domain.amounts import count
+from everbell.integrations.celery.jobs import CeleryJobs
+from everbell.integrations.sync import StoredJobs
+from everbell.usecases.context import Services
+
+SETTING = "SCHEDULED_JOBS_CELERY"
+_NAMED_ROWS = 5
+
+
+class ProjectCelery(CeleryJobs):
+    """``path`` is the value of the setting, and ``add`` is ``Everbell.add``."""
+
+    command_line = "python manage.py everbell"
+
+    def __init__(self, path: object, add: Callable[..., object]) -> None:
+        def load() -> Any:
+            if not isinstance(path, str):
+                raise TypeError('it must be a string such as "shop.celery.app"')
+            return import_string(path.replace(":", "."))  # `celery -A` takes both forms
+
+        def add_with_connections(send: Callable[[], object], **options: Any) -> None:
+            # A task's class, a router or a signal's handler may use the project's database.
+            add(calls.with_connections(send), **options)
+
+        super().__init__(load, SETTING, add_with_connections)
+
+    async def warnings(self, services: Services) -> list[str]:
+        """Also name the enabled rows of django-celery-beat that no job covers."""
+        warnings = await super().warnings(services)
+        schedule = self.read()
+        if schedule.problems:  # the rows may be those of the missing entries
+            return warnings
+        rows = await asyncio.to_thread(_enabled_rows)
+        names = conf.named()
+        jobs = await StoredJobs(services, names.app, names.project).named(rows)
+        if missing := sorted(rows - {*schedule.entries, *jobs, celery_beat.CLEANUP}):
+            examples = ", ".join(map(repr, missing[:_NAMED_ROWS]))
+            warnings.append(
+                f"no job sends {count(len(missing), 'enabled row')} of django-celery-beat, such as"
+                f" {examples}; disable obsolete rows, and import the others with"
+                " `python manage.py scheduled_jobs import celery-beat --keep-workers`"
+            )
+        return warnings
+
+
+def _enabled_rows() -> set[str]:
+    """Return the names of the enabled periodic tasks. Call it in a thread of its own."""
+    try:
+        if celery_beat.TABLE not in connection.introspection.table_names():
+            return set()
+        with connection.cursor() as cursor:
+            cursor.execute(f"SELECT name FROM {celery_beat.TABLE} WHERE enabled")  # noqa: S608
+            return {name.strip() for (name,) in cursor.fetchall()}
+    except DatabaseError:  # a warning must not keep the runner from starting
+        return set()
+    finally:
+        connections.close_all()

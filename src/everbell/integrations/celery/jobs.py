@@ -1,0 +1,177 @@
+"""Declares a job for each entry of a Celery application's schedule."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from shlex import quote
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.compat import celery_beat
+from everbell.compat.both_days import NotImported
+from everbell.domain.errors import ConflictError, EverbellError
+from everbell.domain.job import Definition, Job
+from everbell.domain.jobs.job_rules import read_schedule as compile_times
+from everbell.domain.projects.hints import project_flag
+from everbell.integrations.celery.schedule import BeatSchedule, read_schedule
+from everbell.integrations.celery.sending import send_entry
+from everbell.integrations.problems import Problem
+from everbell.integrations.sync import StoredJobs, action_of
+from everbell.usecases.context import Services
+
+RETRY = {"max": 18, "delay": 2, "multiplier": 2, "cap": 15}
+"""Four minutes in all. The short cap lets sending continue soon after the broker is back."""
+_COMPARED_SLOTS = 200
+"""Two schedules count as equal if this many slots are: for an hourly one, more than a week."""
+_PLAIN_SCHEDULERS = {"celery.beat.PersistentScheduler", "celery.beat.Scheduler"}
+
+
+class _Commands(NamedTuple):
+    """The advised commands. Both keep a job's history."""
+
+    command_line: str
+    project: str
+
+    def disable(self, job: Job) -> str:
+        return f"`{self.command_line} job disable {quote(job.name)}{project_flag(self.project)}`"
+
+    def rename(self, job: Job) -> str:
+        new_name = quote(f"{job.name:.190} (old)")  # a name has at most 200 characters
+        arguments = f"{quote(job.name)} --name {new_name}{project_flag(self.project)}"
+        return f"`{self.command_line} job edit {arguments}`"
+
+
+class CeleryJobs:
+    """The jobs of one Celery application. Nothing is loaded before ``read``.
+
+    ``load`` returns the application, ``source`` names it in messages, and ``add`` declares a job as
+    ``Everbell.add`` does.
+    """
+
+    command_line = "everbell"
+    """How advised commands begin."""
+
+    def __init__(self, load: Callable[[], Any], source: str, add: Callable[..., object]) -> None:
+        self._load = load
+        self._source = source
+        self._add = add
+        self._schedule: BeatSchedule | None = None
+        self._left_out: dict[str, Problem] = {}
+        self.declared: set[str] = set()
+        """The entries that have a job."""
+
+    def read(self) -> BeatSchedule:
+        """Return the schedule. The first call loads the application, so it blocks."""
+        if self._schedule is None:
+            self._schedule = read_schedule(self._load, self._source)
+        return self._schedule
+
+    @property
+    def problems(self) -> list[Problem]:
+        """Why entries may be missing, or were left out."""
+        incomplete = [] if self._schedule is None else self._schedule.problems
+        return [*incomplete, *self._left_out.values()]
+
+    def may_retire(self, name: str) -> bool:
+        """Return whether the schedule is complete, and has no entry of this name."""
+        schedule = self._schedule
+        return schedule is not None and not schedule.problems and name not in schedule.entries
+
+    async def warnings(self, services: Services) -> list[str]:
+        """Return what beat may have sent besides the entries. Call it after ``declare``."""
+        del services
+        celery = self.read().celery
+        if celery is None or str(celery.conf.beat_scheduler).replace(":", ".") in _PLAIN_SCHEDULERS:
+            return []
+        warning = (
+            f"Celery's beat_scheduler is {celery.conf.beat_scheduler}, but Everbell follows only"
+            " the entries in the code; if nothing else is missing, remove that setting"
+        )
+        return [warning]
+
+    async def declare(self, services: Services, program: str, project: str) -> None:
+        """Add the job of each entry, or a problem. Raises StoreError."""
+        schedule = await asyncio.to_thread(self.read)
+        stored = StoredJobs(services, program, project)
+        namesakes = await stored.named(map(str, schedule.entries))
+        imported = await stored.enabled_of_owner(celery_beat.OWNER)
+        commands = _Commands(self.command_line, project)
+        self._left_out.clear()
+        for name, fields in schedule.entries.items():
+            if name in self.declared:  # the node is starting again
+                continue
+            try:
+                entry = celery_beat.as_entry(schedule.celery, name, fields)
+                times = celery_beat.entry_times(entry.schedule)
+                _refuse_second_sender(entry, times, imported, commands, services.clock.now_us())
+                _refuse_taken_name(namesakes.get(name), program, commands)
+                self._add_entry(schedule.celery, entry, times)
+            except Exception as error:  # noqa: BLE001  (an entry can contain anything)
+                self._left_out[name] = _left_out(name, error)
+            else:
+                self.declared.add(name)
+
+    def _add_entry(self, celery: Any, entry: Any, times: Mapping[str, Any]) -> None:
+        def send() -> str | None:
+            # The arguments stay in the code, so they needn't be JSON.
+            return send_entry(celery, entry)
+
+        # With its own function, a run goes only to the nodes whose code has the entry.
+        send.__qualname__ = f"send_{hashlib.sha256(entry.name.encode()).hexdigest()[:12]}"
+        self._add(
+            send,
+            name=entry.name,
+            description=f'Sends the Celery task {entry.task}. Success means "sent".',
+            tags=[celery_beat.TAG],
+            overlap="skip",  # while the broker is down, one run keeps trying, and none pile up
+            retry=RETRY,
+            **times,
+        )
+
+
+def _refuse_second_sender(
+    entry: Any, times: Mapping[str, Any], imported: Sequence[Job], commands: _Commands, now_us: int
+) -> None:
+    """Raise ConflictError if a job from django-celery-beat's table does the work of an entry."""
+    for job in imported:
+        is_same_call = celery_beat.is_same_call(entry, action_of(job).args)
+        is_renamed_copy = is_same_call and _has_times(job, times, now_us)
+        if job.name != entry.name and not is_renamed_copy:
+            continue
+        steps = [commands.disable(job)]
+        if job.name == entry.name:
+            steps.append(commands.rename(job))
+        hint = f"to follow the code instead, run {' and '.join(steps)}; then restart the node"
+        raise ConflictError(f"the imported job {job.name!r} already does its work", hint=hint)
+
+
+def _has_times(job: Job, times: Mapping[str, Any], now_us: int) -> bool:
+    """Return whether a job has an entry's times, however they are written."""
+
+    def slots(definition: Definition) -> list[int]:
+        schedule, _ = compile_times(definition, job.uuid, job.created_us)
+        return [] if schedule is None else schedule.slots_us(now_us, _COMPARED_SLOTS)
+
+    planned = replace(job.definition, override=None)
+    return slots(planned) == slots(replace(planned, **times))
+
+
+def _refuse_taken_name(job: Job | None, program: str, commands: _Commands) -> None:
+    if job is not None and (action_of(job).app != program or action_of(job).of):
+        hint = f"to send the entry, run {commands.rename(job)}; then restart the node"
+        raise ConflictError("another job has its name", hint=hint)
+
+
+def _left_out(name: str, error: Exception) -> Problem:
+    cause = f"{type(error).__name__}: {error}"
+    hint = ""
+    if isinstance(error, EverbellError):
+        cause = error.message
+        hint = error.hint
+    elif isinstance(error, NotImported):
+        cause = str(error)
+        hint = "use a crontab or an interval, and let the task decide whether it is due"
+    return Problem(source=f"Celery's entry {name!r:.220}", message=f"left out: {cause}", hint=hint)

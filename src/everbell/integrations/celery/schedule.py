@@ -1,0 +1,145 @@
+"""Loads a Celery application as beat does, and finds out whether its schedule is complete.
+
+Applications add entries in handlers of two signals. Celery only logs a handler's error, and never
+calls a handler that is connected after its signal. Both would look like removed entries.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from everbell.integrations.declare import function_name
+from everbell.integrations.problems import Problem
+
+_SIGNALS = ("on_after_configure", "on_after_finalize")
+_INCOMPLETE = "so Celery's schedule may be incomplete, and no job is disabled"
+_RESTART = "fix the cause, and restart the node"
+
+
+class BeatSchedule(NamedTuple):
+    """The entries of an application by name, as its code wrote them."""
+
+    celery: Any
+    """None = it can't be loaded."""
+    entries: dict[str, Any]
+    problems: list[Problem]
+    """Why entries may be missing."""
+
+
+def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
+    """Return the schedule of the application that ``load`` returns, which ``source`` names.
+
+    This runs the application's code, which may block or use its database.
+    """
+    try:
+        return _read(load())
+    except (Exception, SystemExit) as error:  # noqa: BLE001  (the application's own code)
+        return BeatSchedule(None, {}, [_failure(source, error)])
+
+
+def _read(celery: Any) -> BeatSchedule:
+    from celery import Celery
+    from celery.beat import Scheduler
+
+    if not isinstance(celery, Celery):
+        raise TypeError(f"{celery!r:.100} is not a Celery application")
+    celery.set_current()  # each thread has its own, and handlers reach shared tasks through it
+    responses: dict[str, dict[Any, object]] = {name: {} for name in _SIGNALS}
+    with contextlib.ExitStack() as watching:
+        watching.enter_context(_loggers_kept())
+        for name in _SIGNALS:
+            watching.enter_context(_recorded(getattr(celery, name), responses[name]))
+        celery.loader.import_default_modules()
+        celery.finalize()
+        entries = dict(celery.conf.beat_schedule)
+
+    problems: list[Problem] = []
+    for name in _SIGNALS:
+        problems += _handler_problems(celery, name, responses[name])
+    # Beat also schedules its clean-up without a result backend, where it does nothing.
+    if celery.conf.result_backend:
+        scheduler = Scheduler(celery, lazy=True)
+        scheduler.install_default_entries(entries)
+        entries |= scheduler.schedule
+    return BeatSchedule(celery, entries, problems)
+
+
+@contextlib.contextmanager
+def _loggers_kept() -> Iterator[None]:
+    """Keep the loggers that exist by now. Celery sets Django up again, which can disable them."""
+    loggers = list(logging.root.manager.loggerDict.values())
+    enabled = [log for log in loggers if isinstance(log, logging.Logger) and not log.disabled]
+    try:
+        yield
+    finally:
+        for log in enabled:
+            log.disabled = False
+
+
+@contextlib.contextmanager
+def _recorded(signal: Any, responses: dict[Any, object]) -> Iterator[None]:
+    """Record what each handler of a signal returns or raises in the block."""
+    send = signal.send
+
+    def send_and_record(*args: Any, **kwargs: Any) -> Any:
+        pairs = send(*args, **kwargs)
+        responses.update(pairs)
+        return pairs
+
+    signal.send = send_and_record
+    try:
+        yield
+    finally:
+        signal.send = send
+
+
+def _handler_problems(celery: Any, name: str, responses: dict[Any, object]) -> Iterator[Problem]:
+    """Yield a problem for each handler that has failed, or whose entries are missing."""
+    signal = getattr(celery, name)
+    for handler in signal._live_receivers(celery):  # noqa: SLF001 - Celery has no public list
+        source = f"the handler {function_name(handler).replace(':', '.')}"
+        if handler in responses:
+            response = responses[handler]
+            if isinstance(response, Exception):
+                yield _failure(source, response)
+            continue
+        # It has run before this reading, or never. Only another call shows which.
+        try:
+            missing = _missing_entries(celery, signal, handler)
+        except Exception as error:  # noqa: BLE001  (the application's own code)
+            yield _failure(source, error)
+            continue
+        if missing:
+            cause = f"it was connected after {name}, or failed then, and didn't add {missing[0]!r}"
+            hint = "connect it in the module that creates the application, and restart the node"
+            yield Problem(source=source, message=f"{cause}, {_INCOMPLETE}", hint=hint)
+
+
+def _missing_entries(celery: Any, signal: Any, handler: Callable[..., object]) -> list[str]:
+    """Call a handler with a copy of the schedule, and return the names that it adds."""
+    schedule = celery.conf.beat_schedule
+    before = dict(schedule)
+    # In place, because a setting with Django's prefix would hide an assigned copy.
+    schedule.update({name: copy.copy(entry) for name, entry in before.items()})
+    extra = {"source": celery.conf} if signal is celery.on_after_configure else {}
+    # It would warn that each entry without a name replaces itself.
+    celery_log = logging.getLogger("celery.app.base")
+    was_disabled = celery_log.disabled
+    celery_log.disabled = True
+    try:
+        handler(signal=signal, sender=celery, **extra)
+        return sorted(celery.conf.beat_schedule.keys() - before.keys())
+    finally:
+        celery_log.disabled = was_disabled
+        schedule.clear()
+        schedule.update(before)
+        celery.conf.beat_schedule = schedule
+
+
+def _failure(source: str, error: BaseException) -> Problem:
+    message = f"{type(error).__name__}: {error}, {_INCOMPLETE}"
+    return Problem(source=source, message=message, hint=_RESTART)
