@@ -183,6 +183,18 @@ def expiry(task: Mapping[str, Any]) -> dict[str, Any]:
     return {"expires": expires} if expires else {}
 
 
+def send_options(task: Mapping[str, Any]) -> dict[str, Any]:
+    """Return all options with which beat sends the task of a row."""
+    options = routing(task) | expiry(task)
+    headers = {**options.get("headers", {}), "periodic_task_name": task["name"]}
+    return {**options, "headers": headers}
+
+
+def only_sends(stored_call: Sequence[Any]) -> bool:
+    """Return whether an imported job has ``send_options`` after the three values of ``call``."""
+    return len(stored_call) > 3
+
+
 def time_limit(code: Any) -> float | None:
     """Return the seconds after which a worker would stop a task; ``code`` is Celery's object."""
     conf = code.app.conf

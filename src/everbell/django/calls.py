@@ -26,8 +26,10 @@ from django.db import connections
 from django.db.models import QuerySet
 from django.utils.module_loading import import_string
 
+from everbell.compat import celery_beat
 from everbell.core.attempts.functions import Skip, Target, context, describe, imported
 from everbell.core.attempts.routes import is_inside
+from everbell.django import celery_rows
 from everbell.django.connections import fresh_connections
 from everbell.django.declared import DECLARED, Declared
 from everbell.domain.job import PythonAction
@@ -114,25 +116,25 @@ def run_celery_task(
     """Call a Celery task in this process; with ``routing``, send it to Celery's workers instead."""
     if not apps.ready:
         django.setup()
-    from celery import current_app
-
-    if routing is not None:
-        return str(current_app.send_task(name, args, kwargs, **routing).id)
-    current_app.loader.import_default_modules()
     with fresh_connections():
-        result = current_app.tasks[name].apply(args, kwargs)
+        if routing is not None:
+            return celery_rows.send(name, args, kwargs, routing)
+        celery = celery_rows.application()
+        celery.loader.import_default_modules()
+        args, kwargs = celery_rows.with_types([args, kwargs])
+        result = celery.tasks[name].apply(args, kwargs)
         return result.get(disable_sync_subtasks=False)
 
 
 def celery_task(name: str) -> Any:
     """Return the Celery task with this name, or None."""
     try:
-        from celery import current_app
+        celery = celery_rows.application()
     except ImportError:
         return None
-    if name not in current_app.tasks:
-        current_app.loader.import_default_modules()
-    return current_app.tasks.get(name)
+    if name not in celery.tasks:
+        celery.loader.import_default_modules()
+    return celery.tasks.get(name)
 
 
 def function_at(path: str) -> Callable[..., Any]:
@@ -186,9 +188,8 @@ def _find_command(name: str) -> None:
 
 
 def _celery_target(action: PythonAction) -> Target:
-    has_routing = len(action.args) > 3  # the fourth parameter of `run_celery_task`
     # With a routing, only Celery's workers need the task.
-    task_name = "" if has_routing else action.args[0]
+    task_name = "" if celery_beat.only_sends(action.args) else action.args[0]
     return Target(_find_celery_task, task_name)
 
 

@@ -10,13 +10,13 @@ from django.db import DatabaseError, connection, connections
 from django.utils.module_loading import import_string
 
 from everbell.compat import celery_beat
-from everbell.django import calls, conf
+from everbell.django import calls, celery_rows, conf
 from everbell.domain.amounts import count
 from everbell.integrations.celery.jobs import CeleryJobs
 from everbell.integrations.sync import StoredJobs
 from everbell.usecases.context import Services
 
-SETTING = "SCHEDULED_JOBS_CELERY"
+SETTING = celery_rows.SETTING
 _NAMED_ROWS = 5
 
 

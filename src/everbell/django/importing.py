@@ -5,6 +5,7 @@ Importing again changes what has changed there, and adds no job twice.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any
@@ -13,19 +14,22 @@ from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import connections
 from django.utils import timezone
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from everbell.client.errors import ApiError, BadRequest, Conflict, Invalid, TooLarge
-from everbell.client.records import Plan
+from everbell.client.records import Job, Plan
 from everbell.client.sync.client import Client
 from everbell.compat import apscheduler, celery_beat, pgeu
 from everbell.compat.both_days import NotImported
-from everbell.django import calls, conf
+from everbell.django import calls, celery_rows, conf
 from everbell.django.client import held_by, hold_all, list_jobs
+from everbell.django.registry import project_jobs
 from everbell.domain.errors import UserError
 from everbell.domain.job import Record
 from everbell.domain.secrets.references import as_plain_text
 from everbell.integrations import declare
+from everbell.integrations.celery.jobs import RETRY
+from everbell.integrations.celery.schedule import read_schedule
 from everbell.shapes.job import to_draft
 
 Row = dict[str, Any]
@@ -52,6 +56,10 @@ def import_celery_beat(
     The runner calls the tasks itself; with ``keep_workers``, it sends them to Celery's workers.
     """
     now = conf.local_now()
+    follows_code = bool(getattr(settings, celery_rows.SETTING, None))
+    problems = project_jobs().read_celery()
+    entries = set(read_schedule(celery_rows.application, "Celery").entries)
+    stored = {job.name: job for job in list_jobs(client)}
 
     def convert(task: Row) -> Converted:
         if task["name"] == celery_beat.CLEANUP and not keep_workers:
@@ -61,7 +69,7 @@ def import_celery_beat(
         body = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now)
         differences = []
         if keep_workers:
-            arguments.append(routing | celery_beat.expiry(task))
+            arguments.append(celery_beat.send_options(task))
         else:
             if routing:
                 differences.append(f"its {', '.join(routing)} has no effect")
@@ -72,11 +80,67 @@ def import_celery_beat(
                 differences += celery_beat.differences(celery_task)
                 if time_limit := celery_beat.time_limit(celery_task):
                     body["timeout"] = time_limit
+        body |= _retry_and_overlap(stored.get(body["name"]), keep_workers=keep_workers)
         body["action"] = _action(calls.run_celery_task, arguments)
         return body, [f"without Celery's workers, {text}" for text in differences]
 
-    rows = _rows(database, celery_beat.TABLE, celery_beat.TASKS)
-    return _import(client, "django-celery-beat", rows, convert, dry_run=dry_run)
+    declared = entries if follows_code else set()
+    unfollowed = entries - declared - {celery_beat.CLEANUP}
+    try:
+        rows = _rows(database, celery_beat.TABLE, celery_beat.TASKS)
+    except CommandError as error:
+        raise CommandError("\nhint: ".join([str(error), *_only_in_code(unfollowed)])) from None
+    declared_rows = [row for row in rows if row["name"] in declared]
+    other_rows = [row for row in rows if row["name"] not in declared]
+    skipped = _skip_declared(client, declared_rows, dry_run=dry_run)
+    imported = _import(client, celery_beat.OWNER, other_rows, convert, dry_run=dry_run)
+
+    notes = [*imported.notes, *skipped.notes, *(problem.text for problem in problems)]
+    notes += _only_in_code(unfollowed - {row["name"] for row in rows})
+    if not keep_workers:
+        notes.append("tasks that start other tasks still need Celery's workers")
+    notes.append("stop `celery beat` before the runner starts these jobs, or tasks run twice")
+    return replace(imported, changed=imported.changed + skipped.changed, notes=tuple(notes))
+
+
+def _retry_and_overlap(job: Job | None, *, keep_workers: bool) -> dict[str, Any]:
+    """Return these fields for the job of a row; ``job`` is from an earlier import."""
+    if job is None:
+        return {"retry": RETRY, "overlap": "skip"} if keep_workers else {}
+    if not keep_workers and celery_beat.only_sends(getattr(job.action, "args", ())):
+        return {}  # the retries of a send would now repeat the task itself
+    retry = {} if job.retry is None else {"retry": asdict(job.retry)}
+    return {**retry, "overlap": job.overlap}
+
+
+def _only_in_code(entries: set[str]) -> list[str]:
+    """Return the note about entries without a row, if there are any."""
+    if not entries:
+        return []
+    names = ", ".join(sorted(map(repr, entries)))
+    advice = f"set {celery_rows.SETTING} to the path of your Celery application"
+    return [f"entries that are only in the code aren't imported: {names}; to send them, {advice}"]
+
+
+def _skip_declared(client: Client, rows: Rows, *, dry_run: bool) -> Imported:
+    """Import only which rows are disabled, because the code declares their jobs."""
+    notes = [f"{row['name']}: not imported, because the code declares it" for row in rows]
+    disabled = [row["name"] for row in rows if not row["enabled"]]
+    stored = {job.name: job for job in list_jobs(client)}
+    missing = [name for name in disabled if name not in stored]
+    if missing:  # a later `migrate` would create them enabled
+        notes.append("to keep rows disabled, the import stores the declared jobs as `migrate` does")
+        if not dry_run:
+            asyncio.run(project_jobs().register(lambda _: None))  # `check` has the warnings
+            stored = {job.name: job for job in list_jobs(client)}
+    changed = missing if dry_run else []
+    for job in (stored[name] for name in disabled if name in stored):
+        is_for_row = celery_beat.TAG in job.tags or job.owner == celery_beat.OWNER
+        if is_for_row and job.enabled:
+            changed.append(job.name)
+            if not dry_run:
+                client.jobs.change(job, {"enabled": False})
+    return Imported(changed=tuple(changed), notes=tuple(notes))
 
 
 def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Imported:

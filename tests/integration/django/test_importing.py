@@ -88,13 +88,16 @@ def test_celery_beat():
         "note: old: not imported, because it expired on 2020-01-02",
         "note: odd: not imported, because its args must be a JSON list, and its kwargs an object",
         "note: sums : not imported, because another job has this name",
+        "note: tasks that start other tasks still need Celery's workers",
+        "note: stop `celery beat` before the runner starts these jobs, or tasks run twice",
     ]
     assert "added: sums" in bring("celery-beat", "--keep-workers")
     assert "unchanged: 2" in bring("celery-beat", "--keep-workers")
     assert (job("sums").schedule, job("sums").enabled) == ("30 7 * * *", True)
     found = job("mails")
     assert (found.schedule, found.enabled) == ("@every 300s", False)
-    assert found.action.args == ("shop.mail", [], {}, {"queue": "mail"})
+    options = {"queue": "mail", "headers": {"periodic_task_name": "mails"}}
+    assert found.action.args == ("shop.mail", [], {}, options)
     assert job("report").schedule != "@every 300s"
     models.PeriodicTask.objects.filter(id=queued.id).update(enabled=True)
     assert "changed: mails\nunchanged: 1" in bring("celery-beat", "--keep-workers")

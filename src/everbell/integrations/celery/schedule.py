@@ -50,7 +50,7 @@ def _read(celery: Any) -> BeatSchedule:
     celery.set_current()  # each thread has its own, and handlers reach shared tasks through it
     responses: dict[str, dict[Any, object]] = {name: {} for name in _SIGNALS}
     with contextlib.ExitStack() as watching:
-        watching.enter_context(_loggers_kept())
+        watching.enter_context(loggers_kept())
         for name in _SIGNALS:
             watching.enter_context(_recorded(getattr(celery, name), responses[name]))
         celery.loader.import_default_modules()
@@ -69,7 +69,7 @@ def _read(celery: Any) -> BeatSchedule:
 
 
 @contextlib.contextmanager
-def _loggers_kept() -> Iterator[None]:
+def loggers_kept() -> Iterator[None]:
     """Keep the loggers that exist by now. Celery sets Django up again, which can disable them."""
     loggers = list(logging.root.manager.loggerDict.values())
     enabled = [log for log in loggers if isinstance(log, logging.Logger) and not log.disabled]
