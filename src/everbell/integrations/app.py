@@ -280,7 +280,7 @@ class Everbell:
     async def _declare_celery_jobs(self, services: Services, report: Callable[[str], None]) -> None:
         """Add the jobs of Celery's entries. ``report`` receives each problem."""
         for celery in self._celery_apps:
-            await celery.declare(services, self.name, self.project)
+            await celery.declare(services, self.name, self.project, list(self.jobs))
             for problem in celery.problems:
                 report(problem.text)
             for warning in await celery.warnings(services):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from shlex import quote
 from typing import Any, NamedTuple
 
@@ -12,14 +12,23 @@ from msgspec.structs import replace
 
 from everbell.compat import celery_beat
 from everbell.compat.both_days import NotImported
-from everbell.domain.errors import ConflictError, EverbellError
+from everbell.domain.errors import (
+    ConflictError,
+    EverbellError,
+    NotFoundError,
+    ValidationError,
+    too_many_jobs,
+)
 from everbell.domain.job import Definition, Job
+from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.jobs.job_rules import read_schedule as compile_times
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.schedule import parse_schedule
 from everbell.integrations.celery.schedule import BeatSchedule, read_schedule
 from everbell.integrations.celery.sending import send_entry
 from everbell.integrations.problems import Problem
 from everbell.integrations.sync import StoredJobs, action_of
+from everbell.ports.store import JobFilter, Page
 from everbell.usecases.context import Services
 
 RETRY = {"max": 18, "delay": 2, "multiplier": 2, "cap": 15}
@@ -92,16 +101,33 @@ class CeleryJobs:
         )
         return [warning]
 
-    async def declare(self, services: Services, program: str, project: str) -> None:
-        """Add the job of each entry, or a problem. Raises StoreError."""
+    async def declare(
+        self, services: Services, program: str, project: str, other_jobs: Collection[str] = ()
+    ) -> None:
+        """Add the job of each entry, or a problem. Raises StoreError.
+
+        ``other_jobs`` are those that the program has declared. They come first under a limit.
+        """
         schedule = await asyncio.to_thread(self.read)
         stored = StoredJobs(services, program, project)
-        namesakes = await stored.named(map(str, schedule.entries))
+        # The database refuses even a search for some invalid names.
+        names = [name for name in schedule.entries if _name_error(name) is None]
+        namesakes = await stored.named({*names, *other_jobs})
+        job_count = await _count_stored(services, project)
+        job_count += sum(name not in namesakes for name in other_jobs)
+        max_jobs = services.settings.api.max_jobs
         imported = await stored.enabled_of_owner(celery_beat.OWNER)
         commands = _Commands(self.command_line, project)
         self._left_out.clear()
         for name, fields in schedule.entries.items():
             if name in self.declared:  # the node is starting again
+                continue
+            is_new = name not in namesakes
+            refusal = _name_error(name)
+            if is_new and job_count >= max_jobs:
+                refusal = too_many_jobs(job_count + 1, max_jobs)
+            if refusal is not None:
+                self._left_out[name] = _left_out(name, refusal)
                 continue
             try:
                 entry = celery_beat.as_entry(schedule.celery, name, fields)
@@ -113,8 +139,13 @@ class CeleryJobs:
                 self._left_out[name] = _left_out(name, error)
             else:
                 self.declared.add(name)
+                if is_new:
+                    job_count += 1
 
     def _add_entry(self, celery: Any, entry: Any, times: Mapping[str, Any]) -> None:
+        # Before the function is registered, with which a stored job would send at its old times.
+        parse_schedule(times["schedule"])
+
         def send() -> str | None:
             # The arguments stay in the code, so they needn't be JSON.
             return send_entry(celery, entry)
@@ -130,6 +161,26 @@ class CeleryJobs:
             retry=RETRY,
             **times,
         )
+
+
+def _name_error(name: object) -> EverbellError | None:
+    """Return why a job can't have the name of an entry; None = it can."""
+    hint = "rename the entry, or pass name=... to add_periodic_task"
+    if not isinstance(name, str):
+        return ValidationError("its name is not a string", hint=hint)
+    if problems := name_problems(name):
+        problem = problems[0]
+        return ValidationError(f"its name {problem.message}", hint=f"{hint} ({problem.hint})")
+    return None
+
+
+async def _count_stored(services: Services, project: str) -> int:
+    try:
+        project_id = (await services.store.get_project(project)).id
+    except NotFoundError:
+        return 0
+    _, total = await services.store.list_jobs(JobFilter(project_ids=(project_id,)), Page(limit=0))
+    return total
 
 
 def _refuse_second_sender(
