@@ -120,6 +120,7 @@ class World:
         settings = self.settings
         self.database = Database(self.store)
         functions = Functions()
+        self.functions = functions
         functions.add("test", describe(THREAD.function, self._work))
         executors = build_executors(settings, self.clock, "1", functions, store=self.database)
         self._threads = executors["python"]._threads
