@@ -52,7 +52,7 @@ def interval(options: Options, us: int, at: int) -> EverySchedule:
         options.fail(
             at,
             "the interval is below 1 second",
-            "give at least 1s, or enable sub-second schedules",
+            "give at least 1s",
         )
     if us > _LONGEST_US:
         options.fail(at, "the interval is longer than 292 years", "give a shorter one")
