@@ -152,10 +152,10 @@ def is_same_call(entry: Any, stored_call: Sequence[Any]) -> bool:
         return False
     _, args, kwargs, *_ = stored_call
     try:
-        declared = json.loads(dumps([entry.args or [], entry.kwargs]))  # type: ignore[no-untyped-call]
+        declared = dumps([entry.args or [], entry.kwargs])  # type: ignore[no-untyped-call]
     except TypeError:  # a row has only JSON
         return False
-    return bool(declared == [args or [], kwargs or {}])
+    return bool(json.loads(declared) == [args or [], kwargs or {}])
 
 
 def call(task: Mapping[str, Any]) -> list[Any]:

@@ -16,7 +16,6 @@ from everbell.integrations.celery.jobs import CeleryJobs
 from everbell.integrations.sync import StoredJobs
 from everbell.usecases.context import Services
 
-SETTING = celery_rows.SETTING
 _NAMED_ROWS = 5
 
 
@@ -35,7 +34,7 @@ class ProjectCelery(CeleryJobs):
             # A task's class, a router or a signal's handler may use the project's database.
             add(calls.with_connections(send), **options)
 
-        super().__init__(load, SETTING, add_with_connections)
+        super().__init__(load, celery_rows.SETTING, add_with_connections)
 
     async def warnings(self, services: Services) -> list[str]:
         """Also name the enabled rows of django-celery-beat that no job covers."""

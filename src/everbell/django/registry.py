@@ -34,8 +34,8 @@ from everbell.config.secrets import Secrets
 from everbell.core.attempts.functions import Functions, describe
 from everbell.core.attempts.routes import is_inside
 from everbell.django import calls, conf
-from everbell.django.celery_jobs import SETTING as CELERY_SETTING
 from everbell.django.celery_jobs import ProjectCelery
+from everbell.django.celery_rows import SETTING as CELERY_SETTING
 from everbell.django.declared import DECLARED, HOOKS
 from everbell.django.sharing import Sharing, read_sharing, record_sharing
 from everbell.domain import start_advice

@@ -111,7 +111,7 @@ def test_slots(text, expected):
         ("@every 1d", 8, "24h"),
         ("@every 0s", 7, "1 second"),
         ("@every -1h", 7, "1 second"),
-        ("@every 0.9s", 7, "sub-second"),
+        ("@every 0.9s", 7, "at least 1s"),
         ("@every 99999999999999999999h", 7, "units"),
         ("every 10 secnds", 9, "seconds"),
         ("times 02:00,,03:00", 12, "empty"),
