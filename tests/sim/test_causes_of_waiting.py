@@ -274,7 +274,7 @@ async def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_caus
 
 
 def test_every_cause_has_a_test():
-    elsewhere = {Wait.RETRY_AFTER}  # in test_same_policies.py
+    elsewhere = {Wait.RETRY_AFTER, Wait.REPAIR}  # test_same_policies.py, test_harmless_repairs.py
 
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)
 

@@ -15,7 +15,8 @@ from everbell.shapes.job import Draft
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import runs
+from everbell.usecases.runs import failed_work, runs
+from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.engine_bench import BASE_US, passes
 from support.memory_store import MemoryStore
 from support.scenarios import as_test
@@ -112,6 +113,16 @@ class Small:
     async def start(self, job: Job) -> Run:
         """Run a job manually."""
         return await runs.trigger(self.services, job)
+
+    async def retry_failed(self) -> None:
+        """Do what `failed retry --include scheduled --include never_ran` does."""
+        include = ("scheduled", "never_ran")
+        cursor = Cursor(self.clock.now_us())
+        while cursor is not None:
+            handled = await failed_work.retry(
+                self.services, LOCAL, WorkSelection(), cursor, include=include
+            )
+            cursor = handled.next
 
     async def rows(self, job: Job) -> list[Run]:
         """Return a job's runs, oldest first."""

@@ -172,6 +172,8 @@ class NewRun(Record, frozen=True):
     """The version of the job whose schedule gives a backfill its period; None = as planned."""
     retried_trigger_id: str = ""
     """The run with the same slot that this one retries, and whose ``period_version`` it keeps."""
+    asks_check: bool = False
+    """Whether it repairs a slot whose check was never asked, and so begins with that check."""
 
 
 class Attempt(Record, frozen=True):

@@ -49,6 +49,7 @@ from everbell.engine.planning.late_slots import (
     with_held_catch_ups,
     with_late_runs,
     with_listed_marks,
+    with_repairs,
     with_reported_slots,
     with_stranded_runs,
 )
@@ -306,6 +307,7 @@ class RunLoop(Service):
             due = await with_reported_slots(self._store, self._catalog, due, self.clock.now_us())
             if self._mode is Mode.STARTING:
                 due = await with_stranded_runs(self._store, due, self.clock.now_us())
+            due = await with_repairs(self._store, self._catalog, due, self.clock.now_us())
             plans = self._plan_jobs(due, free, {*earlier_plans, *self._planned_holds.plans})
             waits_us = [
                 job_plan.wait_until_us

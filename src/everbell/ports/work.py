@@ -68,6 +68,10 @@ class WorkStore(Protocol):
         """Return the ``NewRun.period_version`` of each of the runs that has or inherits one."""
         ...
 
+    async def asks_check(self, key: RunKey) -> bool:
+        """Return whether a run was queued with ``NewRun.asks_check``."""
+        ...
+
     async def add_links(self, links: Mapping[RunKey, RunKey]) -> None:
         """Link runs to the first runs of their work. Existing links stay."""
         ...

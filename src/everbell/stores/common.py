@@ -213,6 +213,7 @@ class CommonStore(ABC):
 
     read_links = _reads(links.read_links, without_table=list)
     period_versions = _reads(links.period_versions)
+    asks_check = _reads(links.asks_check)
     add_links = _writes(links.add_links)
     stand_ins = _reads(links.stand_ins, without_table=list)
     unlinked_runs = _reads(links.unlinked_runs, without_table=list)

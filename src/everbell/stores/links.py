@@ -58,17 +58,23 @@ async def add_links(sql: Sql, links: Mapping[RunKey, RunKey]) -> None:
 
 async def link_queued(sql: Sql, queued: Sequence[NewRun]) -> None:
     """Link the runs that were just queued, each with its own or its inherited period version."""
-    columns = f"{LINK_COLUMNS} period_version retried:text"
+    columns = f"{LINK_COLUMNS} period_version retried:text asks_check"
     is_retried = has_key("l", Key("g.slot", "g.job", "g.retried"))
     insert = f"""
-        INSERT INTO run_links ({rows.KEY}, work_slot_us, work_trigger_id, period_version)
-        SELECT {GIVEN}, g.work_slot, g.work_trigger,
+        INSERT INTO run_links
+            ({rows.KEY}, work_slot_us, work_trigger_id, asks_check, period_version)
+        SELECT {GIVEN}, g.work_slot, g.work_trigger, g.asks_check = 1,
             coalesce(g.period_version, (SELECT period_version FROM run_links l WHERE {is_retried}))
         FROM {sql.dialect.given(columns)} {join_run(sql.dialect, GIVEN)}
         WHERE true ON CONFLICT DO NOTHING
     """
     values = (
-        (*link_values(new.key, new.work), new.period_version, new.retried_trigger_id)
+        (
+            *link_values(new.key, new.work),
+            new.period_version,
+            new.retried_trigger_id,
+            int(new.asks_check),
+        )
         for new in queued
     )
     await sql.execute(insert, rows.json_list(values))
@@ -83,6 +89,12 @@ async def period_versions(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, int]
         WHERE l.period_version IS NOT NULL
     """
     return {rows.key(row): row[3] for row in await sql.rows(query, keys_json(keys))}
+
+
+async def asks_check(sql: Sql, key: RunKey) -> bool:
+    """See WorkStore.asks_check."""
+    query = f"SELECT 1 FROM run_links WHERE {rows.HAS_KEY} AND asks_check"
+    return bool(await sql.rows(query, key.slot_us, key.job_id, key.trigger_id))
 
 
 async def link_retry(sql: Sql, new: NewRun) -> None:

@@ -66,6 +66,18 @@ class OwedSlotsContract:
         found = await store.period_versions([backfill.key, of_backfill.key, of_slot.key, slot])
         assert found == {backfill.key: 7, of_backfill.key: 7}
 
+    async def test_only_the_retry_that_was_queued_so_asks_the_check(self, store):
+        job = await add_job(store)
+        slot = RunKey(NOW, job.id)
+        checked = replace(retry(job, "r1", slot), asks_check=True)
+        plain = replace(retry(job, "r2", slot), retried_trigger_id="r1")
+
+        await store.retry_slots([checked])
+        await store.enqueue(plain, NOW)
+
+        assert await store.asks_check(checked.key)
+        assert not await store.asks_check(plain.key)
+
     async def test_a_slot_gets_one_retry_at_a_time_until_it_is_done(self, store):
         job = await add_job(store)
         slot = RunKey(NOW, job.id)

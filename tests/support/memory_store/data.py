@@ -52,6 +52,7 @@ class Data:
         self.output: dict[tuple[RunKey, int], dict[int, OutputChunk]] = {}
         self.inputs: dict[RunKey, str] = {}
         self.links: dict[RunKey, RunKey] = {}
+        self.asking_check: set[RunKey] = set()
         self.period_versions: dict[RunKey, int] = {}
         self.failed: dict[RunKey, FailedRow] = {}
         self.dismissals = set()
@@ -193,6 +194,7 @@ class Data:
         self.kept_attempts.pop(key, None)
         self.inputs.pop(key, None)
         self.links.pop(key, None)
+        self.asking_check.discard(key)
         self.period_versions.pop(key, None)
         for at in [at for at in self.output if at[0] == key]:
             del self.output[at]
@@ -277,6 +279,8 @@ class Data:
             return found
         if run.work is not None:
             self.links[run.key] = run.work
+            if run.asks_check:
+                self.asking_check.add(run.key)
             retried = RunKey(run.key.slot_us, run.key.job_id, run.retried_trigger_id)
             if version := run.period_version or self.period_versions.get(retried):
                 self.period_versions[run.key] = version

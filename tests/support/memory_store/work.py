@@ -48,6 +48,9 @@ class MemoryWork(MemoryNeeds):
         versions = self._data.period_versions
         return {key: versions[key] for key in keys if key in versions}
 
+    async def asks_check(self, key):
+        return key in self._data.asking_check
+
     async def add_links(self, links):
         for key in filter(self._data.run, links):
             self._data.links.setdefault(key, links[key])

@@ -46,7 +46,7 @@ READS = frozenset(
         "last_runs", "lost_machines", "current_nodes", "list_planned_holds",
         "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
-        "period_versions",
+        "period_versions", "asks_check",
         "read_links", "stand_ins", "unlinked_runs", "list_failed", "count_failed", "list_expired",
         "settled_work", "pending_reports", "recall_many", "runs_of_jobs",
         "jobs_of_old_runs", "jobs_to_summarize", "read_summaries",

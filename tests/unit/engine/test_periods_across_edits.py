@@ -14,8 +14,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
-from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.runs import runs
 from support.effort import EFFORT
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import DONE, FAILED, on_small_cluster
@@ -64,13 +63,7 @@ class Export:
         return " ".join(warnings)
 
     async def retry_failed(self):
-        cursor = Cursor(self.small.clock.now_us())
-        while cursor is not None:
-            include = ("scheduled", "never_ran")
-            handled = await failed_work.retry(
-                self.small.services, LOCAL, WorkSelection(), cursor, include=include
-            )
-            cursor = handled.next
+        await self.small.retry_failed()
         await passes(30)
 
     def take_periods(self, until):

@@ -24,7 +24,7 @@ from everbell.core.runs import work_key
 from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.alerts.alerts import MESSAGES
-from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
+from everbell.domain.attempts.settle import Defaults, may_want_check, timeout_of, wants_check
 from everbell.domain.errors import RefusedError, ScheduleError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
@@ -139,10 +139,11 @@ class Preparation:
             if reason:
                 return Prepared(definition.action, timeout_s, refusal=refused(reason))
         definition = with_input(filled.definition, received.input)
+        has_check = may_want_check(definition, run) and await self._asks_check(definition, run)
         return Prepared(
             action=definition.action,
             timeout_s=timeout_s,
-            check=definition.check if wants_check(definition, run) else None,
+            check=definition.check if has_check else None,
             data=definition.data,
             parent=received.parent,
             secrets=filled.values,
@@ -152,6 +153,9 @@ class Preparation:
             unfilled_addresses=filled.unfilled_addresses,
             counted_slot_us=None if counted is None else counted.slot_us,
         )
+
+    async def _asks_check(self, definition: Definition, run: Run) -> bool:
+        return wants_check(definition, run) or await self._store.asks_check(run.key)
 
     async def _lost_label(self, job: Job, labels: Collection[str]) -> str:
         """Return the label that a machine lacks to run its copy of a job; "" = none.

@@ -17,6 +17,7 @@ from everbell.domain.job import (
 )
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import PLANNED, Outcome, Run, Settlement
+from everbell.domain.runs.keys import is_of_slot, repeats_slot
 from everbell.domain.runs.run_rules import awaits_retry
 
 RETRY_AFTER_MAX_S = 86_400.0
@@ -67,6 +68,19 @@ def wants_check(definition: Definition, run: Run) -> bool:
     Runs that were started by a user, a chain or a backfill run without the check.
     """
     return definition.check is not None and run.trigger in PLANNED and run.attempt == 1
+
+
+def may_want_check(definition: Definition, run: Run) -> bool:
+    """Like ``wants_check``, but also true for a repair, whose link has the answer."""
+    if definition.check is None or run.attempt != 1:
+        return False
+    return run.trigger in PLANNED or repeats_slot(run.key)
+
+
+def has_unasked_check(definition: Definition, run: Run) -> bool:
+    """Return whether a slot's run has ended before its check, as a missed one does."""
+    has_begun = run.started_us is not None or run.attempt > 1
+    return definition.check is not None and is_of_slot(run.key) and not has_begun
 
 
 def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "unsure"]:

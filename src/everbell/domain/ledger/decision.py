@@ -71,6 +71,8 @@ class DueJob(Record, frozen=True, gc=False):
     stranded: int = 0
     follows_catch_ups: bool = False
     reported_us: tuple[int, ...] = ()
+    waits_for_repair: bool = False
+    """Whether new slots are queued instead of skipped (``ledger.repairs``). The node sets it."""
 
 
 def with_releases(jobs: Iterable[DueJob], release_rows: Iterable[tuple[Any, ...]]) -> list[DueJob]:

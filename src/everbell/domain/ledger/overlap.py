@@ -71,14 +71,15 @@ class OverlapRule:
         if slot.slot_us > self._now_us and not is_stored_ahead:
             return False  # what is in its way may still end in time
 
-        if self._may_skip(slot) and self._is_full():
+        is_surplus = self._may_skip(slot) and self._is_full()
+        if is_surplus and not self._due.waits_for_repair:
             # If the active runs only wait for room on this node, the job itself isn't too slow.
             is_running = self._active_count > self._due.waiting
             self._skip(slot, "overlap" if is_running else "backlog")
         elif self._queued_count >= QUEUE_MAX:
             self._skip(slot, "queue_full")
         else:
-            self._queue(slot, own_obstacle)
+            self._queue(slot, Wait.REPAIR if is_surplus else own_obstacle)
         return True
 
     def _own_obstacle(self) -> Wait | None:
@@ -130,6 +131,9 @@ class OverlapRule:
             due_us = max(slot.slot_us, self._now_us) + longest_us
         # Several obstacles share a reason. `waited_for` is stored only to tell those apart.
         is_named_by_reason = WAIT_BY_REASON[obstacle.reason] is obstacle
+        waited_for = None if is_named_by_reason else obstacle.code
+        if own_obstacle is Wait.REPAIR:  # even with needs, because the next slot depends on it
+            waited_for = Wait.REPAIR.code
         self.marks.append(
             SlotDecision(
                 slot_us=slot.slot_us,
@@ -137,7 +141,7 @@ class OverlapRule:
                 reason=obstacle.reason,
                 trigger=slot.trigger,
                 due_us=due_us,
-                waited_for=None if is_named_by_reason else obstacle.code,
+                waited_for=waited_for,
             )
         )
         self._queued_count += 1

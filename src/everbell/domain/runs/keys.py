@@ -44,6 +44,11 @@ def is_of_slot(key: RunKey) -> bool:
     return _OF_SLOT.fullmatch(key.trigger_id) is not None
 
 
+def repeats_slot(key: RunKey) -> bool:
+    """Return whether a run is a retry or a backfill of a slot."""
+    return bool(key.trigger_id) and is_of_slot(key)
+
+
 def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
     """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs.
 

@@ -47,6 +47,7 @@ class Wait(Enum):
     FUNCTION = _Cause("a node that has its function")
     NODE = _Cause("a node that has room for it")
     # The job's own policies.
+    REPAIR = _Cause("the job's earlier slots to be repeated", reason="overlap")
     OVERLAP = _Cause("an earlier run of the job to end", reason="overlap")
     QUEUE = _Cause("other runs of the job that are ahead of it", reason="queue")
     SHARED_LIMIT = _Cause("capacity under a shared limit", reason="limit")

@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
-from everbell.domain.attempts.settle import wants_check
+from everbell.domain.attempts.settle import may_want_check
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
 from everbell.domain.job import Action, Job, Record, compile_schedule
@@ -299,7 +299,7 @@ class Catalog:
         else:
             # The attempt reads its job first, and then asks again for what it really needs.
             return (Step(lane=Lane(run.project_id, needs_worker=True, number=ANY_LANE)),)
-        if len(steps) > 1 and (is_checked or not wants_check(job.definition, run)):
+        if len(steps) > 1 and (is_checked or not may_want_check(job.definition, run)):
             return steps[1:]  # without the check
         return steps
 

@@ -10,18 +10,26 @@ it plans. Those others raise StoreError.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.run_values import previous_slot_us
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
+from everbell.domain.ledger.repairs import is_part_of_repair, keeps_pace, may_lose_slots
 from everbell.domain.remembered import Topic
-from everbell.domain.run import UNFINISHED, RunKey
+from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.domain.runs.work import lists_its_slot
 from everbell.domain.urls.pings import scope_of, undecided_slots
-from everbell.engine.job_cache.catalog import Catalog
+from everbell.engine.job_cache.catalog import Catalog, Entry
 from everbell.ports.store import RunFilter, Store
+
+BLOCKING_RUNS_READ = 10
+"""How many of a job's newest unfinished runs show whether it is being repaired."""
+BEFORE_PLAN_US = 20_000
+"""A slot that is due this soon may be decided by the same pass, which reads the clock again."""
 
 
 async def with_late_runs(
@@ -74,6 +82,44 @@ async def with_held_catch_ups(
         if releases_us.get(run.key.job_id, 0) > run.key.slot_us
     }
     return [replace(job, follows_catch_ups=True) if job.id in held_ids else job for job in due]
+
+
+async def with_repairs(
+    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+) -> list[DueJob]:
+    """Return the due jobs, with ``waits_for_repair`` set. Only blocked jobs cost a query."""
+    entries: dict[int, Entry] = {}
+    for job in due:
+        entry = catalog.get(job.id, job.version) if job.active or job.queued else None
+        if entry and may_lose_slots(entry.job.definition):
+            entries[job.id] = entry
+    # Once one of them is due, read all: the others may come due during the queries.
+    soon_us = now_us + BEFORE_PLAN_US
+    if not (entries and any(job.id in entries and job.next_slot_us <= soon_us for job in due)):
+        return due
+
+    async def newest(job_ids: Iterable[int], where: RunFilter, limit: int) -> dict[int, list[Run]]:
+        return await store.runs_of_jobs(dict.fromkeys(job_ids), where, limit)
+
+    is_unfinished = RunFilter(states=UNFINISHED, future=False, now_us=now_us)
+    unfinished = await newest(entries, is_unfinished, BLOCKING_RUNS_READ)
+    repaired_ids = {
+        job_id for job_id, runs in unfinished.items() if any(map(is_part_of_repair, runs))
+    }
+    if not repaired_ids:
+        return due
+    active = await newest(repaired_ids, is_unfinished.only_with_place(), BLOCKING_RUNS_READ)
+    successes = await newest(repaired_ids, RunFilter(states=("succeeded",), future=None), 1)
+
+    def waits(job: DueJob) -> bool:
+        entry = entries[job.id] if job.id in repaired_ids else None
+        if entry is None or entry.schedule is None:
+            return False
+        gap_us = job.next_slot_us - previous_slot_us(entry.schedule, job.next_slot_us)
+        runs = [*active[job.id], *successes[job.id]]
+        return keeps_pace(entry.job.definition, runs, gap_us, now_us)
+
+    return [replace(job, waits_for_repair=True) if waits(job) else job for job in due]
 
 
 async def with_reported_slots(

@@ -32,7 +32,7 @@ from everbell.core.attempts.stop_signals import StopSignals
 from everbell.core.defaults import job_defaults
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.core.waiting import must_queue_again
-from everbell.domain.attempts.settle import stores_its_start, wants_check
+from everbell.domain.attempts.settle import may_want_check, stores_its_start
 from everbell.domain.errors import Bug
 from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
@@ -134,6 +134,10 @@ class AttemptRunner:
         if prepared.refusal is not None:  # it can't be prepared, which counts as an attempt
             attempt.started_us = self._clock.now_us()
             return prepared.refusal
+        # Every retry of a slot is admitted for a check, although only some of them have one.
+        is_without_check = prepared.check is None and may_want_check(job.definition, run)
+        if is_without_check and not self._admit_action(attempt, job):
+            return None
         # 2. From here on, secrets are hidden in the run's output and log lines.
         if prepared.redaction is not None:
             attempt.redaction = prepared.redaction
@@ -227,10 +231,14 @@ class AttemptRunner:
         attempt.permit = self._admission.admit(attempt.run.key, steps[0], now_s)
         return True
 
+    def _admit_action(self, attempt: Attempt, job: Job) -> bool:
+        """Leave the check behind; return False if the action has to wait for its permit."""
+        attempt.local.is_checked = True
+        return self._admit_next_step(attempt, job)
+
     async def _after_check(self, attempt: Attempt, job: Job) -> bool:
         """Return whether the action may follow its check now."""
-        attempt.local.is_checked = True
-        may_follow = self._admit_next_step(attempt, job)
+        may_follow = self._admit_action(attempt, job)
         if may_follow and attempt.is_marked:
             may_follow = await self._store_start(attempt, job)
         if not may_follow:
@@ -388,4 +396,4 @@ def _may_repeat_check(local: LocalRun, job: Job) -> bool:
     """Return whether a run may have gone back to the queue between its check and its action."""
     run = local.run
     was_claimed_ahead = (run.claimed_us or 0) < run.due_us
-    return not (was_claimed_ahead or local.is_checked) and wants_check(job.definition, run)
+    return not (was_claimed_ahead or local.is_checked) and may_want_check(job.definition, run)

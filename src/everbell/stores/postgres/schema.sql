@@ -408,7 +408,9 @@ CREATE TABLE run_links (
     work_slot_us bigint NOT NULL,  -- with work_trigger_id, that first run; its id is the work id
     work_trigger_id text NOT NULL COLLATE pg_catalog."C",
     -- period_version: the job's version whose schedule gives the run its period; NULL = as planned
-    period_version bigint
+    period_version bigint,
+    -- asks_check: it repairs a slot whose check was never asked, and so begins with that check
+    asks_check boolean DEFAULT false NOT NULL
 );
 ALTER TABLE ONLY run_links
     ADD CONSTRAINT run_links_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
